@@ -46,8 +46,8 @@ pub(crate) enum CommandError {
     Remote(Box<RemoteError>),
 }
 
-/// An error message from the leader. Each other field holds the result that the `CommandError` method of
-/// the same name returned on the leader.
+/// An error message from the leader. Each other field holds the result that the `CommandError`
+/// method of the same name returned on the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct RemoteError {
     pub(crate) text: String,
@@ -101,12 +101,9 @@ impl CommandError {
         match error {
             ViewError::Service(ServiceError::Rejected(pending)) => {
                 let rejection = pending.report();
-                format!(
-                    "{} {} ({})",
-                    error_code(&rejection),
-                    rejection.detail().replace(IDEMPOTENCY_HINT, ""),
-                    rejection.reason.code()
-                )
+                let code = error_code(&rejection);
+                let detail = rejection.detail().replace(IDEMPOTENCY_HINT, "");
+                format!("{code} {detail} ({})", rejection.reason.code())
             }
             ViewError::Service(ServiceError::TokenRevoked) => NO_AUTH.into_text(),
             ViewError::Service(error @ ServiceError::Forbidden { .. }) => format!("NOPERM {error}"),
@@ -194,27 +191,31 @@ impl CommandError {
     /// Returns whether, after a run of pipelined commands failed with this error, the commands
     /// may succeed if they are retried one at a time. If so, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
-        if let Self::Remote(error) = self {
-            return error.may_succeed_individually;
-        }
-        let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
-        match &**error {
-            ViewError::Service(error @ ServiceError::Rejected(_)) => {
-                error.may_succeed_in_parts()
-                    || matches!(
-                        error.reason(),
-                        Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
-                    ) && !error.is_outcome_unknown()
-            }
-            _ => true,
-        }
+        let error = match self {
+            Self::Text(_) => return false,
+            Self::Limit(_) => return true,
+            Self::Remote(error) => return error.may_succeed_individually,
+            Self::Rejected(error) => &**error,
+        };
+        let ViewError::Service(error @ ServiceError::Rejected(_)) = error else { return true };
+
+        let is_read_only = matches!(
+            error.reason(),
+            Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
+        );
+        error.may_succeed_in_parts() || is_read_only && !error.is_outcome_unknown()
     }
 
     /// Returns whether the command ran out of time, memory or another resource, which earlier
     /// commands in its transaction may have used up.
     pub(crate) fn is_resource_exhaustion(&self) -> bool {
         let Self::Rejected(error) = self else { return matches!(self, Self::Limit(_)) };
-        !matches!(&**error, ViewError::Service(error) if !error.may_succeed_in_parts() && !error.is_too_large_to_read())
+        match &**error {
+            ViewError::Service(error) => {
+                error.may_succeed_in_parts() || error.is_too_large_to_read()
+            }
+            _ => true,
+        }
     }
 
     /// Returns the approximate memory usage. A script can return an error of any length.

@@ -65,7 +65,8 @@ pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
 /// The maximum total size of the replies of one transaction, as they are sent.
 pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
 
-/// For each write in a forwarded transaction, the leader logs up to this much of the replies to reads.
+/// For each write in a forwarded transaction, the leader logs up to this much of the replies to
+/// reads.
 pub(crate) const LOGGED_READ_BYTES_PER_WRITE: usize = 4 << 10;
 /// The limit on the total of those replies.
 pub(crate) const LOGGED_READ_BYTES_MAX: usize = 256 << 10;

@@ -55,5 +55,9 @@ pub fn supports_command(name: &str) -> bool {
     let Some((_, spec)) = words.next().and_then(|command| COMMAND_TABLE.find(command)) else {
         return false;
     };
-    spec.options.subcommands.zip(words.next()).is_none_or(|(known, word)| known.contains(word))
+
+    match (spec.options.subcommands, words.next()) {
+        (Some(known), Some(subcommand)) => known.contains(subcommand),
+        _ => true,
+    }
 }

@@ -58,7 +58,9 @@ impl JsonReplies {
 
     pub(super) fn finish(mut self) -> Bytes {
         self.json.pop_if(|last| *last == b',');
-        self.json.extend(self.is_array.then_some(b']'));
+        if self.is_array {
+            self.json.push(b']');
+        }
         self.reservation.attach(self.json.into_boxed_slice().into())
     }
 
@@ -93,17 +95,19 @@ impl JsonReplies {
             | Reply::Set(items)
             | Reply::Map(items)
             | Reply::Push(items)
-            | Reply::Pairs(items) => {
-                self.write_all(b"[")?;
-                for (index, item) in items.into_iter().enumerate() {
-                    if index > 0 {
-                        self.write_all(b",")?;
-                    }
-                    self.write_value(item)?;
-                }
-                self.write_all(b"]")
-            }
+            | Reply::Pairs(items) => self.write_array(items),
         }
+    }
+
+    fn write_array(&mut self, items: Vec<Reply>) -> io::Result<()> {
+        self.write_all(b"[")?;
+        for (index, item) in items.into_iter().enumerate() {
+            if index > 0 {
+                self.write_all(b",")?;
+            }
+            self.write_value(item)?;
+        }
+        self.write_all(b"]")
     }
 
     // The encoder's buffer must stay out of the stack frames of the recursive `write_value`.

@@ -13,7 +13,6 @@ use kvstore_service::{
 
 use self::json_replies::JsonReplies;
 use crate::{
-    commands::COMMAND_TABLE,
     connection::{monitor_lines::monitor_writer, slow_runs, state::RespRequest},
     error::CommandError,
     execution::{
@@ -79,25 +78,15 @@ struct BatchExecution<'a> {
 
 impl BatchExecution<'_> {
     async fn execute_all(&mut self, errors: &BTreeMap<usize, String>) -> Result<(), CommandError> {
-        let further = self.unanswered.len().saturating_sub(1);
-        let (admitted, rejection) =
-            match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
-                Ok((_, admitted)) => (admitted, CommandError::from(RejectionReason::RateLimited)),
-                Err(error) => (0, error.into()),
-            };
-        let mut calls = Vec::with_capacity(self.unanswered.len());
-        for (index, request) in self.unanswered.iter().enumerate() {
-            calls.push(match errors.get(&index) {
-                Some(error) => Err(error.clone().into()),
-                None if index <= admitted => self.check(request),
-                None => Err(rejection.clone()),
-            });
-        }
+        let calls = self.admit_and_check(errors);
+
         if self.mode == RedisBatchMode::Transaction {
             let calls = calls.into_iter().collect::<Result<_, _>>()?;
             return self.execute(vec![Operation::Exec(calls, Vec::new())]).await;
         }
-        let (mut run, mut keys) = (Vec::new(), 0);
+
+        let mut run = Vec::new();
+        let mut keys = 0;
         for call in calls {
             let needed = match &call {
                 Ok(call) if call.spec.can_share_run() => {
@@ -120,6 +109,30 @@ impl BatchExecution<'_> {
         }
 
         self.execute(run).await
+    }
+
+    /// Returns the call of each command, or the error that the command gets instead.
+    fn admit_and_check(
+        &self,
+        errors: &BTreeMap<usize, String>,
+    ) -> Vec<Result<CommandCall, CommandError>> {
+        // The first command was admitted with the HTTP request.
+        let further = self.unanswered.len().saturating_sub(1);
+        let (admitted, rejection) =
+            match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
+                Ok((_, admitted)) => (admitted, CommandError::from(RejectionReason::RateLimited)),
+                Err(error) => (0, error.into()),
+            };
+
+        let mut calls = Vec::with_capacity(self.unanswered.len());
+        for (index, request) in self.unanswered.iter().enumerate() {
+            calls.push(match errors.get(&index) {
+                Some(error) => Err(error.clone().into()),
+                None if index <= admitted => self.check(request),
+                None => Err(rejection.clone()),
+            });
+        }
+        calls
     }
 
     /// Rejects a command that is invalid or needs a connection.
@@ -150,14 +163,20 @@ impl BatchExecution<'_> {
 
     /// Executes the next unanswered commands as one run.
     async fn execute(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
-        let Some(first) = self.unanswered.first().filter(|_| !operations.is_empty()) else {
+        if operations.is_empty() {
             return Ok(());
-        };
+        }
+        let Some(first) = self.unanswered.first() else { return Ok(()) };
+
         let count = operations.iter().flat_map(Operation::calls).count();
-        let (node, started, database) = (&self.server.node, Instant::now(), self.client.database);
         let requests = self.unanswered.get(..count).unwrap_or_default();
+        let database = self.client.database;
+
+        let started = Instant::now();
         let result = self.execute_run(operations).await;
         let elapsed = started.elapsed();
+
+        let node = &self.server.node;
         node.metrics.record_duration(first.table_index, elapsed);
         node.service
             .log_if_slow(elapsed, || slow_runs::describe("http", requests, &self.client, database));
@@ -167,19 +186,14 @@ impl BatchExecution<'_> {
     async fn execute_run(&mut self, operations: Vec<Operation>) -> Result<(), CommandError> {
         let node = &self.server.node;
         if node.monitors.is_active() {
-            let mut show = monitor_writer(node, self.client.peer, self.client.database);
-            for (request, call) in
-                self.unanswered.iter().zip(operations.iter().flat_map(Operation::calls))
-            {
-                show(request.argument(0), call);
-            }
+            self.show_to_monitors(&operations);
         }
 
         let is_bulk_delete =
             matches!(&*operations, [Operation::Command(call)] if call.deletes_in_batches());
-        let (client, operations) = (Arc::clone(&self.client), Operations::new(operations));
-        let mut executor = Executor::new(node, self.session, self.caller, client);
-        executor.schedule(operations);
+        let mut executor = Executor::new(node, self.session, self.caller, Arc::clone(&self.client));
+        executor.schedule(Operations::new(operations));
+
         while let Some(CommandResults { results, meter: _meter }) = executor.next(&|| false).await {
             for result in results {
                 match result {
@@ -197,6 +211,14 @@ impl BatchExecution<'_> {
 
         self.client = Arc::clone(&executor.client);
         Ok(())
+    }
+
+    fn show_to_monitors(&self, operations: &[Operation]) {
+        let mut show = monitor_writer(&self.server.node, self.client.peer, self.client.database);
+        let calls = operations.iter().flat_map(Operation::calls);
+        for (request, call) in self.unanswered.iter().zip(calls) {
+            show(request.argument(0), call);
+        }
     }
 
     /// Adds the next command's result to the response, or returns an error that fails the request.
@@ -227,13 +249,7 @@ impl BatchExecution<'_> {
 }
 
 fn requests_of(batch: &RedisBatch) -> Vec<RespRequest<'_>> {
-    let requests = batch.commands.iter().map(|argument_ranges| {
-        let name = argument_ranges.first().and_then(|name| batch.bytes.get(name.clone()));
-        let (index, spec) = name.and_then(|name| COMMAND_TABLE.find(name)).unzip();
-        let table_index = index.unwrap_or(COMMAND_TABLE.specs.len());
-        RespRequest { spec, table_index, bytes: &batch.bytes, argument_ranges }
-    });
-    requests.collect()
+    batch.commands.iter().map(|ranges| RespRequest::new(&batch.bytes, ranges)).collect()
 }
 
 /// Wraps an error whose own code would claim that nothing was applied.

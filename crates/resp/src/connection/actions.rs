@@ -22,33 +22,49 @@ impl RespConnection<'_> {
         caller: &Arc<Caller>,
         request: &RespRequest<'_>,
     ) -> io::Result<bool> {
-        use ConnectionAction::{
-            Discard, Exec, Monitor, Multi, Ping, Quit, Reset, Subscribe, Unsubscribe, Unwatch,
-            Watch,
-        };
-        let call = request.call().filter(|call| self.queue.is_none() || !call.spec.is_queued());
-        let Some((CommandCall { spec, arguments }, action)) = call.zip(request.action()) else {
+        use ConnectionAction::{Discard, Exec, Multi, Ping, Quit, Reset, Unwatch};
+        let Some(call) = request.call() else { return Ok(false) };
+        let Some(action) = request.action() else { return Ok(false) };
+        if self.queue.is_some() && call.spec.is_queued() {
             return Ok(false);
-        };
+        }
+
         if matches!(action, Ping | Reset | Quit) {
             self.add_barrier(Vec::new());
         }
         if matches!(action, Reset | Quit) {
             self.wait_for_barriers().await?;
         }
+
+        let is_subscriber_ping = self.is_resp2_subscriber() && call.arguments.len() < 2;
         if matches!(action, Multi | Exec | Discard | Unwatch)
-            || action == Ping && !(self.is_resp2_subscriber() && arguments.len() < 2)
+            || action == Ping && !is_subscriber_ping
         {
             return Ok(false);
         }
 
         self.show_to_monitors(std::slice::from_ref(request), self.client.database);
-        let results = match action {
+        let results = self.perform_action(session, caller, action, call).await;
+
+        let _paused = session.pause();
+        self.send_action_results(request, results).await?;
+        Ok(true)
+    }
+
+    async fn perform_action(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        action: ConnectionAction,
+        CommandCall { spec, arguments }: CommandCall,
+    ) -> Vec<CommandResult> {
+        use ConnectionAction::{Monitor, Ping, Reset, Subscribe, Unsubscribe, Watch};
+        match action {
             Subscribe(kind) => self
-                .subscribe(session, caller, (spec.name, kind), &arguments)
+                .subscribe(session, caller, spec.name, kind, &arguments)
                 .await
                 .unwrap_or_else(|error| vec![Err(error)]),
-            Unsubscribe(kind) => self.unsubscribe((spec.name, kind), arguments.into_vec()),
+            Unsubscribe(kind) => self.unsubscribe(spec.name, kind, arguments.into_vec()),
             Watch => vec![self.watch(session, &arguments).await],
             Monitor => vec![self.start_monitoring(session, caller)],
             Reset => vec![Ok(self.reset())],
@@ -56,12 +72,21 @@ impl RespConnection<'_> {
                 let message = Reply::Bulk(arguments.first().cloned().unwrap_or_default());
                 vec![Ok(Reply::Array(vec![Reply::bulk("pong"), message]))]
             }
+            // Only `QUIT` remains.
             _ => {
                 self.is_closing = true;
                 vec![Ok(Reply::OK)]
             }
-        };
-        let (mut results, _paused) = (results.into_iter(), session.pause());
+        }
+    }
+
+    /// Sends the first result as the command's reply, and the others as further confirmations.
+    async fn send_action_results(
+        &mut self,
+        request: &RespRequest<'_>,
+        results: Vec<CommandResult>,
+    ) -> io::Result<()> {
+        let mut results = results.into_iter();
         if let Some(result) = results.next() {
             self.send_result(request, result).await?;
         }
@@ -71,23 +96,23 @@ impl RespConnection<'_> {
                 self.socket.send(confirmation, self.client.version).await?;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     fn start_monitoring(&mut self, session: &Session<'_>, caller: &Arc<Caller>) -> CommandResult {
         if self.monitor.is_none() {
-            self.monitor = Some(Box::new(self.node.monitors.add(
-                session,
-                caller,
-                &self.node.shares.messages,
-            )?));
+            let monitor = self.node.monitors.add(session, caller, &self.node.shares.messages)?;
+            self.monitor = Some(Box::new(monitor));
         }
         Ok(Reply::OK)
     }
 
     fn reset(&mut self) -> Reply {
         self.unsubscribe_all();
-        (self.queue, self.watched, self.monitor) = (None, None, None);
+        self.queue = None;
+        self.watched = None;
+        self.monitor = None;
+
         let ClientSettings { id, peer, connected_at, .. } = *self.client;
         let activity = Arc::clone(&self.client.activity);
         self.client =

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use kvstore_net::DropReason;
 use kvstore_service::{
     Caller, Collection, ReadRequirement, RejectionReason, ResourceDemand, ServiceError, Session,
@@ -25,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     commands::streams::StreamRead,
     connection::state::{RespConnection, RespRequest},
+    data::databases::DatabaseNumber,
     error::CommandError,
     execution::{
         executor::Executor,
@@ -35,6 +37,7 @@ use crate::{
     node::{
         client_activity::Interruption,
         memory_shares::waiting_commands_full,
+        state::RespNode,
         wait_queues::{QueuedClient, WakeTurn},
     },
     protocol::reply::Reply,
@@ -53,9 +56,14 @@ pub(crate) struct BlockingCall {
     timeout: Option<Duration>,
 }
 
-/// Why a client has stopped waiting.
-enum WaitEnd<'a> {
+/// What a client does after it has waited for a change.
+enum NextStep<'a> {
     TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
+    End(WaitEnd),
+}
+
+/// Why a client has stopped waiting although its keys have not changed.
+enum WaitEnd {
     TimedOut,
     Stopping,
     /// The node cannot serve, so its clients must use another one.
@@ -67,7 +75,8 @@ enum WaitEnd<'a> {
 impl BlockingCall {
     /// Returns `None` if the command does not block, or has an error that its handler will report.
     pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
-        let (waits, call) = (request.spec?.options.waits?, request.call()?);
+        let waits = request.spec?.options.waits?;
+        let call = request.call()?;
         let (kind, timeout) = waits(&call.arguments)?;
         Some(Self { call, kind, timeout })
     }
@@ -106,20 +115,18 @@ impl RespConnection<'_> {
         caller: &Arc<Caller>,
         BlockingCall { mut call, kind, timeout }: BlockingCall,
     ) -> io::Result<Result<CommandResults, CommandError>> {
-        let (node, key_count) = (self.node, call.spec.key_names(&call.arguments).count());
+        let node = self.node;
+        let key_count = call.spec.key_names(&call.arguments).count();
         let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
         let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
             return Ok(Err(waiting_commands_full()));
         };
-        // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
-        let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
-        let keys = call.keys(self.client.database).take(awaited).map(|(key, _)| key);
-        let read = (call.spec.keys == KeyPositions::GroupStreams)
-            .then(|| StreamRead::parse(&call.arguments, true));
-        let group = read.and_then(|read| Some(read.ok()?.group?.0.clone()));
-        let mut queued = node.waiters.join(keys, kind, group);
+
+        let mut queued = join_wait_queues(node, &call, self.client.database, kind, key_count);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let (mut unadmitted, mut turn, mut permit) = (1, None, None);
+        let mut unadmitted = 1;
+        let mut turn = None;
+        let mut permit = None;
         // A cluster node that is cut off sees no pushes, so it reads once more before it reports
         // a timeout.
         let mut needs_last_attempt = node.service.is_replicated();
@@ -144,41 +151,59 @@ impl RespConnection<'_> {
             self.client.activity.set_blocked(true);
             queued.block(&node.service, found_nothing);
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
-                WaitEnd::TryAgain(next, granted) => (turn, permit) = (next, granted),
-                // A null reply would claim that the queue is empty.
-                WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
-                    break Err(self.close_or_reply(error)?);
+                NextStep::TryAgain(next_turn, next_permit) => {
+                    turn = next_turn;
+                    permit = next_permit;
                 }
-                // A command without a timeout never times out, so its client cannot handle null.
-                WaitEnd::Stopping if deadline.is_none() => {
-                    break Err(self.close_or_reply(RejectionReason::ShuttingDown.into())?);
+                NextStep::End(WaitEnd::TimedOut) if found_nothing && needs_last_attempt => {
+                    needs_last_attempt = false;
+                    turn = None;
+                    permit = queued.permit_attempt().await;
                 }
-                WaitEnd::Released => {
-                    let error = failure.unwrap_or_else(|| RejectionReason::NoLeader.into());
-                    break Err(self.close_or_reply(error)?);
-                }
-                WaitEnd::TimedOut if std::mem::take(&mut needs_last_attempt) => {
-                    (turn, permit) = (None, queued.permit_attempt().await)
-                }
-                WaitEnd::TimedOut | WaitEnd::Stopping => {
-                    break Ok(CommandResults::one(Ok(Reply::NullArray)));
-                }
-                WaitEnd::Unblocked => break Err(UNBLOCKED),
-                // A node that is cut off stops trusting its tokens.
-                WaitEnd::Revoked if node.service.is_out_of_service() => {
-                    break Err(self.close_or_reply(RejectionReason::TokensUnreadable.into())?);
-                }
-                WaitEnd::Revoked => {
-                    self.socket.report_drop(DropReason::TokenRevoked);
-                    self.is_closing = true;
-                    break Err(ServiceError::TokenRevoked.into());
-                }
+                NextStep::End(end) => break self.result_of_wait(end, failure, deadline)?,
             }
         };
 
         drop(queued);
         self.client.activity.set_blocked(false);
         Ok(result)
+    }
+
+    /// Returns the result of a command that gives up. `failure` is the error of its last attempt.
+    fn result_of_wait(
+        &mut self,
+        end: WaitEnd,
+        failure: Option<CommandError>,
+        deadline: Option<Instant>,
+    ) -> io::Result<Result<CommandResults, CommandError>> {
+        let error = match end {
+            // A null reply would claim that the queue is empty.
+            WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
+                self.close_or_reply(error)?
+            }
+            // A command without a timeout never times out, so its client cannot handle null.
+            WaitEnd::Stopping if deadline.is_none() => {
+                self.close_or_reply(RejectionReason::ShuttingDown.into())?
+            }
+            WaitEnd::TimedOut | WaitEnd::Stopping => {
+                return Ok(Ok(CommandResults::one(Ok(Reply::NullArray))));
+            }
+            WaitEnd::Released => {
+                let error = failure.unwrap_or_else(|| RejectionReason::NoLeader.into());
+                self.close_or_reply(error)?
+            }
+            WaitEnd::Unblocked => UNBLOCKED,
+            // A node that is cut off stops trusting its tokens.
+            WaitEnd::Revoked if self.node.service.is_out_of_service() => {
+                self.close_or_reply(RejectionReason::TokensUnreadable.into())?
+            }
+            WaitEnd::Revoked => {
+                self.socket.report_drop(DropReason::TokenRevoked);
+                self.is_closing = true;
+                ServiceError::TokenRevoked.into()
+            }
+        };
+        Ok(Err(error))
     }
 
     /// Closes the connection by failing, because workers reconnect after a close but exit on an
@@ -278,7 +303,7 @@ impl RespConnection<'_> {
         queued: &QueuedClient<'a>,
         found_nothing: bool,
         deadline: Option<Instant>,
-    ) -> io::Result<WaitEnd<'a>> {
+    ) -> io::Result<NextStep<'a>> {
         let timeout = async {
             match deadline {
                 Some(deadline) => sleep_until(deadline).await,
@@ -292,7 +317,7 @@ impl RespConnection<'_> {
                 sleep(BLOCKED_RETRY_INTERVAL).await;
                 None
             };
-            WaitEnd::TryAgain(turn, queued.permit_attempt().await)
+            NextStep::TryAgain(turn, queued.permit_attempt().await)
         };
 
         let revocation = caller.revocation();
@@ -310,21 +335,46 @@ impl RespConnection<'_> {
             Some(_) => Poll::Ready(WaitEnd::Unblocked),
             None => Poll::Pending,
         });
-        let end = tokio::select! {
+
+        let next = tokio::select! {
             biased;
             error = self.socket.disconnected(&self.node.shares.waiting_commands) => return Err(error),
-            () = revocation.cancelled() => WaitEnd::Revoked,
-            end = released => end,
-            end = unblocked => end,
-            () = timeout => WaitEnd::TimedOut,
-            end = change => end,
+            () = revocation.cancelled() => NextStep::End(WaitEnd::Revoked),
+            end = released => NextStep::End(end),
+            end = unblocked => NextStep::End(end),
+            () = timeout => NextStep::End(WaitEnd::TimedOut),
+            next = change => next,
         };
 
         if self.socket.stream.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(end)
+        Ok(next)
     }
+}
+
+/// Adds a client to the queues of the keys that its command waits for.
+fn join_wait_queues<'a>(
+    node: &'a RespNode,
+    call: &CommandCall,
+    database: DatabaseNumber,
+    kind: CollectionKind,
+    key_count: usize,
+) -> QueuedClient<'a> {
+    // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
+    let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
+    let keys = call.keys(database).take(awaited).map(|(key, _)| key);
+    node.waiters.join(keys, kind, consumer_group(call))
+}
+
+/// Returns the consumer group that an `XREADGROUP` names.
+fn consumer_group(call: &CommandCall) -> Option<Bytes> {
+    if call.spec.keys != KeyPositions::GroupStreams {
+        return None;
+    }
+
+    let (group, _consumer) = StreamRead::parse(&call.arguments, true).ok()?.group?;
+    Some(group.clone())
 }
 
 fn is_empty(results: &CommandResults) -> bool {

@@ -3,18 +3,36 @@
 
 use std::{io, sync::Arc};
 
+use bytes::Bytes;
 use kvstore_service::{Caller, Session};
 use kvstore_types::{CollectionKind, Item, Mutation, ValueParts};
 use smallvec::SmallVec;
 
 use crate::{
-    connection::state::{RespConnection, RespRequest},
+    connection::{
+        socket::RespSocket,
+        state::{RespConnection, RespRequest},
+    },
     error::CommandError,
     execution::operation::{Operation, Operations},
     handler::command::CommandResult,
     limits::SEND_BYTES,
-    protocol::reply::{Reply, write_value},
+    protocol::reply::{Reply, RespVersion, write_value},
 };
+
+/// The space that the output buffer reserves for each `GET` that has no reply yet.
+const TYPICAL_REPLY_BYTES: usize = 128;
+
+/// The progress of one read of several keys.
+#[derive(Default)]
+struct GetProgress {
+    /// The number of replies that have been written to the socket's buffer.
+    written: usize,
+    misses: usize,
+    /// The value at which the read stopped, because it is large or belongs to a collection.
+    unwritten: Option<Bytes>,
+    is_collection: bool,
+}
 
 impl RespConnection<'_> {
     /// Executes a run of `GET` commands, copying each value into the socket's buffer as it is
@@ -25,53 +43,46 @@ impl RespConnection<'_> {
         caller: &Arc<Caller>,
         requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
-        let (database, version, consistency) =
-            (self.client.database, self.client.version, self.client.consistency);
+        let database = self.client.database;
+        let version = self.client.version;
+        let consistency = self.client.consistency;
+
         let mut rest = requests;
         let mut keys_max = requests.len();
         while let Some(first) = rest.first() {
+            // A read ends before the first invalid key, which then gets its error separately.
             let together = rest.iter().take(keys_max);
             let mut key_strings = SmallVec::<[_; 2]>::with_capacity(together.len());
             key_strings.extend(together.map_while(|it| database.key_text(it.argument(1)).ok()));
             let keys: SmallVec<[&str; 2]> = key_strings.iter().map(AsRef::as_ref).collect();
-            let (mut written, mut misses) = (0, 0);
-            let mut large = None;
-            let mut is_collection = false;
-            let mut write_reply = |value: Option<&ValueParts>| {
-                is_collection =
-                    CollectionKind::of(value.and_then(|value| value.media_type.as_ref())).is_some();
-                let value = value.map(|value| &value.bytes);
-                if is_collection || value.is_some_and(|value| value.len() >= SEND_BYTES) {
-                    large = value.cloned();
-                    return false;
-                }
-                let output = self.socket.output_for((keys.len() - written) * 128);
-                write_value(output, value, version);
-                written += 1;
-                misses += usize::from(value.is_none());
-                output.len() < SEND_BYTES
+
+            let mut progress = GetProgress::default();
+            let read = if keys.is_empty() {
+                database.key_text(first.argument(1)).map(drop)
+            } else {
+                let visit = &mut |value: Option<&ValueParts>| {
+                    progress.write_reply(&mut self.socket, value, keys.len(), version)
+                };
+                session.read_each(&keys, consistency, visit).await.map_err(CommandError::from)
             };
-            let read = match keys.first() {
-                Some(_) => session
-                    .read_each(&keys, consistency, &mut write_reply)
-                    .await
-                    .map_err(CommandError::from),
-                None => database.key_text(first.argument(1)).map(drop),
-            };
-            let (completed, remaining) = rest.split_at(written.min(rest.len()));
+
+            let (completed, remaining) = rest.split_at(progress.written.min(rest.len()));
             self.record_replies(completed);
-            self.node.stats.count_lookups(written, misses);
+            self.node.stats.count_lookups(progress.written, progress.misses);
             rest = remaining;
-            if is_collection && let Some(request) = rest.split_off_first() {
-                let operations =
-                    Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
-                let requests = std::slice::from_ref(request);
-                Box::pin(self.execute(session, caller, operations, requests, &mut [None])).await?;
+
+            if progress.is_collection
+                && let Some(request) = rest.split_off_first()
+            {
+                Box::pin(self.get_with_executor(session, caller, request)).await?;
                 continue;
             }
-            let (result, count) = match (read, large) {
-                (Ok(()), None) if !self.socket.is_full() => continue,
-                (Ok(()), large) => (Ok(large.clone().into()), usize::from(large.is_some())),
+
+            let (result, count) = match (read, progress.unwritten) {
+                (Ok(()), Some(large)) => (Ok(Reply::Bulk(large)), 1),
+                // No request gets this result, but the buffer must be flushed.
+                (Ok(()), None) if self.socket.is_full() => (Ok(Reply::Null), 0),
+                (Ok(()), None) => continue,
                 // Any of the keys may have caused the error.
                 (Err(error), _) if keys.len() > 1 && error.may_succeed_individually() => {
                     keys_max = 1;
@@ -103,14 +114,16 @@ impl RespConnection<'_> {
         session: &Session<'_>,
         requests: &[RespRequest<'_>],
     ) -> Option<CommandResult> {
-        let (mut puts, mut arguments) = (Vec::with_capacity(requests.len()), Vec::new());
+        let mut puts = Vec::with_capacity(requests.len());
+        let mut arguments = Vec::new();
         let mut names = Vec::new();
         let now_ms = session.store_clock().as_micros() / 1_000;
 
         for request in requests {
             arguments.clear();
             arguments.extend(request.arguments());
-            request.spec?.options.puts?(&arguments, now_ms, &mut |name, value, ttl| {
+            let for_each_put = request.spec?.options.puts?;
+            for_each_put(&arguments, now_ms, &mut |name, value, ttl| {
                 let mutation = Mutation::Put { value: value.clone().into(), ttl };
                 if let Some(name) = self.client.database.name_for_write(name) {
                     names.push(name);
@@ -120,10 +133,52 @@ impl RespConnection<'_> {
                 Some(())
             })?;
         }
-        match session.put_all(puts, &names, requests.len() > 1).await {
-            Err(error) if requests.len() > 1 && error.may_succeed_in_parts() => None,
+
+        let is_pipeline = requests.len() > 1;
+        match session.put_all(puts, &names, is_pipeline).await {
+            Err(error) if is_pipeline && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
             Ok(is_done) => is_done.then_some(Ok(Reply::OK)),
         }
+    }
+
+    async fn get_with_executor(
+        &mut self,
+        session: &Session<'_>,
+        caller: &Arc<Caller>,
+        request: &RespRequest<'_>,
+    ) -> io::Result<()> {
+        let operations = Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
+        let requests = std::slice::from_ref(request);
+        self.execute(session, caller, operations, requests, &mut [None]).await
+    }
+}
+
+impl GetProgress {
+    /// Writes the reply for the next of `key_count` keys. Returns whether the read may continue.
+    #[inline]
+    fn write_reply(
+        &mut self,
+        socket: &mut RespSocket,
+        value: Option<&ValueParts>,
+        key_count: usize,
+        version: RespVersion,
+    ) -> bool {
+        let media_type = value.and_then(|value| value.media_type.as_ref());
+        self.is_collection = CollectionKind::of(media_type).is_some();
+        let bytes = value.map(|value| &value.bytes);
+        if self.is_collection || bytes.is_some_and(|bytes| bytes.len() >= SEND_BYTES) {
+            self.unwritten = bytes.cloned();
+            return false;
+        }
+
+        let output = socket.output_for((key_count - self.written) * TYPICAL_REPLY_BYTES);
+        write_value(output, bytes, version);
+
+        self.written += 1;
+        if bytes.is_none() {
+            self.misses += 1;
+        }
+        output.len() < SEND_BYTES
     }
 }

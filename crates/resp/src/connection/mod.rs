@@ -5,6 +5,7 @@ pub(crate) mod actions;
 pub(crate) mod barriers;
 pub(crate) mod blocking;
 pub(crate) mod fast_paths;
+mod iteration;
 pub(crate) mod monitor_lines;
 pub(crate) mod multi;
 pub(crate) mod pipeline;

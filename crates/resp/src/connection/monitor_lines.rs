@@ -49,10 +49,8 @@ impl RespConnection<'_> {
     /// Sends a limited number of lines, so that the connection's commands are not starved.
     pub(crate) async fn send_monitor_lines(&mut self) -> io::Result<()> {
         for _ in 0..ITERATION_COMMANDS_MAX {
-            let Some(Ok(line)) = self.monitor.as_mut().map(|monitor| monitor.lines.try_recv())
-            else {
-                break;
-            };
+            let Some(monitor) = &mut self.monitor else { break };
+            let Ok(line) = monitor.lines.try_recv() else { break };
             self.send_monitor_line(Some(line)).await?;
         }
         Ok(())
@@ -65,9 +63,10 @@ impl RespConnection<'_> {
             let Some(call) = request.call() else { continue };
 
             // As in Redis, the commands of a transaction appear when it runs.
-            if let Some(queue) = self.queue.as_ref().filter(|queue| {
-                request.action() == Some(ConnectionAction::Exec) && !queue.is_aborted
-            }) {
+            if request.action() == Some(ConnectionAction::Exec)
+                && let Some(queue) = &self.queue
+                && !queue.is_aborted
+            {
                 for queued in &queue.calls {
                     show(queued.spec.name.to_ascii_uppercase().as_bytes(), queued);
                 }
@@ -84,7 +83,8 @@ pub(crate) fn monitor_writer(
     peer: Option<SocketAddr>,
     mut database: DatabaseNumber,
 ) -> impl FnMut(&[u8], &CommandCall) {
-    let (monitors, micros) = (node.monitors.open(), node.service.store_clock().as_micros());
+    let monitors = node.monitors.open();
+    let micros = node.service.store_clock().as_micros();
     let time = format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     let peer = peer.map_or("?:0".into(), |peer| peer.to_string());
 
@@ -103,14 +103,13 @@ pub(crate) fn monitor_writer(
 /// command must name its keys or channels, and the token must be able to read all of them.
 fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber) -> bool {
     let CommandCall { spec, arguments } = call;
-    let may_read_channel = |name: &Bytes| {
-        parse_channel(name).is_ok_and(|channel| monitor.caller.may_read(channel.permission_key()))
-    };
     match (spec.kind, spec.options.action) {
         _ if monitor.reads_all_keys => !monitor.caller.is_revoked(),
-        _ if spec.has(CommandFlag::Publishes) => arguments.first().is_some_and(may_read_channel),
+        _ if spec.has(CommandFlag::Publishes) => {
+            arguments.first().is_some_and(|name| may_read_channel(monitor, name))
+        }
         (_, Some(ConnectionAction::Subscribe(kind))) if kind != SubscriptionKind::Pattern => {
-            arguments.iter().all(may_read_channel)
+            arguments.iter().all(|name| may_read_channel(monitor, name))
         }
         // These commands can use keys that they do not declare, or keys of another database.
         (CommandKind::Script | CommandKind::CrossDb, _) => false,
@@ -121,6 +120,10 @@ fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber
                     .all(|name| database.key(name).is_ok_and(|key| monitor.caller.may_read(&key)))
         }
     }
+}
+
+fn may_read_channel(monitor: &MonitorSender, name: &[u8]) -> bool {
+    parse_channel(name).is_ok_and(|channel| monitor.caller.may_read(channel.permission_key()))
 }
 
 /// Appends the quoted name and arguments of a command to the start of its line.

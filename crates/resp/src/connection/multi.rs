@@ -15,7 +15,7 @@ use crate::{
         command::{CommandCall, CommandResult},
         properties::{CommandKind, ConnectionAction},
     },
-    node::memory_shares::waiting_commands_full,
+    node::{memory_shares::waiting_commands_full, state::RespNode},
     protocol::reply::Reply,
 };
 
@@ -41,45 +41,16 @@ impl RespConnection<'_> {
     }
 
     /// Queues a command for `EXEC`.
-    pub(crate) fn enqueue(
-        &mut self,
-        CommandCall { spec, mut arguments }: CommandCall,
-        outlives_run: bool,
-    ) -> CommandResult {
-        if spec.kind == CommandKind::Mode {
+    pub(crate) fn enqueue(&mut self, call: CommandCall, outlives_run: bool) -> CommandResult {
+        if call.spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
         }
-        if let Some(queue) = self.queue.as_mut().filter(|queue| !queue.is_aborted) {
-            let bytes =
-                arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>()
-                    + ITEM_OVERHEAD_BYTES;
-            if queue.reservation.bytes() + bytes as u64
-                > self.node.service.limits().body_bytes_max as u64
-            {
-                return Err(CommandError::Limit(
-                    "the queued commands of the transaction exceed max_body_bytes",
-                ));
-            }
 
-            // A block that has arrived as a whole is an ordinary request.
-            if outlives_run && queue.calls.is_empty() {
-                queue.reservation = self.node.shares.waiting_commands.empty_reservation();
-            }
-            if !queue.reservation.grow(bytes as u64) {
-                return Err(if outlives_run {
-                    waiting_commands_full()
-                } else {
-                    RejectionReason::MemoryFull.into()
-                });
-            }
-            if outlives_run {
-                // Copy the arguments, because a slice would keep its whole receive buffer alive.
-                arguments
-                    .iter_mut()
-                    .for_each(|argument| *argument = Bytes::copy_from_slice(argument));
-            }
-            queue.needs.add_queued(spec, arguments.len() + 1);
-            queue.calls.push(CommandCall { spec, arguments });
+        if let Some(queue) = &mut self.queue
+            && !queue.is_aborted
+        {
+            queue.reserve(self.node, &call, outlives_run)?;
+            queue.push(call, outlives_run);
         }
         Ok(Reply::status("QUEUED"))
     }
@@ -87,7 +58,8 @@ impl RespConnection<'_> {
     /// Marks the transaction as aborted after a command between `MULTI` and `EXEC` was rejected.
     pub(crate) fn abort(&mut self) {
         if let Some(queue) = &mut self.queue {
-            (queue.calls, queue.is_aborted) = (Vec::new(), true);
+            queue.calls = Vec::new();
+            queue.is_aborted = true;
             let _ = queue.reservation.resize(0);
         }
     }
@@ -107,6 +79,7 @@ impl RespConnection<'_> {
 
         let database = self.client.database;
         let watched = self.watched();
+        // The flag stays set if any of the following steps fails.
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
 
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
@@ -131,8 +104,11 @@ impl RespConnection<'_> {
     pub(crate) fn take_block(&mut self) -> Result<Option<(Operation, Reservation)>, CommandError> {
         let TransactionQueue { calls, reservation, is_aborted, .. } =
             *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
-        let watched = self.watched.take().map(|watched| (watched.keys, watched.has_failed));
-        let (watched, watch_failed) = watched.unwrap_or_default();
+        let (watched, watch_failed) = match self.watched.take() {
+            Some(watched) => (watched.keys, watched.has_failed),
+            None => (Vec::new(), false),
+        };
+
         if is_aborted {
             return Err(CommandError::text(
                 "EXECABORT Transaction discarded because of previous errors.",
@@ -163,5 +139,48 @@ impl RespConnection<'_> {
             _ => {}
         }
         error
+    }
+}
+
+impl TransactionQueue {
+    /// Reserves the memory for one more command.
+    fn reserve(
+        &mut self,
+        node: &RespNode,
+        call: &CommandCall,
+        outlives_run: bool,
+    ) -> Result<(), CommandError> {
+        let sizes = call.arguments.iter().map(|argument| argument.len() + size_of::<Bytes>());
+        let bytes = (sizes.sum::<usize>() + ITEM_OVERHEAD_BYTES) as u64;
+        if self.reservation.bytes() + bytes > node.service.limits().body_bytes_max as u64 {
+            return Err(CommandError::Limit(
+                "the queued commands of the transaction exceed max_body_bytes",
+            ));
+        }
+
+        // A block that has arrived as a whole is an ordinary request.
+        if outlives_run && self.calls.is_empty() {
+            self.reservation = node.shares.waiting_commands.empty_reservation();
+        }
+
+        if self.reservation.grow(bytes) {
+            Ok(())
+        } else if outlives_run {
+            Err(waiting_commands_full())
+        } else {
+            Err(RejectionReason::MemoryFull.into())
+        }
+    }
+
+    fn push(&mut self, mut call: CommandCall, outlives_run: bool) {
+        if outlives_run {
+            // Copy the arguments, because a slice would keep its whole receive buffer alive.
+            for argument in &mut call.arguments {
+                *argument = Bytes::copy_from_slice(argument);
+            }
+        }
+
+        self.needs.add_queued(call.spec, call.arguments.len() + 1);
+        self.calls.push(call);
     }
 }

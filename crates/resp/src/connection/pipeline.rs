@@ -23,7 +23,7 @@ use crate::{
         command::{CommandCall, CommandResult},
         properties::{CommandFlag, ConnectionAction},
     },
-    node::client::ReplyMode,
+    node::client::{ClientSettings, ReplyMode},
     protocol::reply::Reply,
 };
 
@@ -32,11 +32,15 @@ impl RespConnection<'_> {
         &mut self,
         mut requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
-        while let Some(first) = requests.first().filter(|_| !self.is_closing) {
+        while let Some(first) = requests.first()
+            && !self.is_closing
+        {
             if self.must_wait_for_barriers(first) {
                 Box::pin(self.wait_for_barriers()).await?;
             }
-            let (started, database) = (Instant::now(), self.client.database);
+
+            let started = Instant::now();
+            let database = self.client.database;
             self.client.activity.start_command(first.name(), started);
             let run = self.execute_run(first, requests).await?;
 
@@ -47,11 +51,10 @@ impl RespConnection<'_> {
 
             // The time that a client chooses to wait is not latency.
             if BlockingCall::parse(first).is_none() {
-                let node = self.node;
                 let elapsed = started.elapsed();
                 let timed_index = run.first_use_of_store.unwrap_or(first.table_index);
-                node.metrics.record_duration(timed_index, elapsed);
-                node.service.log_if_slow(elapsed, || {
+                self.node.metrics.record_duration(timed_index, elapsed);
+                self.node.service.log_if_slow(elapsed, || {
                     slow_runs::describe("redis", done, &self.client, database)
                 });
             }
@@ -80,13 +83,12 @@ impl RespConnection<'_> {
             let CommandResults { results, meter: _meter } =
                 executor.next(&|| stream.is_closed_by_peer()).await.unwrap_or_default();
             self.pipeline.has_new_writes |= executor.may_have_written;
-            if !Arc::ptr_eq(&self.client, &executor.client) {
-                self.client = Arc::clone(&executor.client);
-                self.register();
-            }
+            self.adopt_settings(&executor.client);
+
             let is_finished = results.is_empty();
             let mut results = results.into_iter();
-            while let Some((request, ready)) = requests.first().zip(replies.first_mut())
+            while let Some(request) = requests.first()
+                && let Some(ready) = replies.first_mut()
                 && let Some(result) = ready.take().or_else(|| results.next())
             {
                 requests.split_off_first();
@@ -114,29 +116,41 @@ impl RespConnection<'_> {
         }
     }
 
+    /// Makes the settings that the executed commands have changed those of the connection.
+    #[inline]
+    fn adopt_settings(&mut self, client: &Arc<ClientSettings>) {
+        if !Arc::ptr_eq(&self.client, client) {
+            self.client = Arc::clone(client);
+            self.register();
+        }
+    }
+
     /// Executes or rejects the run that starts with `first`, and returns it.
     async fn execute_run(
         &mut self,
         first: &RespRequest<'_>,
         requests: &[RespRequest<'_>],
     ) -> io::Result<CommandRun> {
-        let (node, only_first) = (self.node, std::slice::from_ref(first));
+        let node = self.node;
+        let only_first = std::slice::from_ref(first);
         let is_rejected = self.rejects_commands();
-        let mut run = self.next_run(if is_rejected { only_first } else { requests }, usize::MAX);
+        let candidates = if is_rejected { only_first } else { requests };
+        let mut run = self.next_run(candidates, usize::MAX);
+
         let error = loop {
             let error = match self.authorize(first, run.len) {
                 // Libraries do not expect `MULTI` or `PING` to fail.
                 _ if is_rejected && run.first_use_of_store.is_some() => {
                     RejectionReason::NodeBehind.into()
                 }
-                Ok(caller)
-                    if self.queue.is_none()
-                        && let Some(call) = BlockingCall::parse(first) =>
-                {
+                Err(error) => error,
+                Ok(caller) if let Some(call) = self.blocking_call(first) => {
                     self.show_to_monitors(only_first, self.client.database);
-                    return Box::pin(self.block(&caller, first, call)).await.map(|()| run);
+                    Box::pin(self.block(&caller, first, call)).await?;
+                    return Ok(run);
                 }
                 Ok(caller) => match node.service.enter_group(&caller, run.metered, run.demand()) {
+                    Err(error) => error.into(),
                     Ok((session, admitted)) => {
                         if admitted < run.metered {
                             run = self.next_run(requests, admitted);
@@ -146,20 +160,26 @@ impl RespConnection<'_> {
                         self.dispatch(&session, &caller, &run, requests).await?;
                         return Ok(run);
                     }
-                    Err(error) => error.into(),
                 },
-                Err(error) => error,
             };
 
             // A command that does not use the store must not fail because of the ones after it.
-            let rejected = std::mem::replace(&mut run, self.next_run(only_first, usize::MAX));
-            if rejected.len == 1 || run.first_use_of_store.is_some() {
+            let was_alone = run.len == 1;
+            run = self.next_run(only_first, usize::MAX);
+            if was_alone || run.first_use_of_store.is_some() {
                 break error;
             }
         };
 
         let error = self.reject(first, error);
-        Box::pin(self.send_result(first, Err(error))).await.map(|()| run)
+        Box::pin(self.send_result(first, Err(error))).await?;
+        Ok(run)
+    }
+
+    /// Returns the request as a blocking call. A command in a `MULTI` block never blocks.
+    #[inline]
+    fn blocking_call(&self, request: &RespRequest<'_>) -> Option<BlockingCall> {
+        if self.queue.is_some() { None } else { BlockingCall::parse(request) }
     }
 
     /// Checks the first command of a run, and returns the run's caller.
@@ -191,6 +211,7 @@ impl RespConnection<'_> {
         Ok(caller)
     }
 
+    /// Executes an admitted run, on a fast path if there is one.
     async fn dispatch(
         &mut self,
         session: &Session<'_>,
@@ -228,7 +249,8 @@ impl RespConnection<'_> {
             RunPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
         let mut ready = SmallVec::<[_; 4]>::with_capacity(run.len);
         for (index, request) in requests.iter().enumerate() {
-            ready.push(self.plan(&mut plan, request, index >= run.through_last_exec).transpose());
+            let outlives_run = index >= run.through_last_exec;
+            ready.push(self.plan(&mut plan, request, outlives_run).transpose());
         }
 
         self.execute(session, caller, Operations::new(plan.operations), requests, &mut ready).await
@@ -246,7 +268,11 @@ impl RespConnection<'_> {
         let call = CommandCall { spec, arguments: request.arguments().collect() };
 
         if self.queue.is_some() && spec.is_queued() {
-            return self.enqueue(call, outlives_run).inspect_err(|_| self.abort()).map(Some);
+            let queued = self.enqueue(call, outlives_run);
+            if queued.is_err() {
+                self.abort();
+            }
+            return queued.map(Some);
         }
 
         self.show_to_monitors(std::slice::from_ref(request), plan.database);
@@ -274,6 +300,7 @@ impl RespConnection<'_> {
     }
 }
 
+/// The work that a run leaves to the executor.
 struct RunPlan {
     operations: SmallVec<[Operation; 1]>,
     /// The memory of the commands in `MULTI` blocks.

@@ -42,7 +42,9 @@ impl PipelineTracker {
     /// Records that input has arrived. If `may_be_new` is false, it continues the pipeline even
     /// after a pause.
     pub(crate) fn receive(&mut self, may_be_new: bool) {
-        self.has_earlier_writes &= !(may_be_new && self.has_ended());
+        if may_be_new && self.has_ended() {
+            self.has_earlier_writes = false;
+        }
         self.answered_at = None;
     }
 
@@ -59,7 +61,8 @@ impl PipelineTracker {
     pub(crate) fn finish(&mut self, has_more_input: bool) {
         self.is_overlapping = has_more_input;
         if !has_more_input && self.may_have_written() {
-            (self.has_earlier_writes, self.has_new_writes) = (true, false);
+            self.has_earlier_writes = true;
+            self.has_new_writes = false;
             self.answered_at = Some(Instant::now());
         }
     }

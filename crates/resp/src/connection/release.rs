@@ -28,11 +28,12 @@ use crate::{
 impl RespConnection<'_> {
     /// Returns whether the connection must close before it runs further commands.
     pub(crate) fn must_close(&mut self, closer: &ConnectionCloser) -> bool {
-        if closer.is_draining() || self.rejects_commands() {
-            let since = self.release.since.get_or_insert_with(Instant::now);
-            return !self.pipeline.may_have_written() || since.elapsed() >= RELEASE_TIMEOUT;
+        if !closer.is_draining() && !self.rejects_commands() {
+            return false;
         }
-        false
+
+        let since = self.release.since.get_or_insert_with(Instant::now);
+        !self.pipeline.may_have_written() || since.elapsed() >= RELEASE_TIMEOUT
     }
 
     /// Reports that the connection is closed because the node cannot serve, unless it is stopping.

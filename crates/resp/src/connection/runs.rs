@@ -47,10 +47,21 @@ impl CommandRun {
         ResourceDemand::Entries { bytes: bytes as u64 }
     }
 
+    /// Returns whether a further command can join the run.
+    const fn has_room_for(&self, needs: RunNeeds) -> bool {
+        !needs.is_separate_run && self.keys + needs.keys <= RUN_KEYS_MAX
+    }
+
+    /// Counts a command that is executed in this run, rather than queued.
     fn add_executed(&mut self, request: &RespRequest<'_>, spec: &CommandSpec, keys: usize) {
         self.keys += keys;
-        self.gets += usize::from(spec.kind == CommandKind::Get);
-        self.puts += usize::from(spec.options.puts.is_some());
+        if spec.kind == CommandKind::Get {
+            self.gets += 1;
+        }
+        if spec.options.puts.is_some() {
+            self.puts += 1;
+        }
+
         if spec.uses_store() {
             self.first_use_of_store.get_or_insert(request.table_index);
         }
@@ -71,50 +82,29 @@ impl RespConnection<'_> {
     /// Returns the next run, which has at least one command and at most `metered_max` that count
     /// toward the rate limit.
     pub(crate) fn next_run(&self, requests: &[RespRequest<'_>], metered_max: usize) -> CommandRun {
-        use ConnectionAction::{Discard, Exec, Multi, Unwatch};
-        let (mut run, mut block) =
-            (CommandRun::default(), self.queue.as_ref().map(|queue| queue.needs));
-        let mut watched = self.watched.as_ref().map_or(0, |watched| watched.keys.len());
+        let mut run = CommandRun::default();
+        let mut preview = ConnectionPreview::of(self);
+
         for request in requests {
-            let (Ok(spec), arguments) = (request.checked_spec(), request.argument_ranges.len())
-            else {
+            let Ok(spec) = request.checked_spec() else {
                 // Even an invalid `EXEC` ends its block.
-                block.take_if(|_| request.action() == Some(Exec));
+                if request.action() == Some(ConnectionAction::Exec) {
+                    preview.block = None;
+                }
                 run.len += 1;
                 continue;
             };
-            let is_queued = block.is_some() && spec.is_queued();
-            let needs = match spec.options.action {
-                _ if is_queued => {
-                    block.get_or_insert_default().add_queued(spec, arguments);
-                    RunNeeds::default()
-                }
-                Some(Exec) if let Some(block) = block.take() => {
-                    RunNeeds { keys: block.keys + std::mem::take(&mut watched), ..block }
-                }
-                Some(action @ (Multi | Discard | Exec | Unwatch)) => {
-                    block = (action == Multi).then(|| block.unwrap_or_default());
-                    RunNeeds::default()
-                }
-                // The reply to a subscriber's `PING` must follow the messages before it.
-                Some(_) if self.subscriptions.is_some() => {
-                    RunNeeds { keys: 0, is_separate_run: true }
-                }
-                _ => RunNeeds {
-                    keys: spec.keys_max(arguments),
-                    is_separate_run: !spec.can_share_run(),
-                },
-            };
-            let metered = run.metered
-                + usize::from(!spec.has(CommandFlag::Unmetered) && !spec.has(CommandFlag::NoAuth));
-            if run.len > 0
-                && (needs.is_separate_run
-                    || run.keys + needs.keys > RUN_KEYS_MAX
-                    || metered > metered_max)
-            {
+
+            let is_queued = preview.block.is_some() && spec.is_queued();
+            let needs = preview.advance(spec, request.argument_ranges.len());
+            let is_metered = !spec.has(CommandFlag::Unmetered) && !spec.has(CommandFlag::NoAuth);
+            let metered = if is_metered { run.metered + 1 } else { run.metered };
+            if run.len > 0 && (!run.has_room_for(needs) || metered > metered_max) {
                 break;
             }
-            (run.len, run.metered) = (run.len + 1, metered);
+
+            run.len += 1;
+            run.metered = metered;
             if !is_queued {
                 run.add_executed(request, spec, needs.keys);
             }
@@ -125,5 +115,56 @@ impl RespConnection<'_> {
         }
 
         run
+    }
+}
+
+/// The state that a connection will have after the commands that have been examined so far.
+struct ConnectionPreview {
+    /// The requirements of the open `MULTI` block.
+    block: Option<RunNeeds>,
+    watched_keys: usize,
+    is_subscriber: bool,
+}
+
+impl ConnectionPreview {
+    fn of(connection: &RespConnection<'_>) -> Self {
+        Self {
+            block: connection.queue.as_ref().map(|queue| queue.needs),
+            watched_keys: connection.watched.as_ref().map_or(0, |watched| watched.keys.len()),
+            is_subscriber: connection.subscriptions.is_some(),
+        }
+    }
+
+    /// Moves past a command, and returns the requirements that it places on its run.
+    #[inline]
+    fn advance(&mut self, spec: &CommandSpec, arguments: usize) -> RunNeeds {
+        use ConnectionAction::{Discard, Exec, Multi, Unwatch};
+        if let Some(block) = &mut self.block
+            && spec.is_queued()
+        {
+            block.add_queued(spec, arguments);
+            return RunNeeds::default();
+        }
+
+        match spec.options.action {
+            Some(Multi) => {
+                self.block.get_or_insert_default();
+                RunNeeds::default()
+            }
+            Some(Exec) if let Some(block) = self.block => {
+                self.block = None;
+                let watched_keys = std::mem::take(&mut self.watched_keys);
+                RunNeeds { keys: block.keys + watched_keys, ..block }
+            }
+            Some(Discard | Exec | Unwatch) => {
+                self.block = None;
+                RunNeeds::default()
+            }
+            // The reply to a subscriber's `PING` must follow the messages before it.
+            Some(_) if self.is_subscriber => RunNeeds { keys: 0, is_separate_run: true },
+            _ => {
+                RunNeeds { keys: spec.keys_max(arguments), is_separate_run: !spec.can_share_run() }
+            }
+        }
     }
 }

@@ -17,25 +17,20 @@ use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit, DropReason,
     ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
-use kvstore_service::{CallerCache, RejectionReason, long_work};
-use smallvec::SmallVec;
+use kvstore_service::{CallerCache, RejectionReason};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    commands::COMMAND_TABLE,
     connection::{
         pipeline_tracker::PipelineTracker,
         socket::RespSocket,
-        state::{Release, RespConnection, RespRequest},
+        state::{Release, RespConnection},
     },
     error::CommandError,
-    limits::{
-        ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, COMMAND_TIMEOUT,
-        ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX, PIPELINE_PAUSE,
-    },
+    limits::{COMMAND_TIMEOUT, PIPELINE_PAUSE},
     node::client::ClientSettings,
-    protocol::parse::{CommandLimits, ProtocolError, RespParser},
+    protocol::parse::RespParser,
     server::RespServer,
 };
 
@@ -182,11 +177,8 @@ impl RespConnection<'_> {
             let mut parser = RespParser::default();
 
             while !self.is_closing && !self.must_close(closer) {
-                if self.socket.input.is_empty()
-                    && self.subscriptions.is_none()
-                    && self.monitor.is_none()
-                {
-                    if self.queue.is_none() && self.watched.is_none() && !self.client.no_evict {
+                if self.socket.input.is_empty() && !self.receives_pushes() {
+                    if self.may_be_evicted() {
                         tracker.state.mark_idle();
                     }
                     poll_fn(|cx| self.poll_receive(cx, closer)).await?;
@@ -209,8 +201,12 @@ impl RespConnection<'_> {
                     }
                     result => result?,
                 };
-                self.incomplete_since = (!made_progress && !self.socket.input.is_empty())
-                    .then(|| self.incomplete_since.unwrap_or_else(Instant::now));
+
+                if made_progress || self.socket.input.is_empty() {
+                    self.incomplete_since = None;
+                } else {
+                    self.incomplete_since.get_or_insert_with(Instant::now);
+                }
             }
 
             if self.release.is_rejecting {
@@ -218,6 +214,15 @@ impl RespConnection<'_> {
             }
             Box::pin(self.socket.finish()).await
         }
+    }
+
+    /// Returns whether the server sends messages or monitor lines without being asked.
+    const fn receives_pushes(&self) -> bool {
+        self.subscriptions.is_some() || self.monitor.is_some()
+    }
+
+    fn may_be_evicted(&self) -> bool {
+        self.queue.is_none() && self.watched.is_none() && !self.client.no_evict
     }
 
     /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message
@@ -277,148 +282,6 @@ impl RespConnection<'_> {
             }
             Ok(Some(line)) => self.send_monitor_line(line).await,
             result => result.map(drop),
-        }
-    }
-
-    /// Runs one iteration of the main loop, which executes the fully received commands up to the
-    /// per-iteration limits. Returns `false` if there was no complete command.
-    async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
-        let (node, body_bytes) = (self.node, self.node.service.limits().body_bytes_max);
-        // An unauthenticated connection runs one command per iteration, because that command may be
-        // the `AUTH` that allows the next one to be large.
-        let (bounds, commands_max) = if self.has_token() {
-            self.socket.set_authenticated(node.service.budget(), &node.reply_budget, body_bytes);
-            (CommandLimits { arguments: ARGUMENTS_MAX, bytes: body_bytes }, ITERATION_COMMANDS_MAX)
-        } else {
-            let arguments = ANONYMOUS_ARGUMENTS_MAX;
-            let bytes = ANONYMOUS_COMMAND_BYTES_MAX;
-            (CommandLimits { arguments, bytes }, 1)
-        };
-        if !self.socket.input.is_empty() {
-            self.pipeline.receive(self.release.since.is_none());
-        }
-        let has_backlog = self.socket.input.len() >= ITERATION_BYTES_MAX;
-        let estimate = (self.socket.input.len() / 32).min(commands_max) + 1;
-        let mut argument_ranges = SmallVec::with_capacity(estimate * 3);
-        let mut ends = SmallVec::<[_; 4]>::with_capacity(estimate);
-        let mut parsed = 0;
-        let mut protocol_error = None;
-        while ends.len() < commands_max && parsed < self.socket.input.len().min(ITERATION_BYTES_MAX)
-        {
-            match parser.next(&mut self.socket.input, parsed, bounds, &mut argument_ranges) {
-                Ok(Some(end)) => parsed = end,
-                unparsed => {
-                    protocol_error = unparsed.err();
-                    break;
-                }
-            }
-            ends.push(argument_ranges.len());
-        }
-        // If no command is complete yet, leave the input buffer as it is. It is still growing, and
-        // splitting it would force a copy.
-        let bytes = if parsed > 0 {
-            self.socket.input.split_to(parsed).freeze()
-        } else {
-            bytes::Bytes::new()
-        };
-        let mut requests = SmallVec::<[_; 4]>::with_capacity(ends.len());
-        let mut start = 0;
-        for end in ends {
-            let argument_ranges =
-                argument_ranges.get(std::mem::replace(&mut start, end)..end).unwrap_or_default();
-            let Some(name) = argument_ranges.first().and_then(|name| bytes.get(name.clone()))
-            else {
-                continue;
-            };
-            let (table_index, spec) = COMMAND_TABLE.find(name).unzip();
-            let table_index = table_index.unwrap_or(COMMAND_TABLE.specs.len());
-            requests.push(RespRequest { spec, table_index, bytes: &bytes, argument_ranges });
-        }
-        if parsed > 0 {
-            self.pipeline.start(requests.len() == 1 && self.socket.input.is_empty());
-        }
-        if argument_ranges.len() < 2 * long_work::ITEMS_MIN || parsed <= ITERATION_BYTES_MAX {
-            self.execute_pipeline(&requests).await?;
-        } else {
-            Box::pin(long_work::run(|| true, self.execute_pipeline(&requests))).await?;
-        }
-        if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
-            self.extend_release();
-        }
-        self.socket.set_subscriber(self.mailbox());
-        let has_unsubscribed =
-            self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
-        if node.channels.cluster.is_some()
-            && (has_unsubscribed || requests.iter().any(RespRequest::changes_subscriptions))
-        {
-            Box::pin(self.wait_for_other_nodes()).await;
-        }
-        if self.subscriptions.is_some() {
-            Box::pin(self.deliver()).await?;
-        }
-        if self.monitor.is_some() {
-            Box::pin(self.send_monitor_lines()).await?;
-        }
-        match protocol_error.inspect(|error| self.report_protocol_error(error)) {
-            Some(
-                ProtocolError::Malformed(text)
-                | ProtocolError::TooManyArguments(text)
-                | ProtocolError::TooLarge(text),
-            ) if !self.is_closing => Box::pin(self.close_with_error(text.into())).await?,
-            Some(_) => self.is_closing = true,
-            None => {}
-        }
-
-        let queued_commands = self.queue.as_ref().map(|queue| queue.calls.len());
-        self.client.activity.set_modes(self.monitor.is_some(), queued_commands);
-
-        // The input buffer can be reused only if nothing refers to it.
-        drop(requests);
-        drop(bytes);
-        self.end_iteration(parsed > 0).await?;
-        self.socket.set_subscriber(None);
-        Ok(parsed > 0)
-    }
-
-    /// Sends the remaining replies, and notes whether the client was waiting for them.
-    async fn end_iteration(&mut self, has_run_commands: bool) -> io::Result<()> {
-        if self.may_be_last_reply() {
-            Box::pin(self.close_with_last_reply()).await;
-        } else if has_run_commands
-            && self.pipeline.may_have_written()
-            && self.socket.input.is_empty()
-        {
-            // An error can be ignored here, because it recurs at the next read.
-            let _ = poll_fn(|cx| Poll::Ready(self.socket.poll_receive(cx))).await;
-        }
-        self.socket.end_iteration().await?;
-        if has_run_commands {
-            self.pipeline.finish(!self.socket.input.is_empty());
-        }
-        Ok(())
-    }
-
-    /// Sends the reply for an error that makes the remaining input unusable, discards that input
-    /// and marks the connection for closing.
-    async fn close_with_error(&mut self, error: CommandError) -> io::Result<()> {
-        self.is_closing = true;
-        self.socket.input.clear();
-        self.wait_for_barriers().await?;
-        self.socket.send(error.into_reply(), self.client.version).await
-    }
-
-    fn report_protocol_error(&self, error: &ProtocolError) {
-        self.socket.report_drop(DropReason::ProtocolError);
-        match error {
-            // A client that has not authenticated has lower limits, which no setting raises.
-            _ if !self.socket.is_authenticated() => {}
-            ProtocolError::TooLarge(text) => {
-                kvstore_service::log_setting_once("--max-body-bytes", text)
-            }
-            ProtocolError::TooManyArguments(text) => {
-                kvstore_service::log_limit_once("arguments", text)
-            }
-            _ => {}
         }
     }
 }

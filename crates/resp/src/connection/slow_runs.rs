@@ -18,23 +18,13 @@ pub(crate) fn describe(
     client: &ClientSettings,
     first_database: DatabaseNumber,
 ) -> SlowRequest {
-    let suspect =
-        requests.iter().enumerate().min_by_key(|(_, request)| match request.valid_spec() {
-            Some(spec) if spec.kind == CommandKind::Script => 0,
-            Some(spec) if spec.keys != KeyPositions::None => {
-                1 + u8::from(spec.kind == CommandKind::Get)
-            }
-            Some(spec) if spec.uses_store() => 3,
-            _ => 4,
-        });
+    let suspect = requests.iter().enumerate().min_by_key(|(_, request)| slowness_rank(request));
     let (index, suspect) = suspect.unzip();
 
     let earlier = requests.iter().take(index.unwrap_or(0)).filter_map(RespRequest::call);
     let database = earlier.fold(first_database, |database, call| call.database_after(database));
-    let key = suspect.and_then(RespRequest::call).and_then(|call| {
-        let name = call.spec.key_names(&call.arguments).next()?;
-        Some(database.key_text(name).ok()?.into_owned())
-    });
+    let key = suspect.and_then(|request| first_key(request, database));
+
     SlowRequest {
         protocol,
         operation: suspect.map_or("unknown", RespRequest::name),
@@ -44,4 +34,21 @@ pub(crate) fn describe(
         token: if client.user.is_empty() { "-" } else { &client.user }.into(),
         commands: requests.len(),
     }
+}
+
+/// Returns a lower rank for a command that is more likely to be slow.
+fn slowness_rank(request: &RespRequest<'_>) -> u8 {
+    match request.valid_spec() {
+        Some(spec) if spec.kind == CommandKind::Script => 0,
+        Some(spec) if spec.keys != KeyPositions::None && spec.kind != CommandKind::Get => 1,
+        Some(spec) if spec.keys != KeyPositions::None => 2,
+        Some(spec) if spec.uses_store() => 3,
+        _ => 4,
+    }
+}
+
+fn first_key(request: &RespRequest<'_>, database: DatabaseNumber) -> Option<String> {
+    let call = request.call()?;
+    let name = call.spec.key_names(&call.arguments).next()?;
+    Some(database.key_text(name).ok()?.into_owned())
 }

@@ -33,6 +33,9 @@ use crate::{
 /// it grows, and a value is copied once on its way to the disk.
 const MEMORY_FACTOR: u64 = 2;
 
+/// The factor by which parsed commands may be larger than their encoding.
+const PARSED_SIZE_FACTOR: usize = 4;
+
 thread_local! {
     // A connection needs its input until its writes are durable, but its output only briefly.
     static SPARE_INPUTS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
@@ -95,9 +98,10 @@ impl RespSocket {
         read_ahead_bytes: usize,
     ) {
         if self.read_ahead_bytes != read_ahead_bytes {
-            (self.reservation, self.read_ahead_bytes) =
-                (budget.empty_reservation(), read_ahead_bytes);
-            (self.backlog_budget, self.reply_budget) = (Some(budget.clone()), reply_budget.clone());
+            self.reservation = budget.empty_reservation();
+            self.read_ahead_bytes = read_ahead_bytes;
+            self.backlog_budget = Some(budget.clone());
+            self.reply_budget = reply_budget.clone();
         }
     }
 
@@ -152,7 +156,8 @@ impl RespSocket {
     /// Receives more input, up to the limit of one iteration. Fails with `OutOfMemory` if the
     /// budget is exhausted, and with `UnexpectedEof` at the end of the stream.
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let (before, mut read) = (self.input.len(), ready!(self.poll_read(cx))?);
+        let before = self.input.len();
+        let mut read = ready!(self.poll_read(cx))?;
         while read == RECEIVE_BYTES && self.input.len() - before < ITERATION_BYTES_MAX {
             // An error can be ignored here, because it recurs after the received commands have been
             // processed.
@@ -172,35 +177,41 @@ impl RespSocket {
         let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
         let mut buffer = ReadBuf::uninit(&mut space);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
-        if self.input.capacity() == 0
-            && self.received == 0
-            && buffer.filled().len() <= SPARE_INPUT_BYTES
-        {
+        let received = buffer.filled();
+
+        let has_no_buffer = self.input.capacity() == 0 && self.received == 0;
+        if has_no_buffer && received.len() <= SPARE_INPUT_BYTES {
             let spare = SPARE_INPUTS.with_borrow_mut(Vec::pop);
             self.input = spare.unwrap_or_else(|| BytesMut::with_capacity(SPARE_INPUT_BYTES));
         }
-        self.input.extend_from_slice(buffer.filled());
-        RECEIVED_BYTES.fetch_add(buffer.filled().len() as u64, Ordering::Relaxed);
-        self.received += buffer.filled().len();
-        Poll::Ready(if buffer.filled().is_empty() {
-            Err(io::ErrorKind::UnexpectedEof.into())
-        } else {
-            Ok(buffer.filled().len())
-        })
+
+        self.input.extend_from_slice(received);
+        RECEIVED_BYTES.fetch_add(received.len() as u64, Ordering::Relaxed);
+        self.received += received.len();
+
+        if received.is_empty() {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        }
+        Poll::Ready(Ok(received.len()))
     }
 
     /// Flushes the remaining output of an iteration and frees its buffers.
     pub(crate) async fn end_iteration(&mut self) -> io::Result<()> {
         self.flush().await?;
+        self.shrink_input();
+        Ok(())
+    }
+
+    /// Frees the memory of the input that has been processed.
+    #[inline]
+    fn shrink_input(&mut self) {
         if self.input.len() <= RECEIVE_BYTES {
             // Copy the remaining input, because it would keep a large buffer alive.
             let mut used = std::mem::take(&mut self.input);
             if !used.is_empty() {
                 self.input.extend_from_slice(&used);
             } else if self.received <= SPARE_INPUT_BYTES && used.try_reclaim(SPARE_INPUT_BYTES) {
-                SPARE_INPUTS.with_borrow_mut(|spare| {
-                    spare.extend((spare.len() < SPARE_INPUTS_MAX).then_some(used))
-                });
+                keep_as_spare_input(used);
             }
 
             self.received = self.input.len();
@@ -212,7 +223,6 @@ impl RespSocket {
             let needed = self.received as u64 * MEMORY_FACTOR;
             let _ = self.reservation.resize(self.reservation.bytes().min(needed));
         }
-        Ok(())
     }
 
     /// Sends the final replies.
@@ -283,15 +293,27 @@ impl RespSocket {
             }
 
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
-            self.output_for(SEND_BYTES);
-            next = innermost.find(|element| match element {
-                Reply::Bulk(bytes) if self.output.len() + bytes.len() < SEND_BYTES => {
-                    write_value(&mut self.output, Some(bytes), version);
-                    false
-                }
-                _ => true,
-            });
+            next = self.buffer_bulk_strings(innermost, version);
         }
+    }
+
+    /// Appends elements to the output buffer as long as they are bulk strings that fit. Returns the
+    /// first element that is not.
+    fn buffer_bulk_strings(
+        &mut self,
+        elements: &mut impl Iterator<Item = Reply>,
+        version: RespVersion,
+    ) -> Option<Reply> {
+        let output = self.output_for(SEND_BYTES);
+        for element in elements {
+            match &element {
+                Reply::Bulk(bytes) if output.len() + bytes.len() < SEND_BYTES => {
+                    write_value(output, Some(bytes), version);
+                }
+                _ => return Some(element),
+            }
+        }
+        None
     }
 
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
@@ -314,27 +336,24 @@ impl RespSocket {
 
         // While it waits, the connection keeps its output buffer and its parsed commands, which are
         // a few times larger than their encoding.
-        let needed = buffer_bytes + (4 * self.received).min(2 * ITERATION_BYTES_MAX);
+        let needed =
+            buffer_bytes + (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
         let budget = self.subscriber.as_ref().map_or(&self.reply_budget, |mailbox| &mailbox.budget);
         let reservation = budget.reserve(needed as u64);
 
         let mut progress = SendProgress::start(&self.stream, &self.state);
         let done = poll_fn(|cx| {
-            let before = (bytes.len() + self.backlog_bytes(), self.received);
+            let unsent_before = bytes.len() + self.backlog_bytes();
+            let received_before = self.received;
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
                 return Poll::Ready(done);
             }
-            loop {
-                if self.append_to_backlog(bytes) {
-                    return Poll::Ready(Ok(()));
-                }
-                if self.input.len() >= self.read_ahead_bytes
-                    || !matches!(self.poll_receive(cx), Poll::Ready(Ok(())))
-                {
-                    break;
-                }
+            if self.read_ahead_until_backlogged(cx, bytes) {
+                return Poll::Ready(Ok(()));
             }
-            if before != (bytes.len() + self.backlog_bytes(), self.received) {
+
+            let unsent = bytes.len() + self.backlog_bytes();
+            if unsent != unsent_before || self.received != received_before {
                 progress = SendProgress::start(&self.stream, &self.state);
             }
 
@@ -352,6 +371,18 @@ impl RespSocket {
         done
     }
 
+    /// Receives input until there is enough of it to allow `bytes` in the backlog. Returns whether
+    /// they were appended.
+    fn read_ahead_until_backlogged(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> bool {
+        while !self.append_to_backlog(bytes) {
+            if self.input.len() >= self.read_ahead_bytes {
+                return false;
+            }
+            let Poll::Ready(Ok(())) = self.poll_receive(cx) else { return false };
+        }
+        true
+    }
+
     fn send_timeout(&self) -> Duration {
         // A long pipeline that waits behind the messages holds memory that other requests need.
         let holds_requests = self.reservation.bytes() > 0;
@@ -367,11 +398,12 @@ impl RespSocket {
 
     /// Appends bytes to the backlog if they fit, and returns whether they did.
     fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
+        let Some(budget) = &self.backlog_budget else { return false };
         let length = self.backlog_bytes() + bytes.len();
-        let has_enough_input = length.max(ITERATION_BYTES_MAX) <= self.input.len();
-        let Some(budget) = self.backlog_budget.as_ref().filter(|_| has_enough_input) else {
+        if self.input.len() < length.max(ITERATION_BYTES_MAX) {
             return false;
-        };
+        }
+
         let backlog = self.backlog.get_or_insert_with(|| {
             let reservation = budget.empty_reservation();
             Box::new(ReplyBacklog { bytes: BytesMut::new(), reservation })
@@ -395,6 +427,14 @@ impl RespSocket {
         self.backlog = None;
         Poll::Ready(Ok(()))
     }
+}
+
+fn keep_as_spare_input(buffer: BytesMut) {
+    SPARE_INPUTS.with_borrow_mut(|spare| {
+        if spare.len() < SPARE_INPUTS_MAX {
+            spare.push(buffer);
+        }
+    });
 }
 
 fn poll_write_all(

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
 
 use crate::{
+    commands::COMMAND_TABLE,
     connection::{barriers::Barriers, pipeline_tracker::PipelineTracker, socket::RespSocket},
     error::{CommandError, display_bytes},
     execution::operation::KeyRevisions,
@@ -30,6 +31,9 @@ use crate::{
     protocol::reply::{Reply, RespVersion},
 };
 
+/// The approximate length to which the error for an unknown command quotes its arguments.
+const PREVIEW_BYTES_MAX: usize = 128;
+
 /// A command as it was received.
 #[derive(Clone, Copy)]
 pub(crate) struct RespRequest<'a> {
@@ -43,6 +47,16 @@ pub(crate) struct RespRequest<'a> {
 }
 
 impl<'a> RespRequest<'a> {
+    /// Looks up the command that the first argument names.
+    #[inline]
+    pub(crate) fn new(bytes: &'a Bytes, argument_ranges: &'a [Range<usize>]) -> Self {
+        let name = argument_ranges.first().and_then(|name| bytes.get(name.clone()));
+        let (table_index, spec) = name.and_then(|name| COMMAND_TABLE.find(name)).unzip();
+        let table_index = table_index.unwrap_or(COMMAND_TABLE.specs.len());
+        Self { spec, table_index, bytes, argument_ranges }
+    }
+
+    /// Returns an argument, or an empty slice if the command has no such argument.
     pub(crate) fn argument(&self, index: usize) -> &'a [u8] {
         let range = self.argument_ranges.get(index);
         range.and_then(|range| self.bytes.get(range.clone())).unwrap_or_default()
@@ -92,7 +106,9 @@ impl<'a> RespRequest<'a> {
         if has_failed {
             node.stats.errors.fetch_add(1, Ordering::Relaxed);
         }
-        let values = match (self.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup)), reply) {
+
+        let is_lookup = self.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup));
+        let values = match (is_lookup, reply) {
             (true, Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(reply),
             (true, Reply::Array(values)) => values,
             _ => &[],
@@ -103,7 +119,8 @@ impl<'a> RespRequest<'a> {
 
     #[cold]
     pub(crate) fn log_if_unsupported(&self, node: &RespNode) {
-        let (name, subcommand) = (self.argument(0), self.argument(1));
+        let name = self.argument(0);
+        let subcommand = self.argument(1);
         match self.spec.map(|spec| spec.options.subcommands) {
             None => node.unsupported.log(&[name]),
             Some(Some(known)) if !known.contains(subcommand) => {
@@ -111,6 +128,13 @@ impl<'a> RespRequest<'a> {
             }
             Some(_) => {}
         }
+    }
+
+    /// Returns the key that the request log shows.
+    fn logged_key(&self) -> Option<String> {
+        let call = self.call().filter(|call| call.spec.kind != CommandKind::Script)?;
+        let name = call.spec.key_names(&call.arguments).next()?;
+        Some(display_bytes(name).into_owned())
     }
 
     /// Returns the error for an unknown command or a wrong number of arguments.
@@ -122,9 +146,9 @@ impl<'a> RespRequest<'a> {
 
         let mut preview = String::new();
         for argument in (1..self.argument_ranges.len()).map(|index| self.argument(index)) {
-            let Some(remaining @ 1..) = 128_usize.checked_sub(preview.len()) else { break };
-            preview +=
-                &format!("'{}' ", display_bytes(argument.get(..remaining).unwrap_or(argument)));
+            let Some(remaining @ 1..) = PREVIEW_BYTES_MAX.checked_sub(preview.len()) else { break };
+            let shown = argument.get(..remaining).unwrap_or(argument);
+            preview += &format!("'{}' ", display_bytes(shown));
         }
 
         let name = display_bytes(self.argument(0));
@@ -256,27 +280,17 @@ impl RespConnection<'_> {
             }
             Err(error) => error.into_reply(),
         };
-        let error = if let Reply::Error(text) = &reply {
-            text.split(|byte| *byte == b' ').next()
-        } else {
-            None
-        };
-        request.count_reply(self.node, &reply);
-        if error.is_some() && self.has_token() {
-            request.log_if_unsupported(self.node);
-        }
-        if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
-            self.log(request, error);
-        }
+        self.record_reply(request, &reply);
+
         let should_send = self.client.reply_mode == ReplyMode::On
             || Arc::make_mut(&mut self.client).should_send_reply();
         // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
-        if (should_send || matches!(reply, Reply::Push(_)))
-            && let Some(reply) = self.defer(reply)
-        {
-            return Ok(self.socket.buffer(reply, self.client.version));
+        if !should_send && !matches!(reply, Reply::Push(_)) {
+            return Ok(None);
         }
-        Ok(None)
+
+        let Some(reply) = self.defer(reply) else { return Ok(None) };
+        Ok(self.socket.buffer(reply, self.client.version))
     }
 
     /// Returns a reply that can be sent now, or queues it if it must wait for earlier messages.
@@ -294,7 +308,26 @@ impl RespConnection<'_> {
             self.node.metrics.count(first.table_index, false, requests.len());
         }
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
-            requests.iter().for_each(|request| self.log(request, None));
+            for request in requests {
+                self.log(request, None);
+            }
+        }
+    }
+
+    /// Counts and logs the reply to a command.
+    #[inline]
+    fn record_reply(&self, request: &RespRequest<'_>, reply: &Reply) {
+        request.count_reply(self.node, reply);
+
+        let error_code = match reply {
+            Reply::Error(text) => text.split(|byte| *byte == b' ').next(),
+            _ => None,
+        };
+        if error_code.is_some() && self.has_token() {
+            request.log_if_unsupported(self.node);
+        }
+        if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
+            self.log(request, error_code);
         }
     }
 
@@ -306,7 +339,7 @@ impl RespConnection<'_> {
             peer = self.client.peer.map(tracing::field::display),
             token = Some(&*self.client.user).filter(|user| !user.is_empty()),
             command = request.name(),
-            key = request.call().filter(|call| call.spec.kind != CommandKind::Script).and_then(|call| Some(tracing::field::debug(display_bytes(call.spec.key_names(&call.arguments).next()?).into_owned()))),
+            key = request.logged_key().map(tracing::field::debug),
             error = error.map(|code| tracing::field::debug(display_bytes(code))),
             "answered"
         );

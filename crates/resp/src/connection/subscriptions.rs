@@ -4,6 +4,7 @@ use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
+use kvstore_types::Revision;
 
 use crate::{
     connection::{
@@ -15,7 +16,7 @@ use crate::{
     handler::{command::CommandResult, properties::ConnectionAction},
     limits::{ANNOUNCEMENT_INTERVAL, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
     node::{
-        channels::{Subscription, SubscriptionKind, parse_channel},
+        channels::{PendingSubscriber, Subscription, SubscriptionKind, parse_channel},
         mailbox::{Mailbox, MessageRoute},
         memory_shares::subscriptions_full,
         notifications::is_notification_topic,
@@ -48,9 +49,56 @@ impl RespConnection<'_> {
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
-        (command, kind): (&'static str, SubscriptionKind),
+        command: &'static str,
+        kind: SubscriptionKind,
         names: &[Bytes],
     ) -> Result<Vec<CommandResult>, CommandError> {
+        self.check_subscriptions(session, caller, kind, names)?;
+        let names =
+            names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
+
+        // These are owed no further message, so they can end where the new subscriptions start.
+        let ending = self.subscriptions.iter().flat_map(|all| all.barriers.ending());
+        let finished: Vec<_> =
+            ending.filter(|ending| ending.publishers.is_empty()).cloned().collect();
+
+        let node = self.node;
+        let pending = node.channels.start_delivery(session).await?;
+        let notifications = if names.iter().any(|name| is_notification_topic(name)) {
+            Some(node.channels.start_notifications(&node.service).await?)
+        } else {
+            None
+        };
+
+        let unreported = self.subscription_count() - self.reported_count(kind);
+        let mut confirmations = Vec::with_capacity(names.len());
+        for name in names {
+            let subscription = self.add_subscription(caller, &pending, kind, &name);
+            if let Some(task) = &notifications
+                && is_notification_topic(&name)
+            {
+                subscription.notifications.get_or_init(|| Arc::clone(task));
+            }
+
+            let count = self.subscription_count() - unreported;
+            confirmations.push(confirmation(command, Some(name), count));
+        }
+
+        self.end_replaced_subscriptions(pending.start);
+        for ending in finished {
+            ending.end.get_or_init(|| pending.start);
+        }
+        Ok(confirmations)
+    }
+
+    /// Fails unless the connection may subscribe to all of the names.
+    fn check_subscriptions(
+        &self,
+        session: &Session<'_>,
+        caller: &Caller,
+        kind: SubscriptionKind,
+        names: &[Bytes],
+    ) -> Result<(), CommandError> {
         if self.subscription_count() + names.len() > SUBSCRIPTIONS_MAX {
             return Err(CommandError::over_limit(
                 "subscriptions",
@@ -72,59 +120,49 @@ impl RespConnection<'_> {
                 SubscriptionKind::Pattern => drop(Glob::new(name)?),
             }
         }
-        let names =
-            names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
-        let node = self.node;
-        // These are owed no further message, so they can end where the new subscriptions start.
-        let ending = self.subscriptions.iter().flat_map(|all| all.barriers.ending());
-        let finished: Vec<_> =
-            ending.filter(|ending| ending.publishers.is_empty()).cloned().collect();
-        let pending = node.channels.start_delivery(session).await?;
-        let notifications = match names.iter().any(|name| is_notification_topic(name)) {
-            true => Some(node.channels.start_notifications(&node.service).await?),
-            false => None,
-        };
-        let mut count = self.reported_count(kind);
-        let Subscriptions { mailbox, topics, barriers, .. } =
-            &mut **self.subscriptions.get_or_insert_with(|| {
-                Box::new(Subscriptions {
-                    caller: Arc::clone(caller),
-                    mailbox: Arc::new(Mailbox::new(
-                        node.shares.messages.clone(),
-                        self.socket.state(),
-                    )),
-                    topics: HashMap::new(),
-                    barriers: Barriers::default(),
-                })
-            });
-        let mut confirmations = Vec::with_capacity(names.len());
-        for name in names {
-            let subscription = topics.entry((kind, name.clone())).or_insert_with(|| {
-                count += 1;
-                self.client.activity.add_subscriptions(kind, 1);
-                let route = MessageRoute {
-                    kind,
-                    name: name.clone(),
-                    barriers: barriers.added(),
-                    is_cancelled: false.into(),
-                };
-                node.channels.subscribe((&pending, caller), route, (self.client.id, mailbox))
-            });
-            if let Some(task) = notifications.as_ref().filter(|_| is_notification_topic(&name)) {
-                subscription.notifications.get_or_init(|| Arc::clone(task));
-            }
-            confirmations.push(confirmation(command, Some(name), count));
-        }
-        // No message may arrive through both an old and a new subscription to the same name.
-        for ending in barriers.ending() {
-            if topics.contains_key(&(ending.route.kind, ending.route.name.clone())) {
-                ending.end.get_or_init(|| pending.start);
+        Ok(())
+    }
+
+    /// Returns the subscription to a name, after creating it if the connection has none.
+    fn add_subscription(
+        &mut self,
+        caller: &Arc<Caller>,
+        pending: &PendingSubscriber<'_>,
+        kind: SubscriptionKind,
+        name: &Bytes,
+    ) -> &Subscription {
+        let subscriptions = self.subscriptions.get_or_insert_with(|| {
+            let mailbox = Mailbox::new(self.node.shares.messages.clone(), self.socket.state());
+            Box::new(Subscriptions {
+                caller: Arc::clone(caller),
+                mailbox: Arc::new(mailbox),
+                topics: HashMap::new(),
+                barriers: Barriers::default(),
+            })
+        });
+
+        let Subscriptions { mailbox, topics, barriers, .. } = &mut **subscriptions;
+        topics.entry((kind, name.clone())).or_insert_with(|| {
+            self.client.activity.add_subscriptions(kind, 1);
+            let route = MessageRoute {
+                kind,
+                name: name.clone(),
+                barriers: barriers.added(),
+                is_cancelled: false.into(),
+            };
+            self.node.channels.subscribe(pending, caller, route, self.client.id, mailbox)
+        })
+    }
+
+    /// Ends the old subscriptions whose names have a new one at `start`. No message may arrive
+    /// through both an old and a new subscription to the same name.
+    fn end_replaced_subscriptions(&self, start: Revision) {
+        let Some(subscriptions) = &self.subscriptions else { return };
+        for ending in subscriptions.barriers.ending() {
+            if subscriptions.topics.contains_key(&(ending.route.kind, ending.route.name.clone())) {
+                ending.end.get_or_init(|| start);
             }
         }
-        for ending in finished {
-            ending.end.get_or_init(|| pending.start);
-        }
-        Ok(confirmations)
     }
 
     /// Returns a copy of a name that carries the memory of its subscription.
@@ -144,7 +182,8 @@ impl RespConnection<'_> {
     /// all subscriptions of this kind.
     pub(crate) fn unsubscribe(
         &mut self,
-        (command, kind): (&'static str, SubscriptionKind),
+        command: &'static str,
+        kind: SubscriptionKind,
         mut names: Vec<Bytes>,
     ) -> Vec<CommandResult> {
         if names.is_empty() {
@@ -157,16 +196,17 @@ impl RespConnection<'_> {
         }
 
         let mut ending = Vec::new();
-        let confirm = |name: Bytes| {
+        let mut confirmations = Vec::with_capacity(names.len());
+        for name in names {
             if let Some(subscriptions) = &mut self.subscriptions
                 && let Some(removed) = subscriptions.topics.remove(&(kind, name.clone()))
             {
                 ending.push(removed);
                 self.client.activity.add_subscriptions(kind, -1);
             }
-            confirmation(command, Some(name), self.reported_count(kind))
-        };
-        let confirmations = names.into_iter().map(confirm).collect();
+            confirmations.push(confirmation(command, Some(name), self.reported_count(kind)));
+        }
+
         self.add_barrier(ending);
         confirmations
     }
@@ -179,6 +219,7 @@ impl RespConnection<'_> {
         let mailbox = self.mailbox();
 
         let message = async {
+            tokio::time::sleep(ANNOUNCEMENT_INTERVAL / 4).await;
             let wakeup = &mailbox.as_ref()?.wakeup;
             wakeup.notified().await;
             // The main loop needs this signal too, because a barrier may have opened.
@@ -192,7 +233,7 @@ impl RespConnection<'_> {
                 // An error recurs at the next read.
                 _ = poll_fn(|cx| self.socket.poll_receive(cx)) => {}
                 // Messages must not pile up while an unresponsive node delays the announcement.
-                Some(()) = async { tokio::time::sleep(ANNOUNCEMENT_INTERVAL / 4).await; message.await } => {}
+                Some(()) = message => {}
             }
         }
     }
@@ -220,8 +261,9 @@ impl RespConnection<'_> {
     pub(crate) async fn wait_for_barriers(&mut self) -> io::Result<()> {
         loop {
             self.pass_open_barriers().await?;
-            let Some(mailbox) = self.mailbox().filter(|_| self.has_barriers()) else {
-                return Ok(());
+            let mailbox = match self.mailbox() {
+                Some(mailbox) if self.has_barriers() => mailbox,
+                _ => return Ok(()),
             };
 
             self.deliver().await?;
@@ -237,7 +279,9 @@ impl RespConnection<'_> {
             && let Some(barrier) = barriers.pop_open()
         {
             has_ended |= !barrier.ending.is_empty();
-            barrier.ending.iter().for_each(|ending| self.node.channels.unsubscribe(ending));
+            for ending in &barrier.ending {
+                self.node.channels.unsubscribe(ending);
+            }
             mailbox.release_cancelled(barriers.passed);
 
             // The mailbox only reports a missed message once its queue is empty, so request one
@@ -247,12 +291,19 @@ impl RespConnection<'_> {
             for reply in barrier.replies {
                 self.socket.send(reply, self.client.version).await?;
             }
-            self.subscriptions.take_if(|subscriptions| {
-                subscriptions.barriers.passed += 1;
-                subscriptions.topics.is_empty() && subscriptions.barriers.is_empty()
-            });
+
+            self.count_passed_barrier();
         }
         Ok(has_ended)
+    }
+
+    /// Also drops the subscriber's state if nothing is left of it.
+    fn count_passed_barrier(&mut self) {
+        let Some(subscriptions) = &mut self.subscriptions else { return };
+        subscriptions.barriers.passed += 1;
+        if subscriptions.topics.is_empty() && subscriptions.barriers.is_empty() {
+            self.subscriptions = None;
+        }
     }
 
     /// Sends a limited number of messages, so that the connection's commands are not starved.
@@ -268,11 +319,9 @@ impl RespConnection<'_> {
         };
 
         for _ in 0..count {
-            let Some(message) =
-                mailbox.take(barriers.passed).map_err(|_| io::ErrorKind::ConnectionAborted)?
-            else {
-                return Ok(());
-            };
+            let next =
+                mailbox.take(barriers.passed).map_err(|_| io::ErrorKind::ConnectionAborted)?;
+            let Some(message) = next else { return Ok(()) };
             self.socket.send(message, self.client.version).await?;
         }
 

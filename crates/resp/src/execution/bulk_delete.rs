@@ -56,7 +56,10 @@ pub(crate) async fn delete_all(
 ) -> CommandResult {
     let names = call.arguments.iter();
     let keys = names.map(|name| client.database.key(name)).collect::<Result<Vec<_>, _>>()?;
-    keys.iter().try_for_each(|key| caller.check_key(Permission::Write, key))?;
+    for key in &keys {
+        caller.check_key(Permission::Write, key)?;
+    }
+
     let audit = DeletionAudit::new(caller, client.peer, call.spec.name, None)
         .in_database(Some(client.database.number()));
     let mut deleted = 0;

@@ -16,7 +16,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     error::{ABANDONED, CommandError},
     execution::operation::{CommandResults, Operation, Operations},
-    handler::{command::CommandResult, properties::CommandKind},
+    handler::{
+        command::{CommandCall, CommandResult},
+        properties::CommandKind,
+    },
     limits::{DISCONNECT_CHECK_INTERVAL, DISCONNECT_GRACE, RUN_KEYS_MAX},
     node::{client::ClientSettings, state::RespNode},
 };
@@ -86,18 +89,27 @@ impl<'a> Executor<'a> {
     ) -> Option<CommandResults> {
         use ExecutionMode::{ContinuedRead, Read, Transaction};
         loop {
-            if self.view.is_some() && !matches!(self.pending.last(), Some((_, ContinuedRead(_)))) {
+            let continues_read = matches!(self.pending.last(), Some((_, ContinuedRead(_))));
+            if self.view.is_some() && !continues_read {
                 self.view = None;
             }
-            let results = match self.pending.pop().filter(|_| !self.is_abandoned)? {
-                (operations, Transaction) => {
+
+            let (operations, mode) = self.pending.pop()?;
+            if self.is_abandoned {
+                return None;
+            }
+
+            let results = match mode {
+                Transaction => {
                     let written = self.write(operations, is_disconnected).await;
-                    self.may_have_written |= written
-                        .as_ref()
-                        .is_some_and(|done| done.results.iter().any(may_be_applied));
+                    if let Some(done) = &written
+                        && done.results.iter().any(may_be_applied)
+                    {
+                        self.may_have_written = true;
+                    }
                     written
                 }
-                (operations, Read(failures) | ContinuedRead(failures)) => {
+                Read(failures) | ContinuedRead(failures) => {
                     self.read(operations, failures, is_disconnected).await
                 }
             };
@@ -123,11 +135,12 @@ impl<'a> Executor<'a> {
 
     pub(super) fn needs_transaction(&self, operation: &Operation) -> bool {
         let Operation::Exec(calls, watched) = operation else { return operation.may_write() };
-        let keys =
-            || calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum::<usize>();
-        calls.iter().any(|call| call.spec.may_write() || !call.spec.can_share_run())
-            || watched.len() + keys() > RUN_KEYS_MAX
-            || !self.session.has_common_snapshot()
+        if calls.iter().any(|call| call.spec.may_write() || !call.spec.can_share_run()) {
+            return true;
+        }
+
+        let keys: usize = calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum();
+        watched.len() + keys > RUN_KEYS_MAX || !self.session.has_common_snapshot()
     }
 
     /// Runs potentially slow work, and stops it if the client disconnects.
@@ -160,6 +173,17 @@ pub(crate) fn may_be_applied(result: &CommandResult) -> bool {
 impl KnownFailures {
     pub(super) fn runs_exec(&self, operations: &[Operation]) -> bool {
         operations.iter().any(|operation| operation.is_exec() && self.of(operation).is_none())
+    }
+
+    /// Returns the commands of the operations that get no error.
+    pub(super) fn remaining_calls<'a>(
+        &'a self,
+        operations: &'a [Operation],
+    ) -> impl Iterator<Item = &'a CommandCall> {
+        operations
+            .iter()
+            .filter(|operation| self.of(operation).is_none())
+            .flat_map(Operation::calls)
     }
 
     pub(super) fn of(&self, operation: &Operation) -> Option<&CommandError> {

@@ -2,7 +2,12 @@
 
 use kvstore_service::RejectionReason;
 
-use crate::{error::CommandError, execution::operation::CommandResults};
+use crate::{
+    error::CommandError,
+    execution::operation::{CommandResults, Operation},
+    handler::properties::CommandFlag,
+    limits::{RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
+};
 
 pub(crate) enum TransactionOutcome {
     /// The results of at least the first operations.
@@ -47,6 +52,28 @@ pub(super) enum Fallback {
     Patch,
     RemoveInBatches,
     Fail(CommandError),
+}
+
+impl Shape {
+    #[inline]
+    pub(super) fn of(operations: &[Operation]) -> Self {
+        match operations {
+            [_, _, ..] => Self::Pipeline,
+            [Operation::Command(call)] if call.spec.options.patch.is_some() => Self::Patchable,
+            [Operation::Command(call)] if call.spec.has(CommandFlag::RemovesRange) => {
+                Self::RangeRemoval
+            }
+            _ => Self::Other,
+        }
+    }
+
+    /// Returns how often a transaction is retried after a conflict.
+    pub(super) const fn retries(self) -> u32 {
+        match self {
+            Self::Pipeline | Self::Patchable => RETRIES_BEFORE_FALLBACK,
+            Self::RangeRemoval | Self::Other => RETRIES_MAX,
+        }
+    }
 }
 
 impl TransactionOutcome {

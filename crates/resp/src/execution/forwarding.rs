@@ -39,6 +39,9 @@ use crate::{
     node::{client::ClientSettings, script_cache::CompiledScript, state::RespNode},
 };
 
+/// The number of hexadecimal digits in the digest of a script.
+const SHA1_HEX_DIGITS: usize = 40;
+
 impl Executor<'_> {
     /// Runs a transaction on the appropriate node.
     pub(super) async fn transact(&mut self, mut plan: TransactionPlan) -> TransactionOutcome {
@@ -103,7 +106,8 @@ impl Executor<'_> {
             plan.operations = self.node.with_sources(&plan.operations)?;
             response = self.ask_leader(&plan).await;
         }
-        let result = match response {
+
+        let outcome = match response {
             Ok(Some(NotApplied(Obstacle::NeedsOrigin | Obstacle::ScriptMissing))) => return None,
             Ok(Some(outcome)) => outcome,
             // A script that uses no keys needs no leader.
@@ -116,14 +120,21 @@ impl Executor<'_> {
             Err(error) if plan.operations.iter().any(Operation::may_write) => Failed(error),
             _ => return None,
         };
-        let finished = if let Committed(done) = &result { done.results.len() } else { 0 };
-        let calls = plan.operations.iter().take(finished).flat_map(Operation::calls);
+
+        if let Committed(done) = &outcome {
+            self.apply_selects(&plan.operations, done.results.len());
+        }
+        Some(outcome)
+    }
+
+    /// Selects the database that the first `finished` operations have selected on the leader.
+    fn apply_selects(&mut self, operations: &[Operation], finished: usize) {
+        let calls = operations.iter().take(finished).flat_map(Operation::calls);
         let database =
             calls.fold(self.client.database, |database, call| call.database_after(database));
         if database != self.client.database {
             Arc::make_mut(&mut self.client).database = database;
         }
-        Some(result)
     }
 
     async fn ask_leader(
@@ -152,24 +163,25 @@ impl Executor<'_> {
 impl RespNode {
     /// Runs the transactions of followers until `shutdown` is canceled.
     pub(crate) async fn serve_followers(self: Arc<Self>, shutdown: CancellationToken) {
-        let respond = |ForwardedRequest { body, id, response, .. }| {
-            let node = Arc::clone(&self);
-            async move {
-                match node.respond(&body, id).await {
-                    // The follower's log will reveal the outcome.
-                    Some(Failed(error)) if error.is_outcome_unknown() => {}
-                    outcome => {
-                        let body = outcome.as_ref().and_then(TransactionOutcome::encode);
-                        let meter = match outcome {
-                            Some(Committed(done)) => Some(done.meter),
-                            _ => None,
-                        };
-                        drop(response.send(body.map(|body| keep_alive(body, meter))));
-                    }
-                }
-            }
+        let topic = ForwardTopic::RedisCommands;
+        self.service
+            .serve_forwarded(topic, &shutdown, |request| Arc::clone(&self).answer_follower(request))
+            .await;
+    }
+
+    async fn answer_follower(self: Arc<Self>, request: ForwardedRequest) {
+        let outcome = self.respond(&request.body, request.id).await;
+        if matches!(&outcome, Some(Failed(error)) if error.is_outcome_unknown()) {
+            // The follower's log will reveal the outcome.
+            return;
+        }
+
+        let body = outcome.as_ref().and_then(TransactionOutcome::encode);
+        let meter = match outcome {
+            Some(Committed(done)) => Some(done.meter),
+            _ => None,
         };
-        self.service.serve_forwarded(ForwardTopic::RedisCommands, &shutdown, respond).await;
+        drop(request.response.send(body.map(|body| keep_alive(body, meter))));
     }
 
     /// Returns `None` for a request that this version does not understand.
@@ -180,16 +192,18 @@ impl RespNode {
     ) -> Option<TransactionOutcome> {
         let ForwardedPlan { caller, database, mut plan } = ForwardedPlan::decode(body).ok()?;
         plan.forward_id = id;
-        let needs_script = |call: &&CommandCall| call.spec.options.with_source.is_some();
-        if plan.operations.calls().filter(needs_script).any(|call| self.script_of(call).is_none()) {
+
+        if plan.operations.calls().any(|call| self.lacks_script_of(call)) {
             return Some(NotApplied(Obstacle::ScriptMissing));
         }
 
         let keys: usize =
             plan.operations.calls().map(|call| call.spec.keys_max(call.arguments.len())).sum();
         let demand = ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 };
-        let (caller, client) = (Arc::new(caller), ClientSettings::new(0, None, Instant::now()));
-        let mut client = Arc::new(ClientSettings { database, ..client });
+        let caller = Arc::new(caller);
+        let mut client =
+            Arc::new(ClientSettings { database, ..ClientSettings::new(0, None, Instant::now()) });
+
         Some(match self.service.enter(&caller, demand) {
             Ok(session) => self.transact(&session, &caller, &mut client, plan).await,
             Err(error) => error.into(),
@@ -197,7 +211,24 @@ impl RespNode {
     }
 
     fn affinity(&self, operations: &[Operation], client: &ClientSettings) -> Affinity {
-        let of_call = |operation: &Operation, call: &CommandCall| match call.spec.kind {
+        let expects_large_reads = client.has_large_reads
+            && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
+        let mut affinity = if operations.iter().any(Operation::may_write) && !expects_large_reads {
+            Affinity::Leader
+        } else {
+            Affinity::LocalFirst
+        };
+
+        for operation in operations {
+            for call in operation.calls() {
+                affinity = affinity.max(self.affinity_of_call(operation, call));
+            }
+        }
+        affinity
+    }
+
+    fn affinity_of_call(&self, operation: &Operation, call: &CommandCall) -> Affinity {
+        match call.spec.kind {
             _ if call.spec.has(CommandFlag::Publishes) => Affinity::LocalFirst,
             _ if call.spec.has(CommandFlag::NodeLocal) => Affinity::Local,
             // Its effect depends on whether the `EXEC` succeeds.
@@ -209,25 +240,21 @@ impl RespNode {
                 _ => Affinity::LocalFirst,
             },
             _ => Affinity::Leader,
-        };
-        let expects_large_reads = client.has_large_reads
-            && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
-        let least = if operations.iter().any(Operation::may_write) && !expects_large_reads {
-            Affinity::Leader
-        } else {
-            Affinity::LocalFirst
-        };
-        let affinities = operations
-            .iter()
-            .flat_map(|operation| operation.calls().iter().map(|call| of_call(operation, call)));
-        affinities.fold(least, Affinity::max)
+        }
+    }
+
+    /// Returns whether a call names a script by a digest that this node does not know.
+    fn lacks_script_of(&self, call: &CommandCall) -> bool {
+        call.spec.options.with_source.is_some() && self.script_of(call).is_none()
     }
 
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
     fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
+        // An argument that is too long is cut one byte after its limit, so it still finds nothing.
         let sha = if call.spec.options.with_source.is_some() {
-            std::str::from_utf8(script.get(..41).unwrap_or(script)).ok()?.to_ascii_lowercase()
+            let digest = script.get(..=SHA1_HEX_DIGITS).unwrap_or(script);
+            std::str::from_utf8(digest).ok()?.to_ascii_lowercase()
         } else {
             sha1_hex(script.get(..=SCRIPT_BYTES_MAX).unwrap_or(script))
         };
@@ -245,7 +272,8 @@ impl RespNode {
         for call in calls {
             if let Some(name) = call.spec.options.with_source {
                 *call.arguments.first_mut()? = self.script_of(call)?.source.clone();
-                (_, call.spec) = COMMAND_TABLE.find(name.as_bytes())?;
+                let (_, spec) = COMMAND_TABLE.find(name.as_bytes())?;
+                call.spec = spec;
             }
         }
 

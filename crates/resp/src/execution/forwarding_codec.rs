@@ -42,12 +42,8 @@ pub(crate) fn encode_plan(
 ) -> Bytes {
     let arguments = plan.operations.calls().flat_map(|call| &call.arguments);
     let mut out = Vec::with_capacity(256 + arguments.map(|bytes| bytes.len() + 4).sum::<usize>());
-    let layout = match &*plan.operations {
-        _ if plan.is_removal_batch => REMOVAL_BATCH,
-        [Operation::Exec(..)] => EXEC,
-        all if all.iter().any(Operation::is_exec) => MIXED,
-        _ => COMMANDS,
-    };
+
+    let layout = layout_of(plan);
     out.extend([FORMAT, layout, database.number()]);
     out.put_bytes(&caller.encode());
     out.put_varint(plan.retries.into());
@@ -84,6 +80,8 @@ impl ForwardedPlan {
                 .collect(),
             _ => take_operations(body, layout, rest)?,
         };
+
+        // An earlier version may omit these fields.
         let is_first_attempt = rest.take_u8().ok();
         let time_left = rest.take_varint().ok().map(Duration::from_millis);
         let origin = if is_first_attempt == Some(1) {
@@ -104,14 +102,26 @@ impl ForwardedPlan {
     }
 }
 
+fn layout_of(plan: &TransactionPlan) -> u8 {
+    match &*plan.operations {
+        _ if plan.is_removal_batch => REMOVAL_BATCH,
+        [Operation::Exec(..)] => EXEC,
+        all if all.iter().any(Operation::is_exec) => MIXED,
+        _ => COMMANDS,
+    }
+}
+
 /// Appends some commands or one `EXEC`.
 fn put_operations(out: &mut Vec<u8>, operations: &[Operation]) {
     let watched = operations.first().map(Operation::watched).unwrap_or_default();
     put_list(out, watched, |out, (key, revision)| {
         out.put_bytes(key.as_bytes());
+        // Zero stands for a key that did not exist.
         out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
     });
-    put_list(out, Vec::from_iter(operations.iter().flat_map(Operation::calls)), |out, call| {
+
+    let calls = Vec::from_iter(operations.iter().flat_map(Operation::calls));
+    put_list(out, calls, |out, call| {
         out.put_bytes(call.spec.name.as_bytes());
         put_list(out, &call.arguments, |out, argument| out.put_bytes(argument));
     });

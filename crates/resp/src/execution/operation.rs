@@ -80,36 +80,11 @@ impl Operation {
         context.state.time_micros = None;
         context.state.is_compound =
             !matches!(self, Self::Command(call) if call.spec.kind != CommandKind::Script);
-        let (calls, watched) = match self {
-            Self::Command(call) => return run_call(context, call, wire_bytes),
-            Self::Exec(calls, watched) => (calls, watched),
-        };
-        // Earlier changes to hashes must affect `WATCH`, and must survive a rollback.
-        context.state.hashes.write_all(context.view)?;
-        for (key, revision) in watched {
-            if !context.view.is_unchanged(key, *revision)? {
-                return Ok(Reply::NullArray);
-            }
+
+        match self {
+            Self::Command(call) => run_call(context, call, wire_bytes),
+            Self::Exec(calls, watched) => run_exec(context, calls, watched, wire_bytes),
         }
-        let client = Arc::clone(context.client);
-        let result = context.atomically(|context| {
-            let mut replies = Vec::with_capacity(calls.len());
-            for calls in calls.chunks(PREFETCHED_COMMANDS_MAX) {
-                prefetch_members(context, calls.iter());
-                for call in calls {
-                    replies.push(match run_call(context, call, wire_bytes) {
-                        Err(error @ CommandError::Text(_)) => error.into_reply(),
-                        result => result?,
-                    });
-                }
-            }
-            Ok(Reply::Array(replies))
-        });
-        if result.is_err() {
-            context.state.hashes.discard();
-            *context.client = client;
-        }
-        result
     }
 }
 
@@ -128,18 +103,23 @@ impl Operations {
         Self { all: Arc::clone(&self.all), range: offset + range.start..offset + range.end }
     }
 
+    /// Returns the command if there is only one, and it is not in a `MULTI` block.
+    pub(super) fn single_call(&self) -> Option<&CommandCall> {
+        if let [Operation::Command(call)] = &**self { Some(call) } else { None }
+    }
+
     pub(super) fn calls(&self) -> impl Iterator<Item = &CommandCall> {
         self.iter().flat_map(Operation::calls)
     }
 
-    /// Returns the keys of the operations for which `runs` returns `true`.
+    /// Returns the keys of the operations for which `is_included` returns `true`.
     pub(super) fn keys(
         &self,
         mut database: DatabaseNumber,
-        runs: impl Fn(&Operation) -> bool,
+        is_included: impl Fn(&Operation) -> bool,
     ) -> DeclaredKeys {
         let mut keys = DeclaredKeys::with_capacity(self.len());
-        for operation in self.iter().filter(|operation| runs(operation)) {
+        for operation in self.iter().filter(|operation| is_included(operation)) {
             for (key, _) in operation.watched() {
                 keys.push((key.clone(), ReadRequirement::Header));
             }
@@ -194,6 +174,49 @@ pub(super) fn prefetch_members<'a>(
     }
 }
 
+/// Runs a `MULTI` block unless a watched key has changed. A failure undoes all of its effects.
+fn run_exec(
+    context: &mut CommandContext<'_>,
+    calls: &[CommandCall],
+    watched: &KeyRevisions,
+    wire_bytes: &mut usize,
+) -> CommandResult {
+    // Earlier changes to hashes must affect `WATCH`, and must survive a rollback.
+    context.state.hashes.write_all(context.view)?;
+    for (key, revision) in watched {
+        if !context.view.is_unchanged(key, *revision)? {
+            return Ok(Reply::NullArray);
+        }
+    }
+
+    let client_before = Arc::clone(context.client);
+    let result = context.atomically(|context| run_queued_calls(context, calls, wire_bytes));
+    if result.is_err() {
+        context.state.hashes.discard();
+        *context.client = client_before;
+    }
+    result
+}
+
+/// Returns the array of the calls' replies, including the errors that affect only one call.
+fn run_queued_calls(
+    context: &mut CommandContext<'_>,
+    calls: &[CommandCall],
+    wire_bytes: &mut usize,
+) -> CommandResult {
+    let mut replies = Vec::with_capacity(calls.len());
+    for chunk in calls.chunks(PREFETCHED_COMMANDS_MAX) {
+        prefetch_members(context, chunk.iter());
+        for call in chunk {
+            replies.push(match run_call(context, call, wire_bytes) {
+                Err(error @ CommandError::Text(_)) => error.into_reply(),
+                result => result?,
+            });
+        }
+    }
+    Ok(Reply::Array(replies))
+}
+
 /// Runs a command and charges for its reply. If the reply is too large, the caller must roll back.
 fn run_call(
     context: &mut CommandContext<'_>,
@@ -201,10 +224,14 @@ fn run_call(
     wire_bytes: &mut usize,
 ) -> CommandResult {
     context.check_deadline()?;
-    let before = context.state.meter.bytes();
-    let writes = context.state.writes;
+
+    let memory_before = context.state.meter.bytes();
+    let writes_before = context.state.writes;
     let result = context.call(call.spec, &call.arguments);
-    if result.as_ref().is_err_and(|error| error.reason() == Some(RejectionReason::MemoryFull))
+
+    let is_out_of_memory =
+        result.as_ref().is_err_and(|error| error.reason() == Some(RejectionReason::MemoryFull));
+    if is_out_of_memory
         && context.state.meter.bytes() as u64 > context.node.reply_budget.limit() / 2
     {
         // The replies themselves have used up the memory, so a retry would fail in the same way.
@@ -214,7 +241,7 @@ fn run_call(
 
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
     let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
-    if context.state.writes == writes {
+    if context.state.writes == writes_before {
         context.state.read_reply_bytes += sent_bytes;
     }
 
@@ -222,7 +249,10 @@ fn run_call(
     if *wire_bytes > REPLIES_BYTES_MAX {
         return Err(REPLY_TOO_LARGE);
     }
-    context.state.meter.release_to(before + reply_bytes);
-    context.charge(before + reply_bytes - context.state.meter.bytes())?;
+
+    // The reply's size replaces whatever the handler has charged.
+    let memory_after = memory_before + reply_bytes;
+    context.state.meter.release_to(memory_after);
+    context.charge(memory_after - context.state.meter.bytes())?;
     result
 }

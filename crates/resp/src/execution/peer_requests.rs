@@ -23,35 +23,38 @@ impl RespNode {
     pub(crate) async fn run_cluster_tasks(self: Arc<Self>, shutdown: CancellationToken) {
         let Some(counts) = &self.channels.cluster else { return };
         tokio::spawn(Arc::clone(&self).serve_followers(shutdown.clone()));
-        let respond = |ForwardedRequest { body, response, .. }| {
-            let node = Arc::clone(&self);
-            async move { drop(response.send(node.handle_peer_message(body).await)) }
-        };
+
+        let topic = ForwardTopic::RedisNode;
+        let serve_peers = self
+            .service
+            .serve_forwarded(topic, &shutdown, |request| Arc::clone(&self).answer_peer(request));
+        let has_redis_port = self.address.port() != 0;
         tokio::select! {
-            () = self.service.serve_forwarded(ForwardTopic::RedisNode, &shutdown, respond) => {}
+            () = serve_peers => {}
             () = counts.announce(&self.service) => {}
-            () = self.outage.run(&self.service, || self.wake_clients()), if self.address.port() != 0 => {}
+            () = self.outage.run(&self.service, || self.wake_clients()), if has_redis_port => {}
         }
     }
 
+    async fn answer_peer(self: Arc<Self>, request: ForwardedRequest) {
+        let response = self.handle_peer_message(request.body).await;
+        drop(request.response.send(response));
+    }
+
+    /// Returns the response, or `None` to decline the message.
     async fn handle_peer_message(&self, body: Bytes) -> Option<Bytes> {
-        let (kind, payload) = (*body.first()?, body.slice(1..));
+        let kind = *body.first()?;
+        let payload = body.slice(1..);
+
         match kind {
             SUBSCRIBERS => {
                 let counts = self.channels.cluster.as_ref()?;
                 if counts.receive(&payload, &self.shares.remote_subscriptions) != Ok(true) {
+                    // Any response that is not empty asks for a complete announcement.
                     return Some(Bytes::from_static(&[1]));
                 }
             }
-            LOAD_SCRIPT => {
-                let sha = lua::sha1_hex(&payload);
-                let cached = self.scripts.lock().get(&sha);
-                let script = match cached {
-                    Some(script) => script,
-                    None => spawn_blocking(move || lua::compile(&payload)).await.ok()?.ok()?,
-                };
-                self.scripts.lock().insert_loaded(&script);
-            }
+            LOAD_SCRIPT => self.load_script_of_peer(payload).await?,
             FIND_SCRIPT => {
                 let sha = String::from_utf8(payload.into()).ok()?;
                 return Some(self.scripts.lock().get(&sha)?.source.clone());
@@ -59,7 +62,8 @@ impl RespNode {
             EVENT_FLAGS => *self.channels.event_flags.lock() = EventFlags::parse(&payload)?,
             FLUSH_SCRIPTS => self.scripts.lock().clear(),
             LIST_CLIENTS => {
-                return Some(self.list_clients(&serde_json::from_slice(&payload).ok()?).into());
+                let filter = serde_json::from_slice(&payload).ok()?;
+                return Some(self.list_clients(&filter).into());
             }
             INTERRUPT_CLIENTS => {
                 let (filter, how) = serde_json::from_slice(&payload).ok()?;
@@ -69,5 +73,18 @@ impl RespNode {
         }
 
         Some(Bytes::new())
+    }
+
+    /// Adds a script to the cache. Returns `None` if it cannot be compiled.
+    async fn load_script_of_peer(&self, source: Bytes) -> Option<()> {
+        let sha = lua::sha1_hex(&source);
+        let cached = self.scripts.lock().get(&sha);
+        let script = match cached {
+            Some(script) => script,
+            None => spawn_blocking(move || lua::compile(&source)).await.ok()?.ok()?,
+        };
+
+        self.scripts.lock().insert_loaded(&script);
+        Some(())
     }
 }

@@ -1,8 +1,8 @@
 //! Decides where a cluster node runs a transaction, as one function without side effects.
 //!
-//! A follower prefers the leader. There the transaction waits for the same key locks as the leader's
-//! own clients and shares their commits. On the follower it would nearly always conflict if other
-//! nodes write its keys frequently.
+//! A follower prefers the leader. There the transaction waits for the same key locks as the
+//! leader's own clients and shares their commits. On the follower it would nearly always conflict
+//! if other nodes write its keys frequently.
 //!
 //! | Step | Where | Followed by the next row if |
 //! |---|---|---|
@@ -22,8 +22,8 @@ pub(super) enum PlacementStep {
     Local,
 }
 
-/// The node that suits a transaction, as far as is known before it runs. If its commands differ, the
-/// variant that is declared last takes precedence.
+/// The node that suits a transaction, as far as is known before it runs. If its commands differ,
+/// the variant that is declared last takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Affinity {
     Leader,

@@ -2,7 +2,10 @@
 //! about one socket buffer. Listings and reads of large values run on a separate thread, so that
 //! they do not delay the other connections of an async worker.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use kvstore_service::{InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionView};
 use kvstore_types::Consistency;
@@ -17,7 +20,7 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandCall, CommandContext, RunState},
+        command::{CommandCall, CommandContext, CommandResult, RunState},
         deadline::Deadline,
         memory_meter::MemoryMeter,
         properties::{CommandFlag, CommandKind},
@@ -37,32 +40,41 @@ impl Executor<'_> {
         failures: KnownFailures,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
+        match self.read_slice(&operations, &failures, is_disconnected).await {
+            Ok(results) => (!results.results.is_empty()).then_some(results),
+            Err(error) => self.recover_from_failed_read(operations, failures, error),
+        }
+    }
+
+    /// Schedules the operations in another way, or returns the error as their result.
+    fn recover_from_failed_read(
+        &mut self,
+        operations: Operations,
+        failures: KnownFailures,
+        error: CommandError,
+    ) -> Option<CommandResults> {
         let count = operations.len();
-        match (self.read_slice(&operations, &failures, is_disconnected).await, &*operations) {
-            (Ok(results), _) => return (!results.results.is_empty()).then_some(results),
-            (Err(error), [Operation::Exec(..)]) if error.is_too_large_to_read() => {
-                self.pending.push((operations, ExecutionMode::Transaction));
+
+        if matches!(*operations, [Operation::Exec(..)]) && error.is_too_large_to_read() {
+            self.pending.push((operations, ExecutionMode::Transaction));
+        } else if count == 1 || self.is_abandoned {
+            return Some(CommandResults::one(Err(error)));
+        } else if error.may_succeed_individually() || failures.of_reads.is_some() {
+            for index in (0..count).rev() {
+                self.schedule_read(operations.slice(index..index + 1), failures.clone());
             }
-            (Err(error), _) if count == 1 || self.is_abandoned => {
-                return Some(CommandResults::one(Err(error)));
-            }
-            (Err(error), _) if error.may_succeed_individually() || failures.of_reads.is_some() => {
-                let single =
-                    |at| (operations.slice(at..at + 1), ExecutionMode::Read(failures.clone()));
-                self.pending.extend((0..count).rev().map(single));
-            }
+        } else if self.client.consistency == Consistency::Stale && failures.runs_exec(&operations) {
             // After `READONLY`, only `EXEC` needs the leader.
-            (Err(error), all)
-                if self.client.consistency == Consistency::Stale && failures.runs_exec(all) =>
-            {
-                let failures = KnownFailures { of_execs: Some(error.into()), ..failures };
-                self.pending.push((operations, ExecutionMode::Read(failures)));
-            }
+            self.schedule_read(
+                operations,
+                KnownFailures { of_execs: Some(error.into()), ..failures },
+            );
+        } else {
             // Commands such as `SELECT` must still run.
-            (Err(error), _) => {
-                let failures = KnownFailures { of_reads: Some(error.into()), ..failures };
-                self.pending.push((operations, ExecutionMode::Read(failures)));
-            }
+            self.schedule_read(
+                operations,
+                KnownFailures { of_reads: Some(error.into()), ..failures },
+            );
         }
         None
     }
@@ -73,9 +85,8 @@ impl Executor<'_> {
         failures: &KnownFailures,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Result<CommandResults, CommandError> {
-        let is_running = |operation: &&Operation| failures.of(operation).is_none();
-        let running = || operations.iter().filter(is_running).flat_map(Operation::calls);
-        let arguments: usize = running().map(|call| call.arguments.len()).sum();
+        let arguments: usize =
+            failures.remaining_calls(operations).map(|call| call.arguments.len()).sum();
         let mut arguments_meter = MemoryMeter::default();
         arguments_meter.add(&self.node.reply_budget, arguments * ARGUMENT_BYTES)?;
 
@@ -85,7 +96,7 @@ impl Executor<'_> {
         }
 
         let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
-        let pool = pool_for(running(), view);
+        let pool = pool_for(failures.remaining_calls(operations), view);
         // Only a read that is known to be slow stops for a client that may have just half-closed.
         let is_disconnected: DisconnectCheck<'_> =
             if pool.is_some() { is_disconnected } else { &|| false };
@@ -104,23 +115,35 @@ impl Executor<'_> {
             }
         };
         self.client = client;
-        let done = results.results.len();
-        if is_shared
-            && matches!(results.results.last(), Some(Err(error)) if may_succeed_alone(error))
-        {
-            // Repeat the operation once the values of its neighbors have been released.
-            results.results.pop();
-            for range in [done..operations.len(), done - 1..done] {
-                if !range.is_empty() {
-                    self.pending
-                        .push((operations.slice(range), ExecutionMode::Read(failures.clone())));
-                }
-            }
-        } else if done < operations.len() {
-            let rest = operations.slice(done..operations.len());
-            self.pending.push((rest, ExecutionMode::ContinuedRead(failures.clone())));
-        }
+
+        self.schedule_unfinished_reads(operations, failures, &mut results, is_shared);
         Ok(results)
+    }
+
+    /// Schedules the operations that have no result yet. `is_shared` means that the view also holds
+    /// the values of other operations than the last one that ran.
+    #[inline]
+    fn schedule_unfinished_reads(
+        &mut self,
+        operations: &Operations,
+        failures: &KnownFailures,
+        CommandResults { results, .. }: &mut CommandResults,
+        is_shared: bool,
+    ) {
+        let done = results.len();
+        let rest = done..operations.len();
+
+        if is_shared && matches!(results.last(), Some(Err(error)) if may_succeed_alone(error)) {
+            // Repeat the operation once the values of its neighbors have been released.
+            results.pop();
+            if !rest.is_empty() {
+                self.schedule_read(operations.slice(rest), failures.clone());
+            }
+            self.schedule_read(operations.slice(done - 1..done), failures.clone());
+        } else if !rest.is_empty() {
+            let mode = ExecutionMode::ContinuedRead(failures.clone());
+            self.pending.push((operations.slice(rest), mode));
+        }
     }
 
     /// Runs a slice on a thread, which needs its own copy of the inputs.
@@ -132,12 +155,21 @@ impl Executor<'_> {
         is_disconnected: DisconnectCheck<'_>,
     ) -> Result<(CommandResults, Arc<ClientSettings>), CommandError> {
         let view = Box::new(self.view.take().ok_or(ABANDONED)?);
-        let inputs = (self.node.clone(), self.client.clone(), operations.clone(), failures.clone());
+        let node = Arc::clone(self.node);
+        let client = Arc::clone(&self.client);
+        let operations = operations.clone();
+        let failures = failures.clone();
+
         let abandoned = CancellationToken::new();
         let _stop_on_drop = abandoned.clone().drop_guard();
         let read = self.session.finish_read(view, obstacle, move |view| {
-            let (node, client, operations, failures) = &inputs;
-            ReadSlice { node, client, operations, failures }.run(view, Some(&abandoned))
+            let slice = ReadSlice {
+                node: &node,
+                client: &client,
+                operations: &operations,
+                failures: &failures,
+            };
+            slice.run(view, Some(&abandoned))
         });
 
         let (done, view) = self.while_connected(is_disconnected, read).await?;
@@ -152,11 +184,8 @@ impl Executor<'_> {
         failures: &KnownFailures,
     ) -> Result<(), CommandError> {
         let Self { node, session, caller, client, view, .. } = self;
-        let single = if let [Operation::Command(call)] = &**operations { Some(call) } else { None };
-        if single.is_some_and(|call| {
-            call.spec.has(CommandFlag::Status)
-                && KeyCounts::from_arguments(&call.arguments) == KeyCounts::Estimated
-        }) {
+        let single = operations.single_call();
+        if single.is_some_and(needs_key_estimate) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
         }
 
@@ -167,6 +196,15 @@ impl Executor<'_> {
         let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
         Ok(session.load_view(view, keys, consistency, single.is_some()).await?)
     }
+
+    pub(super) fn schedule_read(&mut self, operations: Operations, failures: KnownFailures) {
+        self.pending.push((operations, ExecutionMode::Read(failures)));
+    }
+}
+
+fn needs_key_estimate(call: &CommandCall) -> bool {
+    call.spec.has(CommandFlag::Status)
+        && KeyCounts::from_arguments(&call.arguments) == KeyCounts::Estimated
 }
 
 fn may_succeed_alone(error: &CommandError) -> bool {
@@ -215,14 +253,11 @@ impl ReadSlice<'_> {
         abandoned: Option<&CancellationToken>,
     ) -> (CommandResults, Arc<ClientSettings>) {
         let started = view.started();
-        let after = |time| Deadline::at(started + time).or_when(abandoned).on(view);
-        let deadline = &after(LISTING_TIME_MAX);
-        let exec_deadline = &after(view.time_limits().transaction);
-        let slice_time = if view.is_on_thread() {
-            Some(READ_SLICE_TIME)
-        } else {
-            view.has_paged_heads().then_some(INLINE_SLICE_TIME)
-        };
+        let deadline = &Deadline::at(started + LISTING_TIME_MAX).or_when(abandoned).on(view);
+        let exec_end = started + view.time_limits().transaction;
+        let exec_deadline = &Deadline::at(exec_end).or_when(abandoned).on(view);
+        let mut time_slice = TimeSlice::for_view(view);
+
         let mut client = Arc::clone(self.client);
         let mut state = RunState::default();
         let context = &mut CommandContext {
@@ -235,18 +270,9 @@ impl ReadSlice<'_> {
         };
 
         let mut results = SmallVec::new();
-        let mut slice_end = None;
         for (index, operation) in self.operations.iter().enumerate() {
-            // The time slice starts after the first command, which may have parsed a hash that the
-            // others reuse.
-            let is_over =
-                |time| Instant::now() > *slice_end.get_or_insert_with(|| Instant::now() + time);
-            let before = context.state.meter.bytes();
-            if index > 0
-                && (before >= SEND_BYTES
-                    || context.view.is_interrupted()
-                    || slice_time.is_some_and(is_over))
-            {
+            let is_full = context.state.meter.bytes() >= SEND_BYTES;
+            if index > 0 && (is_full || context.view.is_interrupted() || time_slice.is_over()) {
                 break;
             }
 
@@ -255,21 +281,8 @@ impl ReadSlice<'_> {
                 prefetch_members(context, upcoming);
             }
             context.deadline = if operation.is_exec() { exec_deadline } else { deadline };
-            let result = match (self.failures.of(operation), operation) {
-                (Some(error), _) => Err(error.clone()),
-                // These replies mostly refer to values that the view has already reserved, and the
-                // handlers charge for anything that they copy.
-                (None, Operation::Command(call @ CommandCall { spec, arguments }))
-                    if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
-                        && !uses_paged_head(context, call) =>
-                {
-                    (spec.handler)(context, arguments)
-                }
-                (None, _) => operation.run(context, &mut 0),
-            };
-            if result.is_err() {
-                context.state.meter.release_to(before);
-            }
+            let result = self.run_operation(context, operation);
+
             let is_last = result.as_ref().is_err_and(may_succeed_alone);
             results.push(result);
             if is_last {
@@ -278,5 +291,56 @@ impl ReadSlice<'_> {
         }
 
         (CommandResults { results, meter: state.meter }, client)
+    }
+
+    /// Returns the result of one operation, and releases its memory if it fails.
+    #[inline]
+    fn run_operation(
+        &self,
+        context: &mut CommandContext<'_>,
+        operation: &Operation,
+    ) -> CommandResult {
+        let memory_before = context.state.meter.bytes();
+        let result = match (self.failures.of(operation), operation) {
+            (Some(error), _) => Err(error.clone()),
+            // These replies mostly refer to values that the view has already reserved, and the
+            // handlers charge for anything that they copy.
+            (None, Operation::Command(call @ CommandCall { spec, arguments }))
+                if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
+                    && !uses_paged_head(context, call) =>
+            {
+                (spec.handler)(context, arguments)
+            }
+            (None, _) => operation.run(context, &mut 0),
+        };
+
+        if result.is_err() {
+            context.state.meter.release_to(memory_before);
+        }
+        result
+    }
+}
+
+/// The time for which reads may occupy a thread. It starts at the first check, which follows the
+/// first command, because that command may have parsed a hash that the others reuse.
+struct TimeSlice {
+    /// `None` if the time is not limited.
+    length: Option<Duration>,
+    end: Option<Instant>,
+}
+
+impl TimeSlice {
+    fn for_view(view: &TransactionView) -> Self {
+        let length = if view.is_on_thread() {
+            Some(READ_SLICE_TIME)
+        } else {
+            view.has_paged_heads().then_some(INLINE_SLICE_TIME)
+        };
+        Self { length, end: None }
+    }
+
+    fn is_over(&mut self) -> bool {
+        let Some(length) = self.length else { return false };
+        Instant::now() > *self.end.get_or_insert_with(|| Instant::now() + length)
     }
 }

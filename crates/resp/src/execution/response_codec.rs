@@ -14,11 +14,18 @@ use crate::{
         fallback::{Obstacle, TransactionOutcome},
         operation::CommandResults,
     },
+    handler::command::CommandResult,
     limits::TABLE_DEPTH_MAX,
     protocol::reply::{Reply, decode_strings},
 };
 
 pub(super) const INVALID: DecodeError = DecodeError::OutOfRange;
+
+/// The first byte of a response, which identifies its outcome.
+const SCRIPT_MISSING: u8 = 0;
+const CONFLICT: u8 = 1;
+const FAILED: u8 = 2;
+const COMMITTED: u8 = 3;
 
 impl TransactionOutcome {
     /// Returns `None` if the leader declines the request.
@@ -28,29 +35,23 @@ impl TransactionOutcome {
 
         match self {
             Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush) => return None,
-            Self::NotApplied(Obstacle::ScriptMissing) => out.push(0),
-            Self::NotApplied(Obstacle::Conflict | Obstacle::LargeValues) => out.push(1),
+            Self::NotApplied(Obstacle::ScriptMissing) => out.push(SCRIPT_MISSING),
+            Self::NotApplied(Obstacle::Conflict | Obstacle::LargeValues) => out.push(CONFLICT),
             Self::Failed(error) if error.is_unavailable() => return None,
             Self::Failed(error) => {
-                out.push(2);
+                out.push(FAILED);
                 put_error(&mut out, &mut details, error);
             }
-            Self::Committed(done) | Self::PartlyRemoved(done, _) => {
+            Self::Committed(done) => {
+                out.push(COMMITTED);
+                put_results(&mut out, &mut details, done.results.iter().collect());
+            }
+            Self::PartlyRemoved(done, indexes) => {
                 // The indexes of an incomplete removal are sent as one more result.
-                let mut extra = None;
-                if let Self::PartlyRemoved(_, indexes) = self {
-                    let indexes = indexes.iter().flatten().copied().map(Reply::Integer);
-                    extra = Some(Ok(Reply::Array(indexes.collect())));
-                }
-                out.push(3);
-                let results = Vec::from_iter(done.results.iter().chain(&extra));
-                put_list(&mut out, results, |out, result| {
-                    out.push(result.is_ok().into());
-                    match result {
-                        Ok(reply) => put_reply(out, reply),
-                        Err(error) => put_error(out, &mut details, error),
-                    }
-                });
+                let indexes = indexes.iter().flatten().copied().map(Reply::Integer);
+                let extra = Ok(Reply::Array(indexes.collect()));
+                out.push(COMMITTED);
+                put_results(&mut out, &mut details, done.results.iter().chain([&extra]).collect());
             }
         }
 
@@ -59,29 +60,14 @@ impl TransactionOutcome {
     }
 
     pub(super) fn decode(body: &Bytes, is_removal_batch: bool) -> Result<Self, DecodeError> {
-        use RejectionReason::{NoLeader, ShuttingDown};
         let rest = &mut &body[..];
-        let take_result = |rest: &mut &[u8]| match rest.take_u8()? {
-            0 => take_error(rest).map(Err),
-            _ => take_reply(body, rest, 0).map(Ok),
-        };
-        let results = match rest.take_u8()? {
-            0 => return Ok(Self::NotApplied(Obstacle::ScriptMissing)),
-            1 => return Ok(Self::NotApplied(Obstacle::Conflict)),
-            2 => {
-                let error = with_details(take_error(rest)?, rest);
-                // A leader of an earlier version reports these instead of declining the request.
-                if error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown)) {
-                    return Ok(Self::NotApplied(Obstacle::NeedsOrigin));
-                }
-                return Ok(error.into());
-            }
-            3 => take_list(rest, take_result)?.into_iter(),
+        let mut done = match rest.take_u8()? {
+            SCRIPT_MISSING => return Ok(Self::NotApplied(Obstacle::ScriptMissing)),
+            CONFLICT => return Ok(Self::NotApplied(Obstacle::Conflict)),
+            FAILED => return take_failure(rest),
+            COMMITTED => take_results(body, rest)?,
             _ => return Err(INVALID),
         };
-        let mut done = CommandResults::default();
-        done.results
-            .extend(results.map(|result| result.map_err(|error| with_details(error, rest))));
         if !is_removal_batch || done.results.len() < 2 {
             return Ok(Self::Committed(done));
         }
@@ -105,6 +91,40 @@ impl TransactionOutcome {
 
         self.encode().map_or(Receipt::TooLarge, |response| Receipt::Response(response.into()))
     }
+}
+
+fn put_results(out: &mut Vec<u8>, details: &mut Vec<u8>, results: Vec<&CommandResult>) {
+    put_list(out, results, |out, result| {
+        out.push(result.is_ok().into());
+        match result {
+            Ok(reply) => put_reply(out, reply),
+            Err(error) => put_error(out, details, error),
+        }
+    });
+}
+
+fn take_results(body: &Bytes, rest: &mut &[u8]) -> Result<CommandResults, DecodeError> {
+    let results = take_list(rest, |rest| match rest.take_u8()? {
+        0 => take_error(rest).map(Err),
+        _ => take_reply(body, rest, 0).map(Ok),
+    })?;
+
+    let mut done = CommandResults::default();
+    done.results.extend(
+        results.into_iter().map(|result| result.map_err(|error| with_details(error, rest))),
+    );
+    Ok(done)
+}
+
+fn take_failure(rest: &mut &[u8]) -> Result<TransactionOutcome, DecodeError> {
+    use RejectionReason::{NoLeader, ShuttingDown};
+    let error = with_details(take_error(rest)?, rest);
+
+    // A leader of an earlier version reports these instead of declining the request.
+    if error.is_retryable() && matches!(error.reason(), Some(NoLeader | ShuttingDown)) {
+        return Ok(TransactionOutcome::NotApplied(Obstacle::NeedsOrigin));
+    }
+    Ok(error.into())
 }
 
 fn put_error(out: &mut Vec<u8>, details: &mut Vec<u8>, error: &CommandError) {
@@ -211,7 +231,9 @@ pub(super) fn put_list<T>(
     let items = items.into_iter();
 
     out.put_varint(items.len() as u64);
-    items.for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 pub(super) fn take_list<'a, T>(

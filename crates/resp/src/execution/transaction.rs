@@ -2,14 +2,15 @@
 
 use std::{sync::Arc, time::Instant};
 
-use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, mutant};
+use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, ViewError, mutant};
 use kvstore_types::ForwardId;
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     commands::COMMAND_TABLE,
-    error::ABANDONED,
+    data::databases::DatabaseNumber,
+    error::{ABANDONED, CommandError},
     execution::{
         fallback::{
             Obstacle,
@@ -18,14 +19,14 @@ use crate::{
         operation::{CommandResults, Operation, Operations, prefetch_members},
     },
     handler::{
-        command::{CommandContext, CommandOrigin, RemovalBatch, RunState},
+        command::{CommandContext, CommandOrigin, CommandResult, RemovalBatch, RunState},
         deadline::Deadline,
     },
     limits::{
         CONTENDED_READ_BYTES_MAX, LOGGED_READ_BYTES_MAX, LOGGED_READ_BYTES_PER_WRITE,
         PREFETCHED_COMMANDS_MAX, REMOVAL_BATCH_ELEMENTS,
     },
-    node::{client::ClientSettings, state::RespNode},
+    node::{channels::CountedReceivers, client::ClientSettings, state::RespNode},
 };
 
 /// Everything that a node needs to run a transaction for a client.
@@ -46,6 +47,17 @@ pub(crate) struct TransactionPlan {
     pub(crate) withdrawn: Option<CancellationToken>,
 }
 
+/// An attempt whose changes may be committed.
+struct SuccessfulAttempt {
+    outcome: TransactionOutcome,
+    /// The client's settings after the operations.
+    client: Arc<ClientSettings>,
+    counted: CountedReceivers,
+}
+
+/// An `Err` rolls the attempt back.
+type AttemptResult = Result<SuccessfulAttempt, TransactionOutcome>;
+
 impl TransactionPlan {
     pub(super) fn new(operations: Operations, retries: u32) -> Self {
         Self {
@@ -64,8 +76,60 @@ impl TransactionPlan {
         self.withdrawn.as_ref().is_some_and(CancellationToken::is_cancelled)
     }
 
-    /// Runs the operations in order. A failed one does not affect the others, unless it has run out
-    /// of a resource that they share. An `Err` rolls the transaction back.
+    /// Describes the transaction to the service, which locks its keys and chooses its thread.
+    #[inline]
+    fn spec(&self, caller: &Arc<Caller>, database: DatabaseNumber) -> TransactionSpec {
+        let mut steps = 0;
+        let mut may_block = false;
+        for operation in self.operations.iter() {
+            for call in operation.calls() {
+                steps += call.steps();
+                may_block |= call.spec.may_block();
+            }
+        }
+
+        TransactionSpec {
+            caller: Arc::clone(caller),
+            keys: self.operations.keys(database, |_| true),
+            steps,
+            may_block,
+            retries: self.retries,
+            is_divisible: self.is_divisible(),
+            is_pipeline: self.operations.len() > 1,
+            deadline: self.deadline,
+        }
+    }
+
+    /// Makes one attempt. Each attempt starts from the client's original settings.
+    #[inline]
+    fn attempt(
+        &self,
+        node: &RespNode,
+        original_client: &Arc<ClientSettings>,
+        view: &mut TransactionView,
+    ) -> AttemptResult {
+        let mut client = Arc::clone(original_client);
+        let mut state = RunState::default();
+
+        let limits = view.time_limits();
+        let time = if self.may_end_early { limits.pipeline } else { limits.transaction };
+        let end = view.started() + time;
+        let deadline = Deadline::at(view.time_limit().map_or(end, |limit| limit.min(end))).on(view);
+
+        let mut context = CommandContext {
+            node,
+            table: &COMMAND_TABLE,
+            client: &mut client,
+            view,
+            state: &mut state,
+            deadline: &deadline,
+        };
+        let outcome = self.run(&mut context, end)?;
+        Ok(SuccessfulAttempt { outcome, client, counted: state.counted })
+    }
+
+    /// Runs the operations and prepares the view for its commit. An `Err` rolls the transaction
+    /// back.
     fn run(
         &self,
         context: &mut CommandContext<'_>,
@@ -83,54 +147,13 @@ impl TransactionPlan {
         });
 
         let mut results = SmallVec::with_capacity(self.operations.len());
-        let mut wire_bytes = 0;
-        let must_fit_receipt =
-            self.may_end_early && self.origin == CommandOrigin::FollowerAfterConflict;
-        'all: for operations in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
-            prefetch_members(context, operations.iter().flat_map(Operation::calls));
-            for operation in operations {
-                let writes = context.state.writes;
-                match operation.run(context, &mut wire_bytes) {
-                    _ if context.state.needs_origin => {
-                        return Err(NotApplied(Obstacle::NeedsOrigin));
-                    }
-                    Err(error)
-                        if self.may_end_early && error.is_timeout() && Instant::now() >= end =>
-                    {
-                        break 'all;
-                    }
-                    Err(error)
-                        if error.is_resource_exhaustion() || context.view.is_interrupted() =>
-                    {
-                        return Err(error.into());
-                    }
-                    result
-                        if must_fit_receipt
-                            && context.state.read_reply_bytes > CONTENDED_READ_BYTES_MAX =>
-                    {
-                        // The follower runs every operation that has no result, so only a read may
-                        // be left out. Without an earlier write, nothing is logged anyway.
-                        if writes == 0 || context.state.writes > writes {
-                            results.push(result);
-                        }
-                        break 'all;
-                    }
-                    result => results.push(result),
-                }
-            }
-        }
+        self.run_operations(context, end, &mut results)?;
+
         if context.state.has_flushed && self.operations.len() > 1 {
             return Err(NotApplied(Obstacle::Flush));
         }
-        if context.state.writes > 0 {
-            let is_large = has_large_reads(context.state);
-            if is_large && self.origin == CommandOrigin::Follower {
-                return Err(NotApplied(Obstacle::NeedsOrigin));
-            }
-            if is_large != context.client.has_large_reads && context.node.service.is_follower() {
-                context.settings_mut().has_large_reads = is_large;
-            }
-        }
+        self.check_size_of_reads(context).map_err(NotApplied)?;
+
         context.state.hashes.evict_all(context.view)?;
         if !context.state.has_added {
             context.view.mark_as_removal();
@@ -143,6 +166,76 @@ impl TransactionPlan {
         };
         context.view.attach_receipt(self.forward_id, || outcome.receipt());
         Ok(outcome)
+    }
+
+    /// Runs the operations in order. A failed one does not affect the others, unless it has run out
+    /// of a resource that they share.
+    #[inline]
+    fn run_operations(
+        &self,
+        context: &mut CommandContext<'_>,
+        end: Instant,
+        results: &mut SmallVec<[CommandResult; 1]>,
+    ) -> Result<(), TransactionOutcome> {
+        let mut wire_bytes = 0;
+        for chunk in self.operations.chunks(PREFETCHED_COMMANDS_MAX) {
+            prefetch_members(context, chunk.iter().flat_map(Operation::calls));
+
+            for operation in chunk {
+                let writes_before = context.state.writes;
+                match operation.run(context, &mut wire_bytes) {
+                    _ if context.state.needs_origin => {
+                        return Err(NotApplied(Obstacle::NeedsOrigin));
+                    }
+                    Err(error) if self.ends_early_after(&error, end) => return Ok(()),
+                    Err(error)
+                        if error.is_resource_exhaustion() || context.view.is_interrupted() =>
+                    {
+                        return Err(error.into());
+                    }
+                    result if self.has_filled_receipt(context.state) => {
+                        // The follower runs every operation that has no result, so only a read may
+                        // be left out. Without an earlier write, nothing is logged anyway.
+                        if writes_before == 0 || context.state.writes > writes_before {
+                            results.push(result);
+                        }
+                        return Ok(());
+                    }
+                    result => results.push(result),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an operation has failed only because its pipeline's time is over.
+    fn ends_early_after(&self, error: &CommandError, end: Instant) -> bool {
+        self.may_end_early && error.is_timeout() && Instant::now() >= end
+    }
+
+    /// Returns whether a forwarded pipeline must end so that its replies fit into a receipt.
+    fn has_filled_receipt(&self, state: &RunState) -> bool {
+        self.may_end_early
+            && self.origin == CommandOrigin::FollowerAfterConflict
+            && state.read_reply_bytes > CONTENDED_READ_BYTES_MAX
+    }
+
+    /// On the leader, declines a first forwarded attempt whose reads are too large to be logged. On
+    /// a follower, records whether they are, as a hint for the client's next transaction.
+    #[inline]
+    fn check_size_of_reads(&self, context: &mut CommandContext<'_>) -> Result<(), Obstacle> {
+        if context.state.writes == 0 {
+            return Ok(());
+        }
+
+        let is_large = has_large_reads(context.state);
+        if is_large && self.origin == CommandOrigin::Follower {
+            return Err(Obstacle::NeedsOrigin);
+        }
+        if is_large != context.client.has_large_reads && context.node.service.is_follower() {
+            context.settings_mut().has_large_reads = is_large;
+        }
+        Ok(())
     }
 
     /// Returns whether a full disk could accept some of the writes and reject others.
@@ -160,68 +253,24 @@ impl RespNode {
         client: &mut Arc<ClientSettings>,
         plan: TransactionPlan,
     ) -> TransactionOutcome {
-        let mut steps = 0;
-        let mut may_block = false;
-        plan.operations.calls().for_each(|call| {
-            steps += call.steps();
-            may_block |= call.spec.may_block();
-        });
-        let transaction = TransactionSpec {
-            caller: Arc::clone(caller),
-            keys: plan.operations.keys(client.database, |_| true),
-            steps,
-            may_block,
-            retries: plan.retries,
-            is_divisible: plan.is_divisible(),
-            is_pipeline: plan.operations.len() > 1,
-            deadline: plan.deadline,
-        };
+        let transaction = plan.spec(caller, client.database);
+        let is_pipeline = transaction.is_pipeline;
         let replies_early = mutant::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);
-        let is_pipeline = transaction.is_pipeline;
+
         let node = Arc::clone(self);
         let original_client = Arc::clone(client);
-        let closure = move |view: &mut TransactionView| {
-            let mut client = Arc::clone(&original_client);
-            let mut state = RunState::default();
-            let limits = view.time_limits();
-            let time = if plan.may_end_early { limits.pipeline } else { limits.transaction };
-            let end = view.started() + time;
-            let deadline =
-                Deadline::at(view.time_limit().map_or(end, |limit| limit.min(end))).on(view);
-            let mut context = CommandContext {
-                node: &node,
-                table: &COMMAND_TABLE,
-                client: &mut client,
-                view,
-                state: &mut state,
-                deadline: &deadline,
-            };
-            plan.run(&mut context, end).map(|outcome| (outcome, client, state.counted))
-        };
+        let attempt = move |view: &mut TransactionView| plan.attempt(&node, &original_client, view);
         let result = if replies_early {
-            let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
-            let closure = move |view: &mut TransactionView| {
-                closure(view).map(|done| sender.send(done).is_ok())
-            };
-            let reply = async move {
-                tokio::select! {
-                    biased;
-                    Some(done) = early.recv() => Ok(Some(Ok(done))),
-                    done = session.transact(&self.transactions, transaction, closure) => {
-                        Ok(done?.transpose().map(|_| early.try_recv().ok()).transpose())
-                    }
-                }
-            };
-            Box::pin(reply).await
+            Box::pin(self.transact_with_early_reply(session, transaction, attempt)).await
         } else {
-            session.transact(&self.transactions, transaction, closure).await
+            session.transact(&self.transactions, transaction, attempt).await
         };
 
         match result.unwrap_or_else(|error| Some(Err(error.into()))) {
-            // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers cannot
-            // finish unsubscribing. The transaction's messages are in the log by now.
-            Some(Ok((outcome, new_client, _counted))) => {
+            // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers
+            // cannot finish unsubscribing. The transaction's messages are in the log by now.
+            Some(Ok(SuccessfulAttempt { outcome, client: new_client, counted: _counted })) => {
                 *client = new_client;
                 outcome
             }
@@ -232,10 +281,31 @@ impl RespNode {
             None => NotApplied(Obstacle::Conflict),
         }
     }
+
+    /// Returns the first successful attempt without waiting for its commit. This is the deliberate
+    /// bug of the mutant `read-before-sync`.
+    async fn transact_with_early_reply(
+        &self,
+        session: &Session<'_>,
+        transaction: TransactionSpec,
+        attempt: impl Fn(&mut TransactionView) -> AttemptResult + Send + 'static,
+    ) -> Result<Option<AttemptResult>, ViewError> {
+        let (sender, mut early) = tokio::sync::mpsc::unbounded_channel();
+        let attempt =
+            move |view: &mut TransactionView| attempt(view).map(|done| sender.send(done).is_ok());
+
+        tokio::select! {
+            biased;
+            Some(done) = early.recv() => Ok(Some(Ok(done))),
+            done = session.transact(&self.transactions, transaction, attempt) => {
+                Ok(done?.transpose().map(|_| early.try_recv().ok()).transpose())
+            }
+        }
+    }
 }
 
 /// Returns whether a receipt with the replies so far would make the log grow with reads.
 fn has_large_reads(state: &RunState) -> bool {
-    state.read_reply_bytes
-        > (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX)
+    let bytes_max = (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX);
+    state.read_reply_bytes > bytes_max
 }

@@ -1,15 +1,17 @@
 //! Runs operations as one transaction, and carries out the fallback if it conflicts or fails.
 
+use std::sync::Arc;
+
 use kvstore_service::{BatchItemOutcome, BatchOutcome, RejectionReason};
 use kvstore_types::{Edit, Patch, PatchError};
 
 use crate::{
-    error::{NOT_INTEGER, OVERFLOW},
+    error::{CommandError, NOT_INTEGER, OVERFLOW},
     execution::{
         bulk_delete::{delete_all, flush},
-        executor::{DisconnectCheck, ExecutionMode, Executor, KnownFailures},
+        executor::{DisconnectCheck, Executor, KnownFailures},
         fallback::{Fallback, Shape, TransactionOutcome},
-        operation::{CommandResults, Operation, Operations},
+        operation::{CommandResults, Operations},
         transaction::TransactionPlan,
     },
     handler::{
@@ -17,7 +19,7 @@ use crate::{
         command::{CommandCall, CommandResult},
         properties::CommandFlag,
     },
-    limits::{RETRIES_BEFORE_FALLBACK, RETRIES_MAX},
+    limits::RETRIES_MAX,
     protocol::reply::Reply,
 };
 
@@ -28,8 +30,7 @@ impl Executor<'_> {
         operations: Operations,
         is_disconnected: DisconnectCheck<'_>,
     ) -> Option<CommandResults> {
-        let count = operations.len();
-        let single = if let [Operation::Command(call)] = &*operations { Some(call) } else { None };
+        let single = operations.single_call();
         if let Some(call) = single
             && call.deletes_in_batches()
         {
@@ -38,57 +39,70 @@ impl Executor<'_> {
             let result = Box::pin(self.delete_in_batches(call, is_disconnected)).await;
             return Some(CommandResults::one(result));
         }
-        let mut shape = match single {
-            _ if count > 1 => Shape::Pipeline,
-            Some(call) if call.spec.options.patch.is_some() => Shape::Patchable,
-            Some(call) if call.spec.has(CommandFlag::RemovesRange) => Shape::RangeRemoval,
-            _ => Shape::Other,
-        };
+
+        let mut shape = Shape::of(&operations);
         let result = loop {
-            let has_fallback = matches!(shape, Shape::Pipeline | Shape::Patchable);
-            let retries = if has_fallback { RETRIES_BEFORE_FALLBACK } else { RETRIES_MAX };
-            let plan = TransactionPlan::new(operations.clone(), retries);
+            let plan = TransactionPlan::new(operations.clone(), shape.retries());
             match self.transact(plan).await.or_fallback(shape) {
-                Ok(results) if results.results.len() >= count => return Some(results),
+                Ok(results) if results.results.len() >= operations.len() => return Some(results),
                 Ok(results) => {
-                    // The interrupted operation may be slow, so it must lock only its own keys.
-                    // Reads take no locks, and can stay together.
                     let done = results.results.len();
-                    let rest = operations.iter().skip(done);
-                    let reads = rest.take_while(|operation| !self.needs_transaction(operation));
-                    let next = reads.count().max(1);
-                    self.schedule_parts(&operations, &[next, count - done - next]);
+                    self.schedule_unfinished_writes(&operations, done);
                     return (done > 0).then_some(results);
                 }
                 Err(Fallback::Halve) => {
-                    self.schedule_parts(&operations, &[count / 2, count.div_ceil(2)])
+                    self.schedule_halves(&operations);
+                    return None;
                 }
                 Err(Fallback::OneByOne) => {
-                    let is_read = |operation: &_| !self.needs_transaction(operation);
-                    let parts = operations.chunk_by(|a, b| is_read(a) && is_read(b));
-                    self.schedule_parts(&operations, &Vec::from_iter(parts.map(<[_]>::len)));
+                    self.schedule_one_by_one(&operations);
+                    return None;
                 }
                 Err(Fallback::FailWrites(error)) => {
-                    self.may_have_written |= error.is_outcome_unknown();
-                    let failures =
-                        KnownFailures { of_writes: Some(error.into()), ..KnownFailures::default() };
-                    self.pending.push((operations, ExecutionMode::Read(failures)));
+                    self.schedule_without_writes(operations, error);
+                    return None;
                 }
                 Err(Fallback::Patch) => match self.equivalent_patch(single?) {
                     Some((name, patch)) => break Box::pin(self.apply_patch(name, patch)).await,
-                    None => {
-                        shape = Shape::Other;
-                        continue;
-                    }
+                    None => shape = Shape::Other,
                 },
                 Err(Fallback::RemoveInBatches) => {
                     break Box::pin(self.remove_in_batches(single?.clone())).await;
                 }
                 Err(Fallback::Fail(error)) => break Err(error),
             }
-            return None;
         };
         Some(CommandResults::one(result))
+    }
+
+    /// Schedules the rest of a pipeline that has ended after `done` operations.
+    fn schedule_unfinished_writes(&mut self, operations: &Operations, done: usize) {
+        // The interrupted operation may be slow, so it must lock only its own keys. Reads take no
+        // locks, and can stay together.
+        let rest = operations.iter().skip(done);
+        let reads = rest.take_while(|operation| !self.needs_transaction(operation));
+        let next = reads.count().max(1);
+        self.schedule_parts(operations, &[next, operations.len() - done - next]);
+    }
+
+    fn schedule_halves(&mut self, operations: &Operations) {
+        let count = operations.len();
+        self.schedule_parts(operations, &[count / 2, count.div_ceil(2)]);
+    }
+
+    /// Gives each write its own transaction. Consecutive reads stay together.
+    fn schedule_one_by_one(&mut self, operations: &Operations) {
+        let parts =
+            operations.chunk_by(|a, b| !self.needs_transaction(a) && !self.needs_transaction(b));
+        let lengths = Vec::from_iter(parts.map(<[_]>::len));
+        self.schedule_parts(operations, &lengths);
+    }
+
+    /// Schedules the operations as a read in which each write gets `error`.
+    fn schedule_without_writes(&mut self, operations: Operations, error: CommandError) {
+        self.may_have_written |= error.is_outcome_unknown();
+        let failures = KnownFailures { of_writes: Some(error.into()), ..KnownFailures::default() };
+        self.schedule_read(operations, failures);
     }
 
     /// Schedules the last operations as parts of these lengths.
@@ -105,7 +119,9 @@ impl Executor<'_> {
         call: &CommandCall,
         is_disconnected: DisconnectCheck<'_>,
     ) -> CommandResult {
-        let (session, caller, client) = (self.session, self.caller, self.client.clone());
+        let session = self.session;
+        let caller = self.caller;
+        let client = Arc::clone(&self.client);
         if call.spec.has(CommandFlag::Deletes) {
             return delete_all(session, caller, &client, call).await;
         }
@@ -130,28 +146,27 @@ impl Executor<'_> {
         let mut has_begun = false;
 
         let error = loop {
-            let plan = TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX);
-            let (mut done, rest) =
-                match self.transact(TransactionPlan { is_removal_batch: true, ..plan }).await {
-                    TransactionOutcome::Committed(done) => (done, None),
-                    TransactionOutcome::PartlyRemoved(done, indexes) => (done, Some(indexes)),
-                    TransactionOutcome::NotApplied(_) => break RejectionReason::Contention.into(),
-                    TransactionOutcome::Failed(error) => break error,
-                };
-            let reply = match done.results.pop() {
-                Some(Ok(Reply::Integer(count))) => {
-                    removed += count;
-                    Reply::Integer(removed)
-                }
-                Some(Err(error)) => break error,
-                _ => Reply::OK,
+            let plan = TransactionPlan {
+                is_removal_batch: true,
+                ..TransactionPlan::new(Operations::one(call.clone()), RETRIES_MAX)
             };
-            let Some(indexes) = rest else { return Ok(reply) };
-            for (argument, index) in call.arguments.iter_mut().skip(1).zip(indexes.iter().flatten())
-            {
-                *argument = index.to_string().into();
+            match self.transact(plan).await {
+                TransactionOutcome::Committed(done) => match add_removed(&mut removed, done) {
+                    Ok(reply) => return Ok(reply),
+                    Err(error) => break error,
+                },
+                TransactionOutcome::PartlyRemoved(done, indexes) => {
+                    if let Err(error) = add_removed(&mut removed, done) {
+                        break error;
+                    }
+                    if let Some(indexes) = indexes {
+                        replace_indexes(&mut call, indexes);
+                    }
+                    has_begun = true;
+                }
+                TransactionOutcome::NotApplied(_) => break RejectionReason::Contention.into(),
+                TransactionOutcome::Failed(error) => break error,
             }
-            has_begun = true;
         };
 
         if !has_begun {
@@ -164,20 +179,48 @@ impl Executor<'_> {
         let is_increment = patch.edit != Edit::Keep;
         let database = self.client.database;
         let key = database.key(name)?;
-        match self.session.patch_key(key, database.name_for_write(name), patch).await? {
-            result if !is_increment => Ok(matches!(result, BatchOutcome::Committed { .. }).into()),
-            BatchOutcome::Committed { items, .. } => match items.first() {
-                Some(BatchItemOutcome::Stored(entry)) => {
-                    parse_integer(entry.value.as_deref().unwrap_or_default()).map(Reply::Integer)
-                }
-                _ => Err(NOT_INTEGER),
-            },
-            BatchOutcome::PatchConflict(conflicts)
-                if conflicts.iter().any(|item| item.reason == PatchError::SumTooLarge) =>
-            {
-                Err(OVERFLOW)
-            }
-            BatchOutcome::PatchConflict(_) | BatchOutcome::ConditionFailed(_) => Err(NOT_INTEGER),
+
+        let outcome = self.session.patch_key(key, database.name_for_write(name), patch).await?;
+        if is_increment {
+            increment_reply(outcome)
+        } else {
+            Ok(matches!(outcome, BatchOutcome::Committed { .. }).into())
         }
+    }
+}
+
+/// Adds the elements that a batch has removed to `total`, and returns the reply for all batches.
+fn add_removed(total: &mut i64, mut batch: CommandResults) -> CommandResult {
+    match batch.results.pop() {
+        Some(Ok(Reply::Integer(count))) => {
+            *total += count;
+            Ok(Reply::Integer(*total))
+        }
+        Some(Err(error)) => Err(error),
+        _ => Ok(Reply::OK),
+    }
+}
+
+/// Replaces the start and stop indexes, which follow the key.
+fn replace_indexes(call: &mut CommandCall, indexes: [i64; 2]) {
+    for (argument, index) in call.arguments.iter_mut().skip(1).zip(indexes) {
+        *argument = index.to_string().into();
+    }
+}
+
+fn increment_reply(outcome: BatchOutcome) -> CommandResult {
+    match outcome {
+        BatchOutcome::Committed { items, .. } => match items.first() {
+            Some(BatchItemOutcome::Stored(entry)) => {
+                parse_integer(entry.value.as_deref().unwrap_or_default()).map(Reply::Integer)
+            }
+            _ => Err(NOT_INTEGER),
+        },
+        BatchOutcome::PatchConflict(conflicts)
+            if conflicts.iter().any(|item| item.reason == PatchError::SumTooLarge) =>
+        {
+            Err(OVERFLOW)
+        }
+        BatchOutcome::PatchConflict(_) | BatchOutcome::ConditionFailed(_) => Err(NOT_INTEGER),
     }
 }

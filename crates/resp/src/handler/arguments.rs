@@ -7,6 +7,9 @@ use crate::{
     protocol::numbers::integer,
 };
 
+/// No option or subcommand has a name of this length.
+const KEYWORD_BYTES_MAX: usize = 32;
+
 /// Returns whether `arity` allows this number of arguments, including the command name.
 pub(crate) const fn arity_allows(arity: i8, argument_count: usize) -> bool {
     let minimum = arity.unsigned_abs() as usize;
@@ -16,7 +19,11 @@ pub(crate) const fn arity_allows(arity: i8, argument_count: usize) -> bool {
 /// Returns an option or subcommand name in lowercase. The result is truncated to a length that no
 /// valid name reaches.
 pub(crate) fn keyword(argument: &[u8]) -> String {
-    argument.iter().take(32).map(|byte| char::from(byte.to_ascii_lowercase())).collect()
+    argument
+        .iter()
+        .take(KEYWORD_BYTES_MAX)
+        .map(|byte| char::from(byte.to_ascii_lowercase()))
+        .collect()
 }
 
 pub(crate) fn parse_integer(argument: &[u8]) -> Result<i64, CommandError> {

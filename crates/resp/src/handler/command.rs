@@ -68,6 +68,15 @@ impl CommandSpec {
         self.writes() || self.kind == CommandKind::Script
     }
 
+    /// Returns whether a call can do more than remove data. A script is judged by the commands that
+    /// it calls.
+    #[inline]
+    fn may_add(&self, arguments: &[Bytes]) -> bool {
+        let has_flag = self.has(CommandFlag::OnlyRemoves);
+        let only_removes = self.options.only_removes.map_or(has_flag, |test| test(arguments));
+        !only_removes && self.kind != CommandKind::Script
+    }
+
     /// Returns whether the command may be slow or use keys that are not known in advance.
     pub(crate) const fn may_block(&self) -> bool {
         use CommandKind::{CrossDb, Flush, Listing, Script};
@@ -84,10 +93,8 @@ impl CommandSpec {
 
     /// Fails if the command would flush database 0 for a client that may not do so.
     pub(crate) fn check_flush(&self, client: &ClientSettings) -> Result<(), CommandError> {
-        if self.kind == CommandKind::Flush
-            && !client.may_flush_db0
-            && (self.has(CommandFlag::AllDatabases) || client.database.number() == 0)
-        {
+        let includes_db0 = self.has(CommandFlag::AllDatabases) || client.database.number() == 0;
+        if self.kind == CommandKind::Flush && includes_db0 && !client.may_flush_db0 {
             let permission = Permission::Admin;
             return Err(ServiceError::Forbidden { permission, keys: Box::default() }.into());
         }
@@ -126,10 +133,6 @@ impl CommandSpec {
         &self,
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
-        let counted = |index: usize| {
-            let count = arguments.get(index).and_then(|count| integer(count));
-            count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
-        };
         let (skipped, step, count) = match self.keys {
             KeyPositions::None => (0, 1, 0),
             KeyPositions::First => (0, 1, 1),
@@ -137,27 +140,43 @@ impl CommandSpec {
             KeyPositions::FirstTwo => (0, 1, 2),
             KeyPositions::All => (0, 1, usize::MAX),
             KeyPositions::Pairs => (0, 2, usize::MAX),
-            KeyPositions::Counted => (2, 1, counted(1)),
-            KeyPositions::CountedFirst => (1, 1, counted(0)),
+            KeyPositions::Counted => (2, 1, key_count_at(arguments, 1)),
+            KeyPositions::CountedFirst => (1, 1, key_count_at(arguments, 0)),
             KeyPositions::AllButLast => (0, 1, arguments.len().saturating_sub(1)),
             KeyPositions::AllButFirst => (1, 1, usize::MAX),
-            KeyPositions::FirstAndCounted => (2, 1, counted(1)),
+            KeyPositions::FirstAndCounted => (2, 1, key_count_at(arguments, 1)),
             KeyPositions::Streams | KeyPositions::GroupStreams => {
-                let mut at = 0;
-                while let Some(word) =
-                    arguments.get(at).filter(|word| !word.eq_ignore_ascii_case(b"streams"))
-                {
-                    // A consumer group or a consumer can be named "streams".
-                    at += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
-                }
-                (at + 1, 1, arguments.len().saturating_sub(at + 1) / 2)
+                let first_key = position_of_streams(arguments) + 1;
+                (first_key, 1, arguments.len().saturating_sub(first_key) / 2)
             }
         };
-        let destination = arguments.first().filter(|_| self.keys == KeyPositions::FirstAndCounted);
-        let names = arguments.split_at(skipped.min(arguments.len())).1;
+
+        let has_destination = self.keys == KeyPositions::FirstAndCounted;
+        let destination = if has_destination { arguments.first() } else { None };
+
+        // A call may have fewer arguments than it declares, which its handler reports.
+        let (_, names) = arguments.split_at(skipped.min(arguments.len()));
         let names = names.get(..count).unwrap_or(names);
         destination.into_iter().chain(names.iter().step_by(step))
     }
+}
+
+/// Returns the number of keys that an argument declares, or 0 if it is missing or invalid.
+fn key_count_at(arguments: &[Bytes], index: usize) -> usize {
+    let count = arguments.get(index).and_then(|count| integer(count));
+    count.and_then(|count| usize::try_from(count).ok()).unwrap_or(0)
+}
+
+/// Returns the index of the `STREAMS` keyword, or an index past the end if there is none.
+fn position_of_streams(arguments: &[Bytes]) -> usize {
+    let mut at = 0;
+    while let Some(word) = arguments.get(at)
+        && !word.eq_ignore_ascii_case(b"streams")
+    {
+        // A consumer group or a consumer can be named "streams".
+        at += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
+    }
+    at
 }
 
 /// A command with its arguments.
@@ -318,7 +337,10 @@ impl CommandContext<'_> {
         database: DatabaseNumber,
         name: &[u8],
     ) -> Result<(), CommandError> {
-        database.name_for_write(name).map_or(Ok(()), |name| Ok(self.view.keep_name(name)?))
+        if let Some(name) = database.name_for_write(name) {
+            self.view.keep_name(name)?;
+        }
+        Ok(())
     }
 
     /// Returns the store clock in milliseconds since the Unix epoch.
@@ -350,14 +372,7 @@ impl CommandContext<'_> {
     /// Runs a command atomically.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
         if spec.has(CommandFlag::NodeLocal) || spec.has(CommandFlag::Publishes) {
-            match self.state.origin {
-                CommandOrigin::Client => self.state.uses_node = true,
-                CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
-                _ => {
-                    self.state.needs_origin = true;
-                    return Err(ViewError::Interrupted.into());
-                }
-            }
+            self.claim_node(spec)?;
             spec.check_flush(self.client)?;
         }
 
@@ -365,26 +380,48 @@ impl CommandContext<'_> {
             let database = self.client.database;
             spec.key_names(arguments).try_for_each(|name| self.keep_name(database, name))?;
         }
-        let has_flag = spec.has(CommandFlag::OnlyRemoves);
-        let only_removes = spec.options.only_removes.map_or(has_flag, |test| test(arguments));
-        // A script is judged by the commands that it calls.
-        let may_add = !only_removes && spec.kind != CommandKind::Script;
+
+        let may_add = spec.may_add(arguments);
         if spec.has(CommandFlag::Hash) {
             // The view may not see the write until the hash leaves the cache.
-            self.state.writes += usize::from(spec.writes());
-            self.state.has_added |= may_add && spec.writes();
+            if spec.writes() {
+                self.count_write(spec, may_add);
+            }
             return (spec.handler)(self, arguments);
         }
 
         // Write back the cached hashes before `atomically` takes its savepoint. Otherwise a failure
         // of this command would also undo the changes that earlier commands made to those hashes.
         self.write_hashes_for(spec, arguments)?;
-        let before = self.view.write_count();
+
+        let writes_before = self.view.write_count();
         let result = self.atomically(|context| (spec.handler)(context, arguments));
-        let has_written = self.view.write_count() > before;
-        self.state.writes += usize::from(spec.writes() && has_written);
-        self.state.has_added |= may_add && has_written;
+        if self.view.write_count() > writes_before {
+            self.count_write(spec, may_add);
+        }
         result
+    }
+
+    /// Records that a command uses the state of this node. Fails if the transaction has been
+    /// forwarded and the command needs the node of its client.
+    fn claim_node(&mut self, spec: &CommandSpec) -> Result<(), CommandError> {
+        match self.state.origin {
+            CommandOrigin::Client => self.state.uses_node = true,
+            CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
+            _ => {
+                self.state.needs_origin = true;
+                return Err(ViewError::Interrupted.into());
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn count_write(&mut self, spec: &CommandSpec, may_add: bool) {
+        if spec.writes() {
+            self.state.writes += 1;
+        }
+        self.state.has_added |= may_add;
     }
 
     /// Writes back the cached hashes that a command can see or overwrite.
@@ -393,7 +430,9 @@ impl CommandContext<'_> {
         spec: &CommandSpec,
         arguments: &[Bytes],
     ) -> Result<(), CommandError> {
-        let (hashes, database) = (&mut self.state.hashes, self.client.database);
+        let hashes = &mut self.state.hashes;
+        let database = self.client.database;
+
         match spec.kind {
             _ if hashes.is_empty() || spec.has(CommandFlag::IgnoresValue) => Ok(()),
             CommandKind::Script => hashes.write_all(self.view),

@@ -33,7 +33,8 @@ impl Deadline {
     }
 
     pub(crate) fn check(&self) -> Result<(), CommandError> {
-        if self.checks_to_skip.replace(self.checks_to_skip.get().saturating_sub(1)) > 0 {
+        if let Some(remaining) = self.checks_to_skip.get().checked_sub(1) {
+            self.checks_to_skip.set(remaining);
             return Ok(());
         }
 

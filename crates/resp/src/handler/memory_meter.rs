@@ -28,7 +28,8 @@ impl MemoryMeter {
             && total as u64 > self.reservation.as_ref().map_or(0, Reservation::bytes)
         {
             let wanted = total.next_multiple_of(SEND_BYTES) as u64;
-            if !self.reservation.get_or_insert_with(|| budget.empty_reservation()).resize(wanted) {
+            let reservation = self.reservation.get_or_insert_with(|| budget.empty_reservation());
+            if !reservation.resize(wanted) {
                 return Err(if total as u64 > budget.limit() / 2 {
                     REPLY_TOO_LARGE
                 } else {
@@ -45,8 +46,8 @@ impl MemoryMeter {
     pub(crate) fn release_to(&mut self, bytes: usize) {
         self.bytes = bytes.min(self.bytes);
         if let Some(reservation) = &mut self.reservation {
-            let _ = reservation
-                .resize(reservation.bytes().min(self.bytes.next_multiple_of(SEND_BYTES) as u64));
+            let needed = self.bytes.next_multiple_of(SEND_BYTES) as u64;
+            let _ = reservation.resize(reservation.bytes().min(needed));
         }
     }
 }

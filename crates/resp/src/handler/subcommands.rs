@@ -20,9 +20,13 @@ impl Subcommands {
         subcommand: &[u8],
         argument_count: usize,
     ) -> Result<(), CommandError> {
-        let (command, name) = (self.command, keyword(subcommand));
+        if argument_count < 2 {
+            return Ok(());
+        }
+
+        let command = self.command;
+        let name = keyword(subcommand);
         match self.arities.iter().chain([&("help", 2)]).find(|(known, _)| *known == name) {
-            _ if argument_count < 2 => Ok(()),
             Some((_, arity)) if arity_allows(*arity, argument_count) => Ok(()),
             Some(_) => Err(CommandError::arity(&format!("{command}|{name}"))),
             None => Err(CommandError::unknown_subcommand(&command.to_uppercase(), subcommand)),

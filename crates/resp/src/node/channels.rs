@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use kvstore_net::DropReason;
 use kvstore_service::{Budget, Caller, Channel, Reservation, ServiceError, Session, Watcher};
-use kvstore_types::{Key, Revision};
+use kvstore_types::{ChangeEvent, Key, Revision};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{RwLock, RwLockReadGuard, watch};
 use tokio_util::task::{AbortOnDropHandle, TaskTracker, task_tracker::TaskTrackerToken};
@@ -141,7 +141,6 @@ impl SubscriptionRegistry {
 impl Channels {
     pub(crate) fn new(budget: Budget, is_replicated: bool) -> Self {
         let cluster = is_replicated.then(SubscriberCounts::default);
-        let [delivered, awaited] = [u64::MAX, 0].map(watch::Sender::new);
         Self {
             registry: Mutex::default(),
             subscribing: RwLock::default(),
@@ -150,8 +149,8 @@ impl Channels {
             cluster,
             budget,
             last_id: AtomicU64::new(0),
-            delivered,
-            awaited,
+            delivered: watch::Sender::new(u64::MAX),
+            awaited: watch::Sender::new(0),
         }
     }
 
@@ -165,33 +164,44 @@ impl Channels {
         if !session.has_change_feed() {
             return Ok(PendingSubscriber { start: Revision::default(), _pause });
         }
-        let start_task = async {
-            if self.registry.lock().is_delivering {
-                return Ok(());
-            }
-            let watcher = session.watch_messages().await?;
-            let mut registry = self.registry.lock();
-            if !registry.is_delivering {
-                registry.is_delivering = true;
-                // Record numbers start again if the change feed has been reset.
-                self.awaited.send_replace(0);
-                self.delivered.send_replace(watcher.cursor().feed.record);
-                tokio::spawn(Arc::clone(self).run_delivery(watcher));
-            }
-            Ok(())
-        };
-        let (start, ()) = tokio::try_join!(session.latest_revision(), start_task)?;
+
+        let (start, ()) =
+            tokio::try_join!(session.latest_revision(), self.spawn_delivery_task(session))?;
         Ok(PendingSubscriber { start, _pause })
+    }
+
+    /// Starts the delivery task unless it is running.
+    async fn spawn_delivery_task(
+        self: &Arc<Self>,
+        session: &Session<'_>,
+    ) -> Result<(), ServiceError> {
+        if self.registry.lock().is_delivering {
+            return Ok(());
+        }
+
+        let watcher = session.watch_messages().await?;
+        let mut registry = self.registry.lock();
+        if !registry.is_delivering {
+            registry.is_delivering = true;
+            // Record numbers start again if the change feed has been reset.
+            self.awaited.send_replace(0);
+            self.delivered.send_replace(watcher.cursor().feed.record);
+            tokio::spawn(Arc::clone(self).run_delivery(watcher));
+        }
+        Ok(())
     }
 
     /// Adds a subscription, so that every message after the subscriber's start reaches the mailbox.
     pub(crate) fn subscribe(
         &self,
-        (pending, caller): (&PendingSubscriber<'_>, &Arc<Caller>),
+        pending: &PendingSubscriber<'_>,
+        caller: &Arc<Caller>,
         route: MessageRoute,
-        (connection, mailbox): (u64, &Arc<Mailbox>),
+        connection: u64,
+        mailbox: &Arc<Mailbox>,
     ) -> Arc<Subscription> {
-        let (kind, name) = (route.kind, route.name.clone());
+        let kind = route.kind;
+        let name = route.name.clone();
         let subscription = Arc::new(Subscription {
             id: self.last_id.fetch_add(1, Ordering::Relaxed),
             connection,
@@ -261,37 +271,34 @@ impl Channels {
         counted: &mut CountedReceivers,
         deadline: &Deadline,
     ) -> Result<usize, CommandError> {
-        let will_receive = |subscription: &Arc<Subscription>| {
+        let mut count = 0;
+        for subscription in self.receivers(name, channel.permission_key(), Some(deadline))? {
             // Acquire the tracker token before checking whether the tracker is closed. Then either
             // an unsubscribing connection waits for this token, or this check sees that the
             // connection is unsubscribing.
             let token = subscription.publishers.token();
-            let is_open = !subscription.publishers.is_closed();
-            if is_open {
+            if !subscription.publishers.is_closed() {
                 counted.0.insert(subscription.id, token);
+                count += 1;
             }
-            is_open
-        };
-        let receivers = self.receivers(name, channel.permission_key(), Some(deadline))?;
-        let mut count = receivers.into_iter().filter(will_receive).count();
+        }
+
         if let Some(cluster) = &self.cluster {
-            use SubscriptionKind::{Channel, Pattern, ShardChannel};
-            count += cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
-            let patterns = cluster.remote_names(Pattern);
-            let matching = || matching_patterns(patterns.iter(), name, Some(deadline));
-            let is_quick = is_quick_to_match(patterns.iter(), name);
-            let matched = if is_quick { matching() } else { tokio::task::block_in_place(matching) };
-            for pattern in matched? {
-                count += cluster.remote_count(Pattern, &pattern);
-            }
+            count += count_remote_receivers(cluster, name, deadline)?;
         }
         Ok(count)
     }
 
     /// Waits until the messages up to a log record are in their mailboxes.
     pub(crate) async fn wait_until_delivered(&self, record: u64) {
-        self.awaited
-            .send_if_modified(|awaited| std::mem::replace(awaited, record.max(*awaited)) < record);
+        self.awaited.send_if_modified(|awaited| {
+            let is_later = record > *awaited;
+            if is_later {
+                *awaited = record;
+            }
+            is_later
+        });
+
         let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
     }
 
@@ -341,9 +348,9 @@ impl Channels {
         if result.is_err()
             && let Some(subscriptions) = self.registry.lock().patterns.get(pattern)
         {
-            subscriptions
-                .values()
-                .for_each(|subscription| subscription.mailbox.fail(DropReason::SlowPattern));
+            for subscription in subscriptions.values() {
+                subscription.mailbox.fail(DropReason::SlowPattern);
+            }
         }
 
         result.unwrap_or(false)
@@ -371,53 +378,74 @@ impl Channels {
                     _ = awaited.changed() => continue,
                 }
             };
-            {
-                // A connection whose subscription starts before the end of this page has added that
-                // subscription once the lock is free.
-                let _exclusive = self.subscribing.write().await;
-                let mut registry = self.registry.lock();
-                if registry.all().next().is_some() {
-                    last_needed = Instant::now();
-                }
-                let can_continue =
-                    page.as_ref().map_or_else(ServiceError::is_retryable, Option::is_some);
-                if !can_continue
-                    || registry.all().next().is_none() && last_needed.elapsed() > WATCH_LINGER
-                {
-                    for subscription in registry.all() {
-                        match page {
-                            // The server is stopping.
-                            Ok(_) => subscription.mailbox.close(),
-                            Err(_) => subscription.mailbox.fail(DropReason::MissedMessage),
-                        }
-                    }
-                    registry.is_delivering = false;
-                    self.delivered.send_replace(u64::MAX);
-                    return;
-                }
+
+            // A connection whose subscription starts before the end of this page has added that
+            // subscription once the lock is free.
+            let exclusive = self.subscribing.write().await;
+            if self.stop_delivery_if_due(&page, &mut last_needed) {
+                return;
             }
+            drop(exclusive);
+
             let Ok(Some(page)) = page else {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             };
-            for (channel, entry) in Channel::messages(&page.events) {
-                let name = channel.name();
-                let mut receivers =
-                    self.receivers(&name, channel.permission_key(), None).unwrap_or_default();
-                receivers.retain(|subscription| subscription.covers(entry.header.revision));
-                let payload = entry.value.as_deref().unwrap_or_default();
-                self.deliver(receivers, (name, payload), round).await;
-            }
+            self.deliver_messages(&page.events, round).await;
+
             // Let the connections send these messages before the next delivery round checks their
             // mailbox size limits.
             tokio::task::yield_now().await;
         }
     }
 
+    /// Ends all subscriptions if the change feed has ended or failed, and stops a delivery that has
+    /// had no subscribers for a while. Returns whether the delivery task must end.
+    fn stop_delivery_if_due<Page>(
+        &self,
+        page: &Result<Option<Page>, ServiceError>,
+        last_needed: &mut Instant,
+    ) -> bool {
+        let mut registry = self.registry.lock();
+        let has_subscribers = registry.all().next().is_some();
+        if has_subscribers {
+            *last_needed = Instant::now();
+        }
+
+        let can_continue = page.as_ref().map_or_else(ServiceError::is_retryable, Option::is_some);
+        if can_continue && (has_subscribers || last_needed.elapsed() <= WATCH_LINGER) {
+            return false;
+        }
+
+        for subscription in registry.all() {
+            match page {
+                // The server is stopping.
+                Ok(_) => subscription.mailbox.close(),
+                Err(_) => subscription.mailbox.fail(DropReason::MissedMessage),
+            }
+        }
+        registry.is_delivering = false;
+        self.delivered.send_replace(u64::MAX);
+        true
+    }
+
+    async fn deliver_messages(&self, events: &[ChangeEvent], round: u64) {
+        for (channel, entry) in Channel::messages(events) {
+            let name = channel.name();
+            let mut receivers =
+                self.receivers(&name, channel.permission_key(), None).unwrap_or_default();
+            receivers.retain(|subscription| subscription.covers(entry.header.revision));
+
+            let payload = entry.value.as_deref().unwrap_or_default();
+            self.deliver(receivers, name, payload, round).await;
+        }
+    }
+
     pub(super) async fn deliver(
         &self,
         receivers: Vec<Arc<Subscription>>,
-        (name, payload): (Bytes, &[u8]),
+        name: Bytes,
+        payload: &[u8],
         round: u64,
     ) {
         if receivers.is_empty() {
@@ -426,9 +454,10 @@ impl Channels {
 
         let bytes = name.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
         let Some(reservation) = self.reserve(bytes).await else {
-            return receivers
-                .iter()
-                .for_each(|subscription| subscription.mailbox.fail(DropReason::MemoryFull));
+            for subscription in &receivers {
+                subscription.mailbox.fail(DropReason::MemoryFull);
+            }
+            return;
         };
 
         // The payload is copied, because otherwise an unread message would keep its whole page of
@@ -437,7 +466,7 @@ impl Channels {
         let message = Arc::new(PubSubMessage { channel: name, payload, reservation });
 
         for subscription in receivers {
-            subscription.mailbox.put((subscription.route.clone(), Arc::clone(&message)), round);
+            subscription.mailbox.put(Arc::clone(&subscription.route), Arc::clone(&message), round);
         }
         tokio::task::consume_budget().await;
     }
@@ -463,6 +492,27 @@ impl Channels {
     }
 }
 
+/// Counts the subscriptions of the other cluster nodes that match a channel.
+fn count_remote_receivers(
+    cluster: &SubscriberCounts,
+    name: &[u8],
+    deadline: &Deadline,
+) -> Result<usize, CommandError> {
+    use SubscriptionKind::{Channel, Pattern, ShardChannel};
+    let by_name = cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
+
+    let patterns = cluster.remote_names(Pattern);
+    let matching = if is_quick_to_match(patterns.iter(), name) {
+        matching_patterns(patterns.iter(), name, Some(deadline))?
+    } else {
+        tokio::task::block_in_place(|| matching_patterns(patterns.iter(), name, Some(deadline)))?
+    };
+    let by_pattern: usize =
+        matching.iter().map(|pattern| cluster.remote_count(Pattern, pattern)).sum();
+
+    Ok(by_name + by_pattern)
+}
+
 fn is_quick_to_match<'a>(patterns: impl Iterator<Item = &'a Bytes>, name: &[u8]) -> bool {
     patterns.map(Bytes::len).sum::<usize>().saturating_mul(name.len()) <= INLINE_MATCH_STEPS_MAX
 }
@@ -476,10 +526,11 @@ fn matching_patterns<'a>(
     let mut found = Vec::new();
     for pattern in patterns {
         let glob = Glob::new(pattern)?;
-        if deadline.map_or_else(
-            || Ok(glob.matches(name)),
-            |deadline| glob.matches_with_deadline(name, deadline),
-        )? {
+        let is_match = match deadline {
+            Some(deadline) => glob.matches_with_deadline(name, deadline)?,
+            None => glob.matches(name),
+        };
+        if is_match {
             found.push(pattern.clone());
         }
     }

@@ -10,7 +10,8 @@ use crate::{
     protocol::reply::RespVersion,
 };
 
-/// The fields of `CLIENT LIST` that kvstore does not track. Clients parse each line as a fixed record.
+/// The fields of `CLIENT LIST` that kvstore does not track. Clients parse each line as a fixed
+/// record.
 const CONSTANT_FIELDS: &str = "fd=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 \
     obl=0 oll=0 omem=0 tot-mem=0 events=r redir=-1";
 

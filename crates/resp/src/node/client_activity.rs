@@ -1,6 +1,6 @@
 //! A connection's activity, and the signals through which other connections interrupt it. The
-//! connection checks them whenever its task is woken, because a future for each signal would enlarge
-//! every idle connection.
+//! connection checks them whenever its task is woken, because a future for each signal would
+//! enlarge every idle connection.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
@@ -44,7 +44,9 @@ impl ClientActivity {
     }
 
     pub(crate) fn wake(&self) {
-        self.state.lock().task.iter().for_each(Waker::wake_by_ref);
+        if let Some(task) = &self.state.lock().task {
+            task.wake_by_ref();
+        }
     }
 
     pub(crate) fn start_command(&self, name: &'static str, now: Instant) {
@@ -91,7 +93,10 @@ impl ClientActivity {
 
     pub(crate) fn set_blocked(&self, is_blocked: bool) {
         let mut state = self.state.lock();
-        (state.is_blocked, state.unblocked) = (is_blocked, state.unblocked.filter(|_| is_blocked));
+        state.is_blocked = is_blocked;
+        if !is_blocked {
+            state.unblocked = None;
+        }
     }
 
     pub(crate) fn is_blocked(&self) -> bool {

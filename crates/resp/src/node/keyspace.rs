@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_service::{Caller, Permission, ResourceDemand, Service};
-use kvstore_types::{Consistency, Projection, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::{Consistency, Entry, Projection, limits::PAGE_ENTRIES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -90,11 +90,13 @@ impl Keyspace {
         let prefixes: Vec<String> =
             caller.prefixes(Permission::Read).ok()?.into_iter().map(Into::into).collect();
         let mut estimates = self.0.lock();
-        Some(estimates.get(&prefixes).unwrap_or_else(|| {
-            let estimate = watch::Sender::default();
-            estimates.insert(prefixes, estimate.clone(), 0);
-            estimate
-        }))
+        if let Some(estimate) = estimates.get(&prefixes) {
+            return Some(estimate);
+        }
+
+        let estimate = watch::Sender::default();
+        estimates.insert(prefixes, estimate.clone(), 0);
+        Some(estimate)
     }
 }
 
@@ -107,14 +109,20 @@ async fn recount(service: Service, caller: Arc<Caller>, estimate: watch::Sender<
         // `INFO` must work while the store is failing, so an error keeps the previous counts.
         estimate.counts = counts.unwrap_or(estimate.counts);
         estimate.is_slow = duration > WAIT_MAX;
-        let keys: usize = estimate.counts.iter().map(|count| count.keys).sum();
-        let is_cheap = !estimate.is_slow && keys < ALWAYS_RECOUNT_BELOW;
-        let reuse = (duration * REUSE_FACTOR)
-            .min(REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX))
-            .max(duration * REUSE_FACTOR_MIN);
-        estimate.next_count = Some(Instant::now() + if is_cheap { Duration::ZERO } else { reuse });
+        estimate.next_count = Some(Instant::now() + reuse_time(&estimate.counts, duration));
         estimate.is_counting = false;
     });
+}
+
+/// Returns how long counts are cached if it took `duration` to compute them.
+fn reuse_time(counts: &DatabaseKeyCounts, duration: Duration) -> Duration {
+    let keys: usize = counts.iter().map(|count| count.keys).sum();
+    if duration <= WAIT_MAX && keys < ALWAYS_RECOUNT_BELOW {
+        return Duration::ZERO;
+    }
+
+    let limit = REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX);
+    (duration * REUSE_FACTOR).min(limit).max(duration * REUSE_FACTOR_MIN)
 }
 
 /// Counts the keys of all databases in one pass. If that takes too long, the result is a lower
@@ -127,22 +135,15 @@ async fn count(
 ) -> Result<DatabaseKeyCounts, CommandError> {
     // The count is not a command, so it does not count against the token's rate limit.
     let (session, _) = service.enter_group(caller, 0, ResourceDemand::Control)?;
-    let (mut listing, mut counts) =
-        (KeyListing::all_databases(caller)?, DatabaseKeyCounts::default());
-    while let Some(query) = listing
-        .query(PAGE_ENTRIES_MAX, Projection::Header)
-        .filter(|_| started.elapsed() < LISTING_TIME_MAX)
+    let mut listing = KeyListing::all_databases(caller)?;
+    let mut counts = DatabaseKeyCounts::default();
+
+    while let Some(query) = listing.query(PAGE_ENTRIES_MAX, Projection::Header)
+        && started.elapsed() < LISTING_TIME_MAX
     {
         let page = session.read_range(&query, Consistency::Stale).await?.page;
         for entry in &page.entries {
-            let database = DatabaseNumber::containing(entry.key.as_str());
-            if let Some(count) = counts
-                .get_mut(usize::from(database.number()))
-                .filter(|_| entry.key.as_str() != database.prefix())
-            {
-                count.keys += 1;
-                count.expiring += usize::from(entry.header.expires_at.is_some());
-            }
+            count_entry(&mut counts, entry);
         }
         listing.advance(page.next)?;
 
@@ -155,4 +156,19 @@ async fn count(
     }
 
     Ok(counts)
+}
+
+fn count_entry(counts: &mut DatabaseKeyCounts, entry: &Entry) {
+    let key = entry.key.as_str();
+    let database = DatabaseNumber::containing(key);
+    if key == database.prefix() {
+        return;
+    }
+
+    if let Some(count) = counts.get_mut(usize::from(database.number())) {
+        count.keys += 1;
+        if entry.header.expires_at.is_some() {
+            count.expiring += 1;
+        }
+    }
 }

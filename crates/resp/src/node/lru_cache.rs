@@ -26,7 +26,10 @@ impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
 
     pub(crate) fn insert(&mut self, key: K, value: V, bytes: usize) {
         self.bytes += bytes;
-        self.bytes -= self.entries.put(key, (value, bytes)).map_or(0, |(_, replaced)| replaced);
+        if let Some((_, replaced)) = self.entries.put(key, (value, bytes)) {
+            self.bytes -= replaced;
+        }
+
         while (self.entries.len() > self.entries_max || self.bytes > self.bytes_max)
             && let Some((_, (_, evicted))) = self.entries.pop_lru()
         {

@@ -26,6 +26,8 @@ pub(crate) const MESSAGE_OVERHEAD_BYTES: usize = 160;
 /// The memory charged for one queue entry. It is twice the entry's size, because the queue doubles
 /// when it grows.
 const ENTRY_BYTES: usize = 2 * size_of::<MailboxEntry>();
+/// The number of entries for which an empty queue keeps its capacity.
+const EMPTY_QUEUE_CAPACITY: usize = 16;
 
 /// A message, shared by all of its receivers.
 pub(crate) struct PubSubMessage {
@@ -95,20 +97,12 @@ impl Mailbox {
 
         queue.bytes -= message.reservation.bytes();
         if queue.entries.is_empty() {
-            queue.entries.shrink_to(16);
+            queue.entries.shrink_to(EMPTY_QUEUE_CAPACITY);
         }
         let entries_bytes = queue.entries.len() * ENTRY_BYTES;
         queue.meter.release_to(entries_bytes);
-        let (kind, pattern) = match route.kind {
-            SubscriptionKind::Channel => (Reply::bulk("message"), None),
-            SubscriptionKind::ShardChannel => (Reply::bulk("smessage"), None),
-            SubscriptionKind::Pattern => (Reply::bulk("pmessage"), Some(route.name.clone())),
-        };
-        // The payload keeps the message's reservation until it is sent.
-        let parts = pattern
-            .into_iter()
-            .chain([message.channel.clone(), keep_alive(message.payload.clone(), message)]);
-        Ok(Some(Reply::Push([kind].into_iter().chain(parts.map(Reply::Bulk)).collect())))
+
+        Ok(Some(message_reply(&route, message)))
     }
 
     /// Moves the last messages of canceled subscriptions ahead of any that are held back.
@@ -125,20 +119,22 @@ impl Mailbox {
     ///
     /// The connection cannot run while the messages of one delivery round are being added, so the
     /// limits are only checked at the start of a round.
-    pub(crate) fn put(&self, entry: MailboxEntry, round: u64) {
+    pub(crate) fn put(&self, route: Arc<MessageRoute>, message: Arc<PubSubMessage>, round: u64) {
         let mut queue = self.queue.lock();
-        if queue.has_missed_message || entry.0.is_cancelled.load(Ordering::Relaxed) {
+        if queue.has_missed_message || route.is_cancelled.load(Ordering::Relaxed) {
             return;
         }
 
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
-        let is_slow = std::mem::replace(&mut queue.round, round) != round && queue.bytes >= limit;
+        let is_slow = queue.round != round && queue.bytes >= limit;
+        queue.round = round;
         if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
             drop(queue);
             return self.fail(DropReason::SubscriberBacklog);
         }
-        queue.bytes += entry.1.reservation.bytes();
-        queue.entries.push_back(entry);
+
+        queue.bytes += message.reservation.bytes();
+        queue.entries.push_back((route, message));
         self.wakeup.notify_one();
     }
 
@@ -153,4 +149,18 @@ impl Mailbox {
         *self.queue.lock() = MessageQueue { has_missed_message: true, ..MessageQueue::default() };
         self.wakeup.notify_one();
     }
+}
+
+fn message_reply(route: &MessageRoute, message: Arc<PubSubMessage>) -> Reply {
+    let channel = Reply::Bulk(message.channel.clone());
+    // The payload keeps the message's reservation until it is sent.
+    let payload = Reply::Bulk(keep_alive(message.payload.clone(), message));
+
+    Reply::Push(match route.kind {
+        SubscriptionKind::Channel => vec![Reply::bulk("message"), channel, payload],
+        SubscriptionKind::ShardChannel => vec![Reply::bulk("smessage"), channel, payload],
+        SubscriptionKind::Pattern => {
+            vec![Reply::bulk("pmessage"), Reply::Bulk(route.name.clone()), channel, payload]
+        }
+    })
 }

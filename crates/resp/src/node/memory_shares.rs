@@ -1,5 +1,6 @@
-//! The memory for state that outlives its command. Idle clients can hold such state indefinitely, so
-//! each kind has its own share, and a full share fails only the commands that ask for more of it.
+//! The memory for state that outlives its command. Idle clients can hold such state indefinitely,
+//! so each kind has its own share, and a full share fails only the commands that ask for more of
+//! it.
 
 use kvstore_service::{Budget, RejectionReason, ServiceError};
 

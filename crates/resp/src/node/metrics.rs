@@ -46,8 +46,9 @@ impl CommandMetrics {
              The `command` label is the name of the group's first command that uses data. \
              Blocking commands are not recorded."
         );
-        let handles = |name| CommandMetricHandles { name, ..CommandMetricHandles::default() };
-        Self(names.chain(["unknown"]).map(handles).collect())
+
+        let names = names.chain(["unknown"]);
+        Self(names.map(|name| CommandMetricHandles { name, ..Default::default() }).collect())
     }
 
     pub(crate) fn count(&self, table_index: usize, has_failed: bool, commands: usize) {
@@ -57,9 +58,10 @@ impl CommandMetrics {
             if has_failed { (failed, failures, "error") } else { (succeeded, successes, "ok") };
 
         total.fetch_add(commands as u64, Ordering::Relaxed);
-        let register =
-            || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result);
-        handle.get_or_init(register).increment(commands as u64);
+        let counter = handle.get_or_init(
+            || counter!("kvstore_redis_commands_total", "command" => *name, "result" => result),
+        );
+        counter.increment(commands as u64);
     }
 
     pub(crate) fn record_duration(&self, table_index: usize, elapsed: Duration) {
@@ -79,16 +81,26 @@ impl CommandMetrics {
 
     /// Returns the lines of `INFO commandstats`, which leave out unknown commands.
     pub(crate) fn info_lines(&self) -> String {
-        let line = |CommandMetricHandles { name, successes, failures, micros, .. }: &_| {
-            let [successes, failures, micros] =
-                [successes, failures, micros].map(|count| count.load(Ordering::Relaxed));
-            let calls = Some(successes + failures).filter(|calls| *calls > 0)?;
-            Some(format!(
-                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls=0,\
-                 failed_calls={failures}\n",
-                micros as f64 / calls as f64
-            ))
-        };
-        self.0.iter().take(self.0.len() - 1).filter_map(line).collect()
+        self.0.iter().take(self.0.len() - 1).filter_map(CommandMetricHandles::info_line).collect()
+    }
+}
+
+impl CommandMetricHandles {
+    /// Returns `None` if the command has never been called.
+    fn info_line(&self) -> Option<String> {
+        let successes = self.successes.load(Ordering::Relaxed);
+        let failures = self.failures.load(Ordering::Relaxed);
+        let micros = self.micros.load(Ordering::Relaxed);
+        let calls = successes + failures;
+        if calls == 0 {
+            return None;
+        }
+
+        Some(format!(
+            "cmdstat_{}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls=0,\
+             failed_calls={failures}\n",
+            self.name,
+            micros as f64 / calls as f64
+        ))
     }
 }

@@ -99,7 +99,8 @@ impl Monitors {
 impl MonitorSender {
     pub(crate) fn send(&self, line: &Bytes) {
         let mut lines = self.lines.lock();
-        match (&*lines, self.budget.reserve((line.len() + LINE_OVERHEAD_BYTES) as u64)) {
+        let reservation = self.budget.reserve((line.len() + LINE_OVERHEAD_BYTES) as u64);
+        match (&*lines, reservation) {
             (Some(sender), Some(reservation)) => {
                 drop(sender.send(reservation.attach(line.clone())))
             }

@@ -15,6 +15,8 @@ use crate::{
 };
 
 const FEED_WAIT: Duration = Duration::from_secs(1);
+/// The delivery rounds of notifications must differ from those of published messages.
+const FIRST_ROUND: u64 = 1 << 63;
 
 /// Returns whether a channel or pattern asks for notifications. The pattern `*` does not.
 pub(crate) fn is_notification_topic(name: &[u8]) -> bool {
@@ -33,18 +35,18 @@ impl Channels {
 
         let watcher = service.watch_headers().await?;
         let mut current = self.notification_task.lock();
-        Ok(current.upgrade().unwrap_or_else(|| {
-            let task = Arc::new(AbortOnDropHandle::new(tokio::spawn(
-                Arc::clone(self).notify(service.clone(), watcher),
-            )));
-            *current = Arc::downgrade(&task);
-            task
-        }))
+        if let Some(task) = current.upgrade() {
+            return Ok(task);
+        }
+
+        let task = tokio::spawn(Arc::clone(self).notify(service.clone(), watcher));
+        let task = Arc::new(AbortOnDropHandle::new(task));
+        *current = Arc::downgrade(&task);
+        Ok(task)
     }
 
     async fn notify(self: Arc<Self>, service: Service, mut watcher: Watcher) {
-        // The rounds must differ from those of published messages.
-        for round in 1 << 63.. {
+        for round in FIRST_ROUND.. {
             match watcher.next(FEED_WAIT).await {
                 Ok(Some(page)) => {
                     // Wait for the subscriptions that may start within this page.
@@ -99,43 +101,66 @@ impl Channels {
     }
 
     async fn notify_of(&self, event: &ChangeEvent, original_name: Option<Bytes>, round: u64) {
-        let (name, classes) = match event {
-            ChangeEvent::Deleted { .. } => ("del", "g"),
-            ChangeEvent::Expired { .. } => ("expired", "x"),
-            ChangeEvent::Put(entry) => match CollectionKind::of(entry.media_type.as_ref()) {
-                Some(CollectionKind::List) => ("set", "l"),
-                Some(CollectionKind::Set) => ("set", "s"),
-                Some(CollectionKind::SortedSet) => ("set", "z"),
-                Some(CollectionKind::Stream) => ("set", "t"),
-                Some(_) => ("set", "h"),
-                // Without the value, a small hash looks like any other JSON value.
-                None if entry.media_type.is_some() => ("set", "$h"),
-                None => ("set", "$"),
-            },
-        };
+        let (event_name, classes) = name_and_classes(event);
+        let flags = *self.event_flags.lock();
+        if !flags.has_any(classes) {
+            return;
+        }
+
+        let database = DatabaseNumber::containing(event.key().as_str());
+        let key_name = original_name.unwrap_or_else(|| database.name(event.key()).into());
+
+        if flags.has_any("K") {
+            let channel = channel_name("keyspace", database, &key_name);
+            self.deliver_notification(event, channel, event_name.as_bytes(), round).await;
+        }
+        if flags.has_any("E") {
+            let channel = channel_name("keyevent", database, event_name.as_bytes());
+            self.deliver_notification(event, channel, &key_name, round).await;
+        }
+    }
+
+    async fn deliver_notification(
+        &self,
+        event: &ChangeEvent,
+        channel: Bytes,
+        payload: &[u8],
+        round: u64,
+    ) {
         let revision = match event {
             ChangeEvent::Put(entry) => entry.header.revision,
             ChangeEvent::Deleted { revision, .. } => *revision,
             // An expiry gets no new revision, so it counts as happening now.
             ChangeEvent::Expired { .. } => Revision(u64::MAX),
         };
-        let (flags, key) = (*self.event_flags.lock(), event.key());
-        let database = DatabaseNumber::containing(key.as_str());
-        let key_name = original_name.unwrap_or_else(|| database.name(key).into());
-        let (key_name, name) = (&*key_name, name.as_bytes());
-        for (flag, kind, subject, payload) in
-            [("K", "space", key_name, name), ("E", "event", name, key_name)]
-        {
-            if flags.has_any(flag) && flags.has_any(classes) {
-                let channel = Bytes::from(
-                    [format!("__key{kind}@{}__:", database.number()).as_bytes(), subject].concat(),
-                );
-                let mut receivers = self.receivers(&channel, key, None).unwrap_or_default();
-                receivers.retain(|subscription| {
-                    subscription.notifications.get().is_some() && subscription.covers(revision)
-                });
-                self.deliver(receivers, (channel, payload), round).await;
-            }
-        }
+
+        let mut receivers = self.receivers(&channel, event.key(), None).unwrap_or_default();
+        receivers.retain(|subscription| {
+            subscription.notifications.get().is_some() && subscription.covers(revision)
+        });
+        self.deliver(receivers, channel, payload, round).await;
     }
+}
+
+/// Returns the name of an event, and the flags of `notify-keyspace-events` that can enable it.
+fn name_and_classes(event: &ChangeEvent) -> (&'static str, &'static str) {
+    match event {
+        ChangeEvent::Deleted { .. } => ("del", "g"),
+        ChangeEvent::Expired { .. } => ("expired", "x"),
+        ChangeEvent::Put(entry) => match CollectionKind::of(entry.media_type.as_ref()) {
+            Some(CollectionKind::List) => ("set", "l"),
+            Some(CollectionKind::Set) => ("set", "s"),
+            Some(CollectionKind::SortedSet) => ("set", "z"),
+            Some(CollectionKind::Stream) => ("set", "t"),
+            Some(_) => ("set", "h"),
+            // Without the value, a small hash looks like any other JSON value.
+            None if entry.media_type.is_some() => ("set", "$h"),
+            None => ("set", "$"),
+        },
+    }
+}
+
+fn channel_name(kind: &str, database: DatabaseNumber, subject: &[u8]) -> Bytes {
+    let prefix = format!("__{kind}@{}__:", database.number());
+    [prefix.as_bytes(), subject].concat().into()
 }

@@ -4,11 +4,11 @@
 //! A client may continue a scan on another connection, repeat a page or abandon the scan. Cursors
 //! that are probably no longer needed are kept apart, so that they cannot evict the others.
 //!
-//! Programs save cursors and expect them to work after a restart, a failover or an import. `SCAN` may
-//! return duplicates, so an unknown cursor restarts the scan. A scan that alternates between nodes
-//! would then never end, so the cursors that follow are *marked*, and an unknown marked cursor is an
-//! error. It still restarts the scan if it is older than this process, or if the client repeats it
-//! after the error. No saved cursor can therefore fail forever.
+//! Programs save cursors and expect them to work after a restart, a failover or an import. `SCAN`
+//! may return duplicates, so an unknown cursor restarts the scan. A scan that alternates between
+//! nodes would then never end, so the cursors that follow are *marked*, and an unknown marked
+//! cursor is an error. It still restarts the scan if it is older than this process, or if the
+//! client repeats it after the error. No saved cursor can therefore fail forever.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -72,28 +72,19 @@ impl ScanCursors {
         if let Some(key) = self.resolve(cursor) {
             return Some(ScanPosition { after: Some(key), has_restarted: is_marked });
         }
-        if is_marked && self.rejected.get(&cursor).is_none() {
-            let age_ticks = (tick(now) + TICKS - (cursor - FIRST_MARKED) / MARKED_PER_TICK) % TICKS;
-            if Duration::from_micros((age_ticks + 1) * TICK_MICROS) < uptime {
-                self.rejected.insert(cursor, (), 0);
-                return None;
-            }
+
+        if is_marked && self.rejected.get(&cursor).is_none() && age_of_marked(cursor, now) < uptime
+        {
+            self.rejected.insert(cursor, (), 0);
+            return None;
         }
         Some(ScanPosition { after: None, has_restarted: true })
     }
 
     /// Returns a new cursor that continues after `key`. It is marked if `marked_at` is set.
     pub(crate) fn issue(&mut self, connection: u64, key: Key, marked_at: Option<Timestamp>) -> u64 {
-        let start = marked_at.map(|now| FIRST_MARKED + tick(now) * MARKED_PER_TICK);
-        let cursor = loop {
-            let cursor = rand::random_range(
-                start.map_or(1..FIRST_MARKED, |start| start..start + MARKED_PER_TICK),
-            );
-            if self.open.get(&cursor).or(self.spare.get(&cursor)).is_none() {
-                break cursor;
-            }
-        };
-        let bytes = key.as_bytes().len();
+        let cursor = self.unused_cursor(marked_at);
+
         let mut issued = self.by_connection.remove(&connection).unwrap_or_default();
         issued.retain(|cursor| self.open.get(cursor).is_some());
         if issued.len() >= CONNECTION_CURSORS_MAX
@@ -103,8 +94,27 @@ impl ScanCursors {
         }
         issued.push_back(cursor);
         self.by_connection.insert(connection, issued, 0);
+
+        let bytes = key.as_bytes().len();
         self.open.insert(cursor, key, bytes);
         cursor
+    }
+
+    fn unused_cursor(&mut self, marked_at: Option<Timestamp>) -> u64 {
+        let range = match marked_at {
+            Some(now) => {
+                let start = FIRST_MARKED + tick(now) * MARKED_PER_TICK;
+                start..start + MARKED_PER_TICK
+            }
+            None => 1..FIRST_MARKED,
+        };
+
+        loop {
+            let cursor = rand::random_range(range.clone());
+            if self.open.get(&cursor).or(self.spare.get(&cursor)).is_none() {
+                return cursor;
+            }
+        }
     }
 
     /// Returns the key of a cursor, and marks the cursor as used.
@@ -114,6 +124,13 @@ impl ScanCursors {
         }
         self.spare.get(&cursor)
     }
+}
+
+/// Returns the age of a marked cursor, rounded up to whole ticks.
+const fn age_of_marked(cursor: u64, now: Timestamp) -> Duration {
+    let issued_tick = (cursor - FIRST_MARKED) / MARKED_PER_TICK;
+    let age_ticks = (tick(now) + TICKS - issued_tick) % TICKS;
+    Duration::from_micros((age_ticks + 1) * TICK_MICROS)
 }
 
 const fn tick(time: Timestamp) -> u64 {

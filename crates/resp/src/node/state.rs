@@ -52,10 +52,12 @@ pub(crate) struct InfoStats {
 
 impl InfoStats {
     pub(crate) fn count_lookups(&self, lookups: usize, misses: usize) {
-        for (counter, count) in [(&self.hits, lookups - misses), (&self.misses, misses)] {
-            if count > 0 {
-                counter.fetch_add(count as u64, Ordering::Relaxed);
-            }
+        let hits = lookups - misses;
+        if hits > 0 {
+            self.hits.fetch_add(hits as u64, Ordering::Relaxed);
+        }
+        if misses > 0 {
+            self.misses.fetch_add(misses as u64, Ordering::Relaxed);
         }
     }
 }
@@ -136,7 +138,9 @@ impl RespNode {
 
     /// Makes every connection check whether it must close.
     pub(crate) fn wake_clients(&self) {
-        self.clients.lock().values().for_each(|client| client.activity.wake());
+        for client in self.clients.lock().values() {
+            client.activity.wake();
+        }
     }
 
     /// Returns this node's lines of `CLIENT LIST`.
@@ -146,7 +150,13 @@ impl RespNode {
 
     /// Returns the number of this node's connections that were affected.
     pub(crate) fn interrupt_clients(&self, filter: &ClientFilter, how: Interruption) -> usize {
-        self.find_clients(filter).iter().filter(|client| client.activity.interrupt(how)).count()
+        let mut affected = 0;
+        for client in self.find_clients(filter) {
+            if client.activity.interrupt(how) {
+                affected += 1;
+            }
+        }
+        affected
     }
 
     pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {

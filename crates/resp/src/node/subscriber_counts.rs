@@ -77,10 +77,10 @@ impl SubscriberCounts {
 
     /// Waits until the nodes that respond have this node's current counts.
     pub(crate) async fn wait_until_announced(&self) {
-        let (changes, mut announced) = (*self.changes.borrow(), self.announced.subscribe());
-        let _ =
-            timeout(ANNOUNCEMENT_LIFETIME, announced.wait_for(|announced| *announced >= changes))
-                .await;
+        let changes = *self.changes.borrow();
+        let mut announced = self.announced.subscribe();
+        let caught_up = announced.wait_for(|announced| *announced >= changes);
+        let _ = timeout(ANNOUNCEMENT_LIFETIME, caught_up).await;
     }
 
     pub(crate) fn remote_count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
@@ -95,11 +95,15 @@ impl SubscriberCounts {
 
     /// Announces this node's counts indefinitely.
     pub(crate) async fn announce(&self, service: &Service) {
-        let (sender, mut changes, mut is_complete) =
-            (rand::random(), self.changes.subscribe(), true);
+        let sender = rand::random();
+        let mut changes = self.changes.subscribe();
+        let mut is_complete = true;
+
         for number in 0.. {
             let included = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
+
+            // A node that has missed an announcement asks for a complete one, which is sent next.
             is_complete = !is_complete && responses.iter().any(|response| !response.is_empty());
             if !is_complete {
                 self.announced.send_replace(included);
@@ -110,33 +114,28 @@ impl SubscriberCounts {
 
     /// Applies an announcement. Returns `false` if this node needs a complete one.
     pub(crate) fn receive(&self, mut body: &[u8], budget: &Budget) -> Result<bool, DecodeError> {
-        let (sender, number, is_complete) =
-            (body.take_varint()?, body.take_varint()?, body.take_u8()? != 0);
+        let sender = body.take_varint()?;
+        let number = body.take_varint()?;
+        let is_complete = body.take_u8()? != 0;
+
         let mut remote = self.remote();
         if is_complete {
             let empty =
                 RemoteCounts { number, received_at: Instant::now(), by_kind: Default::default() };
             remote.insert(sender, empty);
         }
-        let Some(node) =
-            remote.get_mut(&sender).filter(|node| is_complete || node.number + 1 == number)
-        else {
+        let Some(node) = remote.get_mut(&sender) else { return Ok(false) };
+        if !is_complete && node.number + 1 != number {
             return Ok(false);
-        };
-        while !body.is_empty() {
-            let kind = usize::from(body.take_u8()?);
-            let counts = node.by_kind.get_mut(kind).ok_or(DecodeError::OutOfRange)?;
-            let (name, count) = (body.take_bytes()?, body.take_varint()? as usize);
-            counts.remove(name);
-            if count > 0 {
-                let Some(reservation) = budget.reserve(name.len() as u64 + COUNT_BYTES) else {
-                    remote.remove(&sender);
-                    return Ok(false);
-                };
-                counts.insert(reservation.attach(Bytes::copy_from_slice(name)), count);
-            }
         }
-        (node.number, node.received_at) = (number, Instant::now());
+
+        if !node.update(body, budget)? {
+            remote.remove(&sender);
+            return Ok(false);
+        }
+
+        node.number = number;
+        node.received_at = Instant::now();
         Ok(true)
     }
 
@@ -155,6 +154,7 @@ impl SubscriberCounts {
         for topic @ (kind, name) in &topics {
             out.push(*kind as u8);
             out.put_bytes(name);
+            // A topic that has lost its last subscriber has no entry.
             out.put_varint(local.counts.get(topic).map_or(0, |count| *count as u64));
         }
         out.into()
@@ -164,5 +164,26 @@ impl SubscriberCounts {
         let mut remote = self.remote.lock();
         remote.retain(|_, node| node.received_at.elapsed() < ANNOUNCEMENT_LIFETIME);
         remote
+    }
+}
+
+impl RemoteCounts {
+    /// Applies the counts of an announcement. Returns `false` if they do not fit into the budget.
+    fn update(&mut self, mut encoded: &[u8], budget: &Budget) -> Result<bool, DecodeError> {
+        while !encoded.is_empty() {
+            let kind = usize::from(encoded.take_u8()?);
+            let counts = self.by_kind.get_mut(kind).ok_or(DecodeError::OutOfRange)?;
+            let name = encoded.take_bytes()?;
+            let count = encoded.take_varint()? as usize;
+
+            counts.remove(name);
+            if count > 0 {
+                let Some(reservation) = budget.reserve(name.len() as u64 + COUNT_BYTES) else {
+                    return Ok(false);
+                };
+                counts.insert(reservation.attach(Bytes::copy_from_slice(name)), count);
+            }
+        }
+        Ok(true)
     }
 }

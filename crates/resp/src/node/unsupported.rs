@@ -15,11 +15,7 @@ impl UnsupportedCommands {
     /// Logs a name, which may be followed by a subcommand. Words that do not look like names are
     /// ignored, because they may be values or passwords.
     pub(crate) fn log(&self, words: &[&[u8]]) {
-        let is_name = |word: &&[u8]| {
-            (1..=COMMAND_NAME_BYTES_MAX).contains(&word.len())
-                && word.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-".contains(byte))
-        };
-        if !words.iter().all(is_name) {
+        if !words.iter().all(|word| looks_like_name(word)) {
             return;
         }
 
@@ -63,4 +59,9 @@ impl UnsupportedCommands {
         }
         is_first
     }
+}
+
+fn looks_like_name(word: &[u8]) -> bool {
+    (1..=COMMAND_NAME_BYTES_MAX).contains(&word.len())
+        && word.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-".contains(byte))
 }

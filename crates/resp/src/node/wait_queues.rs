@@ -96,7 +96,9 @@ impl WaitQueues {
         let signal = Arc::new(WakeSignal { group, ..WakeSignal::default() });
 
         let mut table = self.table.lock();
-        table.consumers += usize::from(signal.group.is_some());
+        if signal.group.is_some() {
+            table.consumers += 1;
+        }
         table.last_id += 1;
         let id = table.last_id;
 
@@ -138,21 +140,20 @@ impl WaitQueues {
     }
 
     async fn wake_for(&self, service: &Service, events: Vec<ChangeEvent>) {
-        // A consumer must also learn that its stream has been deleted or overwritten.
-        if let Some(table) = Some(self.table.lock()).filter(|table| table.consumers > 0) {
-            let keys: foldhash::HashSet<_> = events.iter().map(ChangeEvent::key).collect();
-            keys.into_iter()
-                .for_each(|key| table.wake_consumers(&(key.clone(), CollectionKind::Stream)));
-        }
-        let changed = events.into_iter().filter_map(|event| {
+        self.table.lock().wake_consumers_of_changed(&events);
+
+        let collections = events.into_iter().filter_map(|event| {
             let ChangeEvent::Put(entry) = event else { return None };
             Some((entry.key, CollectionKind::of(entry.media_type.as_ref())?))
         });
-        let changed: foldhash::HashSet<_> = changed.collect();
-        for key in changed {
-            if self.table.lock().wake(&key, 1) > 1 && key.1 != CollectionKind::Stream {
-                let length = service.collection_length(&key.0).await.unwrap_or(0);
-                self.table.lock().wake(&key, usize::try_from(length).unwrap_or(usize::MAX));
+        let collections: foldhash::HashSet<_> = collections.collect();
+
+        for queue in &collections {
+            let (key, kind) = queue;
+            let waiting = self.table.lock().wake(queue, 1);
+            if waiting > 1 && *kind != CollectionKind::Stream {
+                let length = service.collection_length(key).await.unwrap_or(0);
+                self.table.lock().wake(queue, usize::try_from(length).unwrap_or(usize::MAX));
             }
         }
         tokio::task::consume_budget().await;
@@ -165,9 +166,25 @@ impl WaitTable {
     fn wake(&self, key: &(Key, CollectionKind), count: usize) -> usize {
         let Some(queue) = self.queues.get(key) else { return 0 };
         let count = if key.1 == CollectionKind::Stream { usize::MAX } else { count };
-        let ungrouped = queue.values().filter(|signal| signal.group.is_none());
-        ungrouped.take(count).for_each(|signal| self.signal(signal));
+
+        let without_group = queue.values().filter(|signal| signal.group.is_none());
+        for signal in without_group.take(count) {
+            self.signal(signal);
+        }
         queue.len()
+    }
+
+    /// Wakes consumers after any change of their key, because a consumer must also learn that its
+    /// stream has been deleted or overwritten.
+    fn wake_consumers_of_changed(&self, events: &[ChangeEvent]) {
+        if self.consumers == 0 {
+            return;
+        }
+
+        let keys: foldhash::HashSet<_> = events.iter().map(ChangeEvent::key).collect();
+        for key in keys {
+            self.wake_consumers(&(key.clone(), CollectionKind::Stream));
+        }
     }
 
     /// Wakes the oldest few clients of each consumer group.
@@ -175,10 +192,11 @@ impl WaitTable {
         let mut seen: HashMap<&Bytes, usize> = HashMap::default();
         for signal in self.queues.get(key).into_iter().flat_map(BTreeMap::values) {
             let Some(group) = &signal.group else { continue };
-            if *seen.entry(group).and_modify(|count| *count += 1).or_default() < WOKEN_CONSUMERS_MAX
-            {
+            let position = seen.entry(group).or_default();
+            if *position < WOKEN_CONSUMERS_MAX {
                 self.signal(signal);
             }
+            *position += 1;
         }
     }
 
@@ -213,13 +231,20 @@ impl<'a> QueuedClient<'a> {
 
     /// Records that the client keeps waiting. `found_nothing` is false if its attempt failed.
     pub(crate) fn block(&mut self, service: &Service, found_nothing: bool) {
-        self.holds_wake_up &= !found_nothing;
-        if !std::mem::replace(&mut self.is_blocked, true) {
-            let mut table = self.queues.table.lock();
-            table.blocked += 1;
-            if !std::mem::replace(&mut table.is_watching, true) {
-                tokio::spawn(Arc::clone(self.queues).watch(service.clone()));
-            }
+        if found_nothing {
+            self.holds_wake_up = false;
+        }
+        if self.is_blocked {
+            return;
+        }
+
+        self.is_blocked = true;
+        let mut table = self.queues.table.lock();
+        table.blocked += 1;
+
+        if !table.is_watching {
+            table.is_watching = true;
+            tokio::spawn(Arc::clone(self.queues).watch(service.clone()));
         }
     }
 
@@ -260,9 +285,13 @@ impl Drop for QueuedClient<'_> {
                 table.wake(key, 1);
             }
         }
-        table.consumers -= usize::from(self.signal.group.is_some());
+
+        if self.signal.group.is_some() {
+            table.consumers -= 1;
+        }
         if self.is_blocked {
-            (table.blocked, table.last_blocked) = (table.blocked - 1, Some(Instant::now()));
+            table.blocked -= 1;
+            table.last_blocked = Some(Instant::now());
         }
     }
 }

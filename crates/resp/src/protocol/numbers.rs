@@ -46,16 +46,12 @@ impl Float {
 
     /// Returns the sum as a string, or `None` if it is not finite.
     pub(crate) fn plus(self, other: Self) -> Option<String> {
-        let text = match self.decimal.zip(other.decimal).and_then(|(a, b)| a.checked_add(b)) {
-            Some(sum) => {
-                let digits = format!("{:0width$}", sum.unsigned_abs(), width = DECIMALS + 1);
-                let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
-                format!("{}{whole}.{fraction}", if sum < 0 { "-" } else { "" })
-            }
-            None => format!(
-                "{:.DECIMALS$}",
-                Some(self.binary + other.binary).filter(|sum| sum.is_finite())?
-            ),
+        let exact_sum = self.decimal.zip(other.decimal).and_then(|(a, b)| a.checked_add(b));
+        let binary_sum = self.binary + other.binary;
+        let text = match exact_sum {
+            Some(sum) => format_fixed_point(sum),
+            None if binary_sum.is_finite() => format!("{binary_sum:.DECIMALS$}"),
+            None => return None,
         };
 
         let text = text.trim_end_matches('0').trim_end_matches('.');
@@ -73,6 +69,14 @@ pub(crate) fn json_number(sum: &str) -> String {
     }
 }
 
+fn format_fixed_point(number: i128) -> String {
+    let sign = if number < 0 { "-" } else { "" };
+    let digits = format!("{:0width$}", number.unsigned_abs(), width = DECIMALS + 1);
+    let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
+    format!("{sign}{whole}.{fraction}")
+}
+
+/// Returns a decimal number times 10 to the power of `DECIMALS`, if that is an exact `i128`.
 fn fixed_point(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));

@@ -42,8 +42,15 @@ pub(crate) struct RespParser(Option<Box<PartialArray>>);
 #[derive(Debug)]
 struct PartialArray {
     arguments: ArgumentRanges,
-    /// The offset of the next argument and the number of missing arguments.
-    next: (usize, usize),
+    next: ArrayPosition,
+}
+
+/// The point at which the parsing of an array continues.
+#[derive(Debug)]
+struct ArrayPosition {
+    /// The offset of the next argument.
+    offset: usize,
+    missing_arguments: usize,
 }
 
 impl RespParser {
@@ -57,7 +64,8 @@ impl RespParser {
         limits: CommandLimits,
         arguments: &mut ArgumentRanges,
     ) -> ParseResult<usize> {
-        let (command, before) = (input.get_mut(start..).unwrap_or_default(), arguments.len());
+        let command = input.get_mut(start..).unwrap_or_default();
+        let before = arguments.len();
         let length = match command.first() {
             None => Ok(None),
             Some(b'*') => self.array(command, limits, arguments),
@@ -67,6 +75,8 @@ impl RespParser {
             arguments.truncate(before);
             return length;
         };
+
+        // The new ranges are relative to the command's first byte.
         for argument in arguments.split_at_mut(before).1 {
             *argument = start + argument.start..start + argument.end;
         }
@@ -88,16 +98,21 @@ impl RespParser {
             }
             return Ok(end);
         }
-        let Some((count, at)) = length(input, 1, "invalid multibulk length")? else {
+
+        let Some((count, offset)) = length(input, 1, "invalid multibulk length")? else {
             return Ok(None);
         };
-        let (mut next, before) = ((at, usize::try_from(count).unwrap_or(0)), arguments.len());
-        if next.1 > limits.arguments {
+        // A negative length counts as an empty array.
+        let count = usize::try_from(count).unwrap_or(0);
+        if count > limits.arguments {
             return Err(ProtocolError::TooManyArguments(format!(
                 "ERR Protocol error: invalid multibulk length; the limit is {} arguments per command",
                 limits.arguments
             )));
         }
+
+        let before = arguments.len();
+        let mut next = ArrayPosition { offset, missing_arguments: count };
         let end = parse_bulk_strings(input, &mut next, limits, arguments)?;
         if end.is_none() {
             let arguments = arguments.drain(before..).collect();
@@ -112,16 +127,17 @@ impl RespParser {
 #[inline(always)]
 fn parse_bulk_strings(
     input: &[u8],
-    (at, missing): &mut (usize, usize),
+    next: &mut ArrayPosition,
     limits: CommandLimits,
     arguments: &mut ArgumentRanges,
 ) -> ParseResult<usize> {
-    while *missing > 0 {
-        let Some(argument) = bulk(input, *at, limits)? else { return Ok(None) };
-        (*at, *missing) = (argument.end + 2, *missing - 1);
+    while next.missing_arguments > 0 {
+        let Some(argument) = bulk(input, next.offset, limits)? else { return Ok(None) };
+        next.offset = argument.end + b"\r\n".len();
+        next.missing_arguments -= 1;
         arguments.push(argument);
     }
-    Ok(Some(*at))
+    Ok(Some(next.offset))
 }
 
 #[cold]
@@ -174,8 +190,8 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
     let Some((bytes, start)) = length(input, at + 1, "invalid bulk length")? else {
         return Ok(None);
     };
-    let end =
-        start.saturating_add(usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?);
+    let bytes = usize::try_from(bytes).map_err(|_| malformed("invalid bulk length"))?;
+    let end = start.saturating_add(bytes);
     if end > limits.bytes {
         return Err(ProtocolError::TooLarge(format!(
             "ERR Protocol error: invalid bulk length; the limit is {} bytes per command",
@@ -211,7 +227,9 @@ fn inline(
     // The unquoted arguments fit in place, because they are never longer than the quoted ones.
     let mut at = 0;
     for word in words {
-        input.iter_mut().skip(at).zip(&word).for_each(|(target, byte)| *target = *byte);
+        for (target, byte) in input.iter_mut().skip(at).zip(&word) {
+            *target = *byte;
+        }
         arguments.push(at..at + word.len());
         at += word.len();
     }
@@ -220,15 +238,12 @@ fn inline(
 
 /// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`.
 fn split_inline_command(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
-    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    if line.ends_with(b" HTTP/1.1")
-        || line.ends_with(b" HTTP/1.0")
-        || name.eq_ignore_ascii_case(b"post")
-        || name.eq_ignore_ascii_case(b"host:")
-    {
+    if is_http(line) {
         return Err(ProtocolError::Http);
     }
-    let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
+
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
         let (word, after) = word(rest).ok_or_else(|| malformed("unbalanced quotes in request"))?;
         words.push(word);
@@ -237,16 +252,27 @@ fn split_inline_command(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
     Ok(words)
 }
 
+fn is_http(line: &[u8]) -> bool {
+    let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    line.ends_with(b" HTTP/1.1")
+        || line.ends_with(b" HTTP/1.0")
+        || name.eq_ignore_ascii_case(b"post")
+        || name.eq_ignore_ascii_case(b"host:")
+}
+
+/// Returns the first word without its quotes, and the rest of the line. Returns `None` if a quote
+/// is not closed, or if the word continues after it.
 fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let hex =
-        |digit: &u8| char::from(*digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (mut word, mut quote) = (Vec::new(), None);
+    let mut word = Vec::new();
+    let mut quote = None;
+
     loop {
         let (byte, after) = match (quote, rest) {
             (None, []) => return Some((word, rest)),
             (None, [space, ..]) if space.is_ascii_whitespace() => return Some((word, rest)),
             (None, [opening @ (b'"' | b'\''), after @ ..]) => {
-                (quote, rest) = (Some(*opening), after);
+                quote = Some(*opening);
+                rest = after;
                 continue;
             }
             (Some(_), []) => return None,
@@ -254,24 +280,35 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
                 return after.first().is_none_or(u8::is_ascii_whitespace).then_some((word, after));
             }
             (Some(b'"'), [b'\\', b'x', high, low, after @ ..])
-                if hex(high).and(hex(low)).is_some() =>
+                if let Some(byte) = hex_byte(*high, *low) =>
             {
-                (hex(high)? << 4 | hex(low)?, after)
+                (byte, after)
             }
-            (Some(b'"'), [b'\\', escaped, after @ ..]) => match escaped {
-                b'n' => (b'\n', after),
-                b'r' => (b'\r', after),
-                b't' => (b'\t', after),
-                b'b' => (8, after),
-                b'a' => (7, after),
-                other => (*other, after),
-            },
+            (Some(b'"'), [b'\\', escaped, after @ ..]) => (unescape(*escaped), after),
             (Some(b'\''), [b'\\', b'\'', after @ ..]) => (b'\'', after),
             (_, [byte, after @ ..]) => (*byte, after),
         };
 
         word.push(byte);
         rest = after;
+    }
+}
+
+fn hex_byte(high: u8, low: u8) -> Option<u8> {
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    u8::try_from(high << 4 | low).ok()
+}
+
+/// Returns the byte that a backslash and `escaped` stand for.
+const fn unescape(escaped: u8) -> u8 {
+    match escaped {
+        b'n' => b'\n',
+        b'r' => b'\r',
+        b't' => b'\t',
+        b'b' => 0x08,
+        b'a' => 0x07,
+        other => other,
     }
 }
 

@@ -151,7 +151,7 @@ impl Reply {
             Self::NullArray => return write_line(out, b'*', b"-1"),
             Self::BigNumber(digits) if is_resp3 => return write_line(out, b'(', &digits),
             Self::Verbatim(format, bytes) if is_resp3 => {
-                write_length(out, b'=', bytes.len() + 4);
+                write_length(out, b'=', format.len() + b":".len() + bytes.len());
                 out.extend_from_slice(&format);
                 out.push(b':');
                 return ReplyBody::Bytes(bytes);
@@ -162,6 +162,7 @@ impl Reply {
             }
             Self::Strings(count, mut encoded) => {
                 write_length(out, b'*', count as usize);
+                // The caller appends the CRLF of the last string.
                 encoded.truncate(encoded.len().saturating_sub(2));
                 return ReplyBody::Bytes(encoded);
             }
@@ -210,14 +211,18 @@ pub(crate) fn nest_pairs(items: Vec<Reply>) -> Vec<Reply> {
 /// Converts the contents of [`Reply::Strings`] to an ordinary array.
 pub(crate) fn decode_strings(encoded: &Bytes) -> Reply {
     let mut rest = &encoded[..];
-    let next = || {
-        let end = memchr::memchr(b'\r', rest)?;
-        let length = usize::try_from(integer(rest.get(1..end)?)?).ok()?;
-        let (string, after) = rest.get(end + 2..)?.split_at_checked(length)?;
-        rest = after.get(2..)?;
-        Some(Reply::Bulk(encoded.slice_ref(string)))
-    };
-    Reply::Array(std::iter::from_fn(next).collect())
+    let strings = std::iter::from_fn(|| take_string(&mut rest));
+    Reply::Array(strings.map(|string| Reply::Bulk(encoded.slice_ref(string))).collect())
+}
+
+/// Splits off the first bulk string, or returns `None` at the end. The input is well-formed,
+/// because this process has encoded it.
+fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let end = memchr::memchr(b'\r', rest)?;
+    let length = usize::try_from(integer(rest.get(1..end)?)?).ok()?;
+    let (string, after) = rest.get(end + 2..)?.split_at_checked(length)?;
+    *rest = after.get(2..)?;
+    Some(string)
 }
 
 /// Appends a bulk string or a null without constructing a `Reply`.
