@@ -74,8 +74,10 @@ impl TransactionOutcome {
 
         let Some(Ok(Reply::Array(indexes))) = done.results.pop() else { return Err(INVALID) };
         let indexes = match *indexes {
+            // The command takes no indexes.
+            [] => None,
             [Reply::Integer(start), Reply::Integer(stop)] => Some([start, stop]),
-            _ => None,
+            _ => return Err(INVALID),
         };
         Ok(Self::PartlyRemoved(done, indexes))
     }
@@ -282,5 +284,13 @@ mod tests {
             };
             assert_eq!((done.results.len(), indexes), (1, sent));
         }
+    }
+
+    #[test]
+    fn incomplete_removal_with_malformed_indexes_is_rejected() {
+        let mut done = CommandResults::one(Ok(Reply::OK));
+        done.results.push(Ok(Reply::Array(vec![Reply::Integer(0)])));
+        let body = Committed(done).encode().unwrap();
+        assert!(TransactionOutcome::decode(&body.into(), true).is_err());
     }
 }
