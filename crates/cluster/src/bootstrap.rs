@@ -89,6 +89,7 @@ pub(crate) fn catch_up(
         if chunk.is_empty() || state.diverged_at().is_some() {
             return Ok(());
         }
+
         state.apply_all(&chunk).map_err(open_error)?;
     }
 }
@@ -124,16 +125,19 @@ pub(crate) fn convert_to_single_node_cluster(
     let RecordId { number, incarnation } = replica.applied();
     let mut record = replica.noop_record();
     record.meta.extend(meta);
+
     // Skip a large range of revisions, because the lost nodes may have issued later revisions that
     // clients still hold.
     if !mutant::is_enabled("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }
+
     replica
         .apply_next(RecordId { number: number + 1, incarnation }, &record)
         .map_err(open_error)?;
     replica.flush().map_err(open_error)?;
+
     // A flush reports success even if the disk is full.
     if replica.persisted().map_err(open_error)?.number <= number {
         return Err(OpenError::DiskFull(

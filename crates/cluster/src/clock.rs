@@ -129,6 +129,7 @@ impl ClockReadings {
         let (mut earliest, mut latest): (Vec<_>, Vec<_>) = self.voters.iter().copied().unzip();
         earliest.sort_unstable();
         latest.sort_unstable();
+
         // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If
         // all voters respond, both are the median.
         let (lower, upper) = (

@@ -65,6 +65,7 @@ pub fn open_cluster_with_timeout(
              has lost data must be replaced"
         );
     }
+
     let (engine, OpenedLog { log, raft_log, applied, is_bootstrap }) =
         open_cluster_engine(config, MissingLog::Fail)?;
     let id = node_id(engine.id())?;

@@ -99,6 +99,7 @@ impl SnapshotManager {
         // A checkpoint flushes the write buffers, so first check that the node is reachable and has
         // enough disk space.
         recipient.ping().await?;
+
         let retention_guard = log.followers().begin_snapshot_transfer(announced);
         let bytes = self.replica.disk_usage().map_or(0, |disk| disk.data_bytes);
         let sent = async {
@@ -113,6 +114,7 @@ impl SnapshotManager {
                     or this node is low on disk space"))
             }
         };
+
         match &sent {
             Ok(_) => log.followers().finish_snapshot_transfer(recipient.id, retention_guard),
             Err(error) => {
@@ -134,6 +136,7 @@ impl SnapshotManager {
                 "this node cannot send a snapshot because its data is corrupt ({corruption})"
             )));
         }
+
         let snapshots = self.clone();
         let checkpoint = Arc::new(
             tokio::task::spawn_blocking(move || snapshots.checkpoint())
@@ -151,6 +154,7 @@ impl SnapshotManager {
             checkpoint.verify(&self.replica, SnapshotOrigin::ThisNode),
             recipient.send_files(&checkpoint)
         )?;
+
         let meta = tokio::task::block_in_place(|| self.read_meta(&checkpoint))?;
         let mut end = Vec::new();
         end.put_bytes(checkpoint.session().as_bytes());
@@ -181,9 +185,11 @@ impl SnapshotManager {
     pub(crate) async fn finish(&self, body: &Bytes) -> io::Result<(RaftVote, RaftSnapshot)> {
         let rest = &mut &body[..];
         let checkpoint = Arc::new(tokio::task::block_in_place(|| self.inbox.take_snapshot(rest))?);
+
         let vote = take_required_vote(rest).map_err(invalid_data)?;
         let last_log_id = take_log_id(rest).map_err(invalid_data)?;
         let last_membership = decode_stored_membership(rest).map_err(invalid_data)?;
+
         if let Err(error) = checkpoint.verify(&self.replica, SnapshotOrigin::OtherNode).await {
             tracing::error!(%error, "a snapshot from another node failed verification and was not \
                 installed");

@@ -323,6 +323,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         if query.after.record > self.member.log.feed.end().record {
             self.member.wait_for_read_barrier().await?;
         }
+
         tokio::select! {
             biased;
             reason = self.member.exclusion.wait_for_rejection() => Err(reason.into()),
@@ -341,6 +342,7 @@ impl<E: Replica> Store for ClusterStore<E> {
     fn status(&self) -> StoreStatus {
         let (engine, (state, problem)) = (&self.member.engine, self.member.health());
         let disk = engine.disk_usage();
+
         StoreStatus {
             backend: engine.name(),
             state,
@@ -379,6 +381,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         let finished = if awaits_quorum { Ok(()) } else { finished };
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
+
         // Forwarded writes have completed, but their replies are still in flight. A node of an
         // earlier version would report an unknown outcome without them.
         tokio::time::sleep(REPLY_DRAIN_DELAY).await;
@@ -387,6 +390,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         member.engine.stop_waiting();
         member.log.feed.close();
         finished?;
+
         // The result can be ignored, because Raft also reports any error to the tasks that are
         // waiting on it.
         let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;

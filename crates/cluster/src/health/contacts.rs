@@ -36,6 +36,7 @@ impl MemberContacts {
     /// Records the replies from a polling round and the highest applied entry count of any member.
     pub(crate) fn end_round(&self, replies: Vec<Arc<MemberContact>>, max_applied: u64) {
         *self.round.lock() = replies;
+
         let mut rounds = self.max_applied.lock();
         *rounds = Some([rounds.map_or(max_applied, |[_, last]| last), max_applied]);
     }

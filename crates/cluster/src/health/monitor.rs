@@ -25,6 +25,7 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) async fn watch_members(self: Arc<Self>) {
         // Once Raft responds to this call, it has published its membership.
         let _ = self.raft.is_initialized().await;
+
         let mut published_urls = BTreeSet::new();
         loop {
             if let Some(index) = self.state.diverged_at() {
@@ -32,6 +33,7 @@ impl<E: Replica> LocalMember<E> {
                     "its data differs from the leader's at log entry {index}"
                 ));
             }
+
             self.poll_round().await;
             gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
             publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut published_urls);
@@ -119,6 +121,7 @@ pub(crate) fn describe_metrics() {
         "1 if this node's log or data contradicts the rest of the cluster. The node then raises \
          the divergence alarm and rejects requests until an operator repairs it."
     );
+
     metrics::counter!("kvstore_cluster_leader_changes_total").increment(0);
     metrics::counter!("kvstore_cluster_misplaced_total").increment(0);
 }

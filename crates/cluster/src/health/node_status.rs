@@ -100,6 +100,7 @@ impl NodeStatus {
         out.put_varint(self.id);
         out.push(u8::from(self.is_member));
         out.put_varint(self.applied);
+
         out.put_varint(self.configured_urls.len() as u64);
         self.configured_urls.iter().for_each(|url| out.put_bytes(url.as_bytes()));
         out.put_varint(self.cluster_time.map_or(0, |time| time.as_micros().cast_unsigned()));
@@ -110,10 +111,12 @@ impl NodeStatus {
         put_text(&mut out, Some(self.state.as_str()));
         put_text(&mut out, self.problem.as_deref());
         out.push(self.eligibility as u8);
+
         out.put_varint(self.term);
         out.put_time(self.wall);
         put_position(&mut out, self.position);
         put_log_id(&mut out, self.durable.as_ref());
+
         out.put_varint(self.peers.len() as u64);
         for peer in &self.peers {
             out.put_varint(peer.id);
@@ -122,6 +125,7 @@ impl NodeStatus {
             put_text(&mut out, peer.dial_error.as_deref());
             put_log_id(&mut out, peer.durable.as_ref());
         }
+
         out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
         out.put_varint(self.free_bytes);
         out.into()

@@ -31,6 +31,7 @@ impl<E: Replica> LocalMember<E> {
         let responses = join_all(self.other_members().into_iter().map(async |(id, url)| {
             let sent = Instant::now();
             let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
+
             // A stale copy of a member's data directory has that member's ID. An alarm raised by
             // the copy must not be reported under the URL of the real member.
             if node.eligibility == LeaderEligibility::Excluded
@@ -38,6 +39,7 @@ impl<E: Replica> LocalMember<E> {
             {
                 return None;
             }
+
             let contact =
                 Arc::new(MemberContact { at: Instant::now(), round_trip: sent.elapsed(), node });
             self.contacts.record(&contact);
@@ -117,12 +119,14 @@ impl<E: Replica> LocalMember<E> {
                     _ => continue,
                 },
             };
+
             if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
                 return Some(ExclusionCause::AnotherCluster(url.clone()));
             }
             without_this_node +=
                 usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
         }
+
         (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
     }
 

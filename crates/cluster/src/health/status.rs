@@ -26,6 +26,7 @@ impl<E: Replica> LocalMember<E> {
         } else {
             self.bootstrap_problem().or_else(|| self.read_outage())
         };
+
         let has_failed = self.state.failure().borrow().is_some();
         let state = match disk_state {
             StoreState::Corrupt if has_failed => disk_state,
@@ -34,6 +35,7 @@ impl<E: Replica> LocalMember<E> {
             _ if is_excluded || read_outage.is_some() => StoreState::Unreachable,
             _ => disk_state,
         };
+
         let problems = [
             read_outage,
             self.exclusion.reason(),
@@ -96,6 +98,7 @@ impl<E: Replica> LocalMember<E> {
             .timing
             .problem(Duration::ZERO, delay)
             .map(|problem| format!("check the disk: {problem}"));
+
         match (self.engine.write_availability(), self.engine.last_write_shortage()) {
             (WriteAvailability::Corrupt, _) => {
                 let advice = "is corrupt or unreadable; check the disk and replace this node";
@@ -195,6 +198,7 @@ impl<E: Replica> LocalMember<E> {
                 _ if voter_sets.iter().any(|voters| voters.contains(&id)) => MemberRole::Follower,
                 _ => MemberRole::Learner,
             };
+
             let mut member = MemberStatus::not_contacted(id, node.addr.clone(), role);
             if id == self.id {
                 (member.last_contact, member.is_excluded) =
@@ -210,6 +214,7 @@ impl<E: Replica> LocalMember<E> {
         });
         let mut nodes: Vec<_> = nodes.collect();
         nodes.sort_by_key(|node| node.id != self.id);
+
         let mut status = ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets };
         // Raft remembers a leader that is unreachable or has lost its majority.
         if status.leader().is_none() {

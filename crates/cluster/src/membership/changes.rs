@@ -79,6 +79,7 @@ impl<E: Replica> LocalMember<E> {
             if let Some(result) = result {
                 return result.map_err(StoreError::Membership);
             }
+
             if Instant::now() >= deadline {
                 return Err(self.leader_timeout_error());
             }
@@ -124,6 +125,7 @@ impl<E: Replica> LocalMember<E> {
                 "the cluster has no leader with a majority; see `kvstore cluster status`".into()
             );
         }
+
         match change {
             MembershipChange::Add { url, replaces } => self.add(url, *replaces).await,
             MembershipChange::Remove { id } => self.remove(*id).await,
@@ -137,6 +139,7 @@ impl<E: Replica> LocalMember<E> {
         if let Some(lost) = replaces.filter(|lost| !is_voter(*lost)) {
             return Err(format!("there is no node {lost:016x} in this cluster"));
         }
+
         let node = timeout(self.timing.request(), self.peers.identify(url))
             .await
             .map_err(|_| format!("{url} is not responding"))??;
@@ -177,6 +180,7 @@ impl<E: Replica> LocalMember<E> {
         }
         self.check_majorities(&[], None).await?;
         self.add_learner(node.id, url).await?;
+
         if replaces == Some(self.id) {
             return self
                 .delegate_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
@@ -204,6 +208,7 @@ impl<E: Replica> LocalMember<E> {
     /// Transfers leadership and asks the new leader to perform a change that removes this node.
     async fn delegate_to_successor(&self, change: &MembershipChange) -> Result<(), String> {
         self.transfer_leadership().await;
+
         let mut leader = self.leader.subscribe();
         let next = timeout(self.timing.request(), async {
             leader
@@ -216,6 +221,7 @@ impl<E: Replica> LocalMember<E> {
                 leadership; see `kvstore cluster status`"
                 .into());
         };
+
         self.forward_change(id, &url, change)
             .await
             .unwrap_or_else(|| Err("the new leader is not responding; try again".into()))
@@ -283,6 +289,7 @@ impl<E: Replica> LocalMember<E> {
     ) -> Result<(), String> {
         let _guard = self.changing_voters.lock().await;
         self.check_majorities(added, removed).await?;
+
         let add = ChangeMembers::AddVoterIds(added.iter().copied().collect());
         self.commit_change(ChangeMembers::Batch(vec![
             add,
@@ -373,6 +380,7 @@ impl<E: Replica> LocalMember<E> {
                 }
             }
         };
+
         let timed_out = "a majority did not confirm the change in time; it may still take effect \
             once enough nodes are back. See `kvstore cluster status`";
         timeout(self.timing.request() * 3, committed)

@@ -41,6 +41,7 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
         // Raft may truncate the log just before it installs a snapshot.
         let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
+
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
         let Some(known) = known
             .filter(|known| end < Some(*known) && !mutant::is_enabled("takes-back-a-reverted-log"))
@@ -61,6 +62,7 @@ impl<E: Replica> LocalMember<E> {
             end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
         let is_rolled_back =
             lacks_committed || end < self.log_ends.get(request.vote.leader_id.voted_for);
+
         if is_rolled_back && !mutant::is_enabled("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
         } else {
@@ -75,6 +77,7 @@ impl<E: Replica> LocalMember<E> {
         request: &AppendEntriesRequest<Types>,
     ) -> Result<(), String> {
         let Some(committed) = self.committed() else { return Ok(()) };
+
         let mut ids =
             request.prev_log_id.iter().chain(request.entries.iter().map(|entry| &entry.log_id));
         let conflicts =
@@ -88,6 +91,7 @@ impl<E: Replica> LocalMember<E> {
         if *self.checked_leader.lock() == Some(leader) {
             return Ok(());
         }
+
         if let Some(entry) = self.committed() {
             let body = encoded(|out| {
                 put_log_id(out, Some(&entry));
@@ -119,6 +123,7 @@ impl<E: Replica> LocalMember<E> {
                 )));
             }
         }
+
         *self.checked_leader.lock() = Some(leader);
         Ok(())
     }
@@ -143,6 +148,7 @@ impl<E: Replica> LocalMember<E> {
         else {
             return Ok(Bytes::new());
         };
+
         let has_entry = match ids.purged() {
             // If the term of a purged entry is no longer known, assume that the entry matches.
             Some(purged) if purged.index > entry.index => {

@@ -44,6 +44,7 @@ impl<E: Replica> LocalMember<E> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         *self.bootstrap_blocker.lock() = None;
     }
 
@@ -59,6 +60,7 @@ impl<E: Replica> LocalMember<E> {
             if !voters.is_empty() && voters != [self.id] {
                 return;
             }
+
             if self.local_writer().is_some() {
                 match self.try_add_configured_nodes().await {
                     Ok(()) => {
@@ -75,6 +77,7 @@ impl<E: Replica> LocalMember<E> {
                     Err(_) => {}
                 }
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -82,11 +85,13 @@ impl<E: Replica> LocalMember<E> {
     async fn try_add_configured_nodes(&self) -> Result<(), String> {
         let mut all = self.discover_nodes().await?;
         all.remove(&self.id);
+
         // Send one snapshot at a time. The second pass checks that the earlier learners are still
         // caught up after the last learner has received its data.
         for (id, node) in all.iter().chain(&all) {
             self.add_learner(*id, &node.addr).await?;
         }
+
         self.change_voters(&all.into_keys().collect::<Vec<_>>(), None).await
     }
 
@@ -122,10 +127,12 @@ impl<E: Replica> LocalMember<E> {
                     status.configured_urls.join(", ")
                 ));
             }
+
             if all.insert(status.id, BasicNode::new(url)).is_some() {
                 return Err(format!("{url} refers to the same node as another URL in the list"));
             }
         }
+
         if all.contains_key(&self.id) {
             Ok(all)
         } else {

@@ -62,12 +62,14 @@ impl LogEnds {
             .iter()
             .map(|(id, end)| format!("{id:016x} {} {}\n", end.leader_id.term, end.index))
             .collect();
+
         let new = self.file.with_extension("new");
         let result = if text == *saved {
             Ok(())
         } else {
             fs::write(&new, &text).and_then(|()| fs::rename(&new, &self.file))
         };
+
         kvstore_storage::job_health::record("save the log positions of the cluster nodes", &result);
         if result.is_ok() {
             *saved = text;

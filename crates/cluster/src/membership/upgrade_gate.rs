@@ -33,6 +33,7 @@ impl<E: Replica> LocalMember<E> {
         // A new node learns the members from the log.
         let _ = self.wait_for_read_barrier().await;
         self.poll_all().await;
+
         self.membership().nodes().filter(|(id, _)| **id != self.id).all(|(id, _)| {
             self.contacts.last(*id).is_some_and(|last| last.node.version >= RESERVE_VERSION)
         })

@@ -105,6 +105,7 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
         out.put_varint(config.len() as u64);
         config.iter().for_each(|id| out.put_varint(*id));
     }
+
     out.put_varint(membership.nodes().count() as u64);
     for (id, node) in membership.nodes() {
         out.put_varint(*id);

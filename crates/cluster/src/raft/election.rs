@@ -52,6 +52,7 @@ impl<E: Replica> LocalMember<E> {
                 // If Raft has stopped, the next iteration ends the loop.
                 let _ = self.raft.trigger().elect(true).await;
             }
+
             sleep(timeout / 20).await;
         }
     }

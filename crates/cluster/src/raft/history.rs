@@ -33,12 +33,14 @@ impl RaftHistoryReader<'_> {
     /// buffer.
     fn entry(&mut self, index: u64) -> io::Result<Option<&RaftLogEntry>> {
         while self.buffered.pop_front_if(|entry| entry.log_id.index < index).is_some() {}
+
         if self.buffered.front().is_none_or(|entry| entry.log_id.index != index) {
             self.buffered = match self.log.read_chunk(index..u64::MAX) {
                 Err(error) if is_purged(&error) => VecDeque::new(),
                 read => read?.into(),
             };
         }
+
         Ok(self.buffered.front().filter(|entry| entry.log_id.index == index))
     }
 
@@ -71,6 +73,7 @@ impl HistoryReader for RaftHistoryReader<'_> {
             values: Bytes::new(),
             values_len: values.clone().map(|value| value.len() as u64).sum(),
         };
+
         if wants_values(&record) {
             let mut joined = BytesMut::with_capacity(
                 usize::try_from(record.values_len).map_err(io::Error::other)?,

@@ -66,6 +66,7 @@ impl<E: Replica> LocalMember<E> {
         if !self.voters().contains(&id) {
             return Err(format!("there is no voter with ID {id:016x} in this cluster"));
         }
+
         let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
         let node = &contact.ok_or_else(|| format!("node {id:016x} is not responding"))?.node;
         match self.best_successor(
@@ -94,6 +95,7 @@ impl<E: Replica> LocalMember<E> {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let (matched, end) = (metrics.replication?, metrics.last_log_index?);
         let voters = metrics.membership_config.membership().get_joint_config().last()?;
+
         let eligible = nodes.filter(|node| {
             voters.contains(&node.id) && node.eligibility < LeaderEligibility::CannotWrite
         });
@@ -115,6 +117,7 @@ impl<E: Replica> LocalMember<E> {
     /// heartbeats during a transfer, so a failed transfer leads to an election (`election.rs`).
     async fn transfer(&self, to: u64) -> Option<u64> {
         self.raft.trigger().transfer_leader(to).await.ok()?;
+
         let wait = self.raft.wait(Some(self.timing.request() / 2));
         wait.metrics(
             |metrics| metrics.current_leader.is_some_and(|leader| leader != self.id),

@@ -17,6 +17,7 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) async fn track_leader(self: Arc<Self>) {
         let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
         let mut last_term = 0;
+
         loop {
             let voted_term = self.log.raft_log.term();
             if std::mem::replace(&mut last_term, voted_term) < voted_term {
@@ -52,6 +53,7 @@ impl<E: Replica> LocalMember<E> {
                     .increment((leader != KnownLeader::None).into());
                 self.leader.send_replace(leader);
             }
+
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
                 _ = voted.changed() => {}
@@ -113,6 +115,7 @@ impl<E: Replica> LocalMember<E> {
                 _ = self.exclusion.wait_for_rejection() => {}
                 () = self.stopping.cancelled() => {}
             }
+
             self.writer.send_replace(None);
             // This waits for the outcome of the writer's last proposal, so the next writer never
             // overlaps with it.
@@ -124,6 +127,7 @@ impl<E: Replica> LocalMember<E> {
 /// Waits until no request is using the writer, and then joins its threads on a blocking thread.
 async fn stop_writer<E: Replica>(mut writer: Arc<EngineWriter<E>>) {
     writer.committer.close();
+
     loop {
         match Arc::try_unwrap(writer) {
             Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),

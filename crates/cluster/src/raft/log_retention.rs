@@ -68,6 +68,7 @@ impl RetentionInputs {
         let for_archive = self.archive.is_some_and(|retained| {
             retained.retains(file.end, file.later_bytes, self.capacity_bytes)
         });
+
         let must_free = file.earlier_bytes < self.shortfall_bytes;
         for_restart
             || !must_free
@@ -82,6 +83,7 @@ impl RetentionInputs {
             CatchUpMode::Snapshot => (SNAPSHOT_BYTES_MIN, SNAPSHOT_IDLE_MAX),
             CatchUpMode::Entries => (FOLLOWER_BYTES_MIN, FOLLOWER_IDLE_MAX),
         };
+
         let bytes_max = self
             .data_bytes
             .max(bytes_min)
@@ -108,9 +110,11 @@ impl<E: Replica> LocalMember<E> {
         let Ok(read) = read.await else { return };
         kvstore_storage::job_health::record("purge the Raft log", &read);
         let Ok((persisted, disk)) = read else { return };
+
         let inputs = self.retention_inputs(persisted, disk);
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
+
         // Raft only purges entries that a snapshot covers. Request a snapshot even if there is
         // nothing to purge yet, so that one exists before the disk fills up. A full disk blocks the
         // state machine, which then cannot build a snapshot.

@@ -123,6 +123,7 @@ impl QuorumLog {
         if !has_capacity {
             return Ok(ProposalOutcome::Discarded);
         }
+
         let outcome = self.proposals.register(term);
         let (responder, response) = ProgressResponder::complete_only();
         let proposed =
@@ -159,6 +160,7 @@ impl CommitLog for QuorumLog {
         state: &dyn AppliedState,
     ) -> Result<(), EngineError> {
         let (raft, runtime) = self.raft.get().ok_or(EngineError::NotLeader)?;
+
         let evaluated_on = state.position();
         if record.position == evaluated_on {
             // Nodes detect divergence by comparing positions (`RaftProposal::evaluated_on`), so

@@ -90,6 +90,7 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, A
     {
         return Err(corrupt(corruption.to_string()));
     }
+
     let (last, _) = recovery.last();
     let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
     match StoredHighWaterMark::read(dir, identity, dir) {
@@ -110,6 +111,7 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, A
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
     verify_and_find_end(dir, identity)?;
     let contents = LogContents::read(&LogFiles::new(LogReader::new(dir, identity)), None, 0)?;
+
     let (first, end) = contents.range();
     if first > applied.copied().next_index() {
         let reason = format!(
@@ -136,6 +138,7 @@ impl RaftLog {
         recovery.truncate(&dir.join("damaged"))?;
         let wal = WriteAheadLog::open(dir, identity, &recovery)?;
         let high_water_mark = HighWaterMark::create(dir, identity, dir, reached)?;
+
         let files = LogFiles::new(wal.reader());
         let mut contents =
             LogContents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
@@ -149,6 +152,7 @@ impl RaftLog {
         );
         let writer = RaftLogWriter::new(Arc::clone(&state), wal, high_water_mark);
         let thread = Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
+
         Ok(Self(Arc::new(RaftLogGuard {
             state,
             files,
@@ -177,6 +181,7 @@ impl RaftLog {
             committed: true,
         });
         contents.continue_after(Some(last));
+
         contents.queue.push(LogUpdate { previous: Some(last), entries: Vec::new(), flushed: None });
         self.0.state.changed.notify_all();
     }

@@ -46,9 +46,11 @@ impl RaftProposal {
     pub(crate) fn new(evaluated_on: Position, mut record: CommitRecord) -> Self {
         // The log caches the proposal, and `keys` has capacity for every key that was checked.
         record.keys.shrink_to_fit();
+
         let mut headers =
             Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
         record.encode_headers(&mut headers);
+
         Self { evaluated_on, headers: headers.into_boxed_slice().into(), record: Arc::new(record) }
     }
 

@@ -61,6 +61,7 @@ impl<E: Replica> LocalMember<E> {
                     KnownLeader::None => None,
                 }
             };
+
             let committed = tokio::select! {
                 committed = timeout(self.timing.request(), request) => committed.ok().flatten(),
                 // The former leader may never reply.
@@ -70,6 +71,7 @@ impl<E: Replica> LocalMember<E> {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
+
             self.read_rounds.committed.store(committed, Ordering::Relaxed);
             if applied.wait_for(|applied| *applied >= committed).await.is_ok() {
                 self.read_rounds.finish(round, POLL_INTERVAL).await;
@@ -102,10 +104,12 @@ impl<E: Replica> LocalMember<E> {
     /// time, and the result includes that entry.
     pub(crate) async fn read_index(&self) -> Option<u64> {
         let (writer, committed) = self.confirm_leadership().await?;
+
         // A follower can acknowledge a write before this node has applied it and seen its TTL. The
         // wait is bounded, so that a stalled engine here does not stop the followers' reads.
         let mut applied = self.state.applied();
         let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
+
         let mut now = writer.time.now();
         // For the same reason, the clock can still be frozen for a group that is already visible.
         if now <= self.engine.position().stamp {
@@ -114,6 +118,7 @@ impl<E: Replica> LocalMember<E> {
         if now < self.state.next_expiry() {
             return Some(committed);
         }
+
         // Reads compare expiration times with the timestamp of the last applied entry, so that all
         // nodes agree on which keys have expired.
         self.commit_current_time(&writer, &[]).await.map(|ticked| ticked.max(committed))

@@ -40,6 +40,7 @@ impl ReadRounds {
         let (running, mut last_success) =
             (self.started.load(Ordering::SeqCst), self.last_success.subscribe());
         self.requested.notify_one();
+
         // This cannot fail, because `self` owns the sender.
         let _ = last_success.wait_for(|last| last.is_some_and(|(round, _)| round > running)).await;
     }

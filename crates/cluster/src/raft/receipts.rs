@@ -69,6 +69,7 @@ impl ReceiptTracker {
         if state.applied_term > term {
             return None;
         }
+
         state.last_sequence += 1;
         let id = ForwardId::new(term, self.sender, state.last_sequence);
         state.waiting.insert(id.sequence, (term, waiter));
@@ -155,6 +156,7 @@ impl Drop for PendingReceipt<'_> {
 pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {
     let earlier = record.meta.pop_if(|(name, _)| name == RECEIPTS_META_KEY);
     let (name, mut out) = earlier.unwrap_or_else(|| (RECEIPTS_META_KEY.to_owned(), Vec::new()));
+
     for (id, receipt) in batch.receipts() {
         let mut encoded = Vec::new();
         let response = match receipt {
@@ -166,6 +168,7 @@ pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcom
             Receipt::Response(response) => response,
             _ => &[],
         };
+
         let limit = if out.len() < RECORD_BYTES_MAX {
             Receipt::BYTES_MAX
         } else {
@@ -175,5 +178,6 @@ pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcom
         out.put_varint(id.sequence);
         out.put_bytes(if response.len() <= limit { response } else { &[] });
     }
+
     record.meta.push((name, out));
 }

@@ -56,14 +56,17 @@ impl ReplicationReceiver {
         // commit index from a later term. Ignore that index, because it does not prove that the
         // entries from the sender's term were committed.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
+
         if mutant::is_enabled("waits-for-a-full-follower") {
             return self.pass_to_raft(request).await;
         }
+
         if request.entries.is_empty() {
             return timeout(BACKLOG_WAIT_MAX, self.heartbeat(request))
                 .await
                 .map_err(|_| self.rejection_message())?;
         }
+
         timeout(BACKLOG_WAIT_MAX, self.until_no_backlog())
             .await
             .map_err(|_| self.rejection_message())?;
@@ -87,12 +90,14 @@ impl ReplicationReceiver {
         };
         let guard =
             timeout(SNAPSHOT_WAIT_MAX, admitted).await.map_err(|_| self.rejection_message())?;
+
         // Raft continues the installation if the connection closes, so a task must hold the lock.
         let raft = self.raft.clone();
         let installation = tokio::spawn(async move {
             let _guard = guard;
             raft.install_full_snapshot(vote, snapshot).await
         });
+
         let reply = installation.await.map_err(|error| error.to_string())?;
         reply.map(|reply| reply.vote).map_err(|error| error.to_string())
     }
@@ -123,6 +128,7 @@ impl ReplicationReceiver {
                 }
             }
         };
+
         tokio::select! {
             biased;
             reply = self.pass_to_raft(request) => reply,

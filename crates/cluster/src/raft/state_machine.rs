@@ -96,6 +96,7 @@ impl StateMachine {
             diverged_at: Default::default(),
             has_collections: Default::default(),
         };
+
         inner.load()?;
         Ok(Self(Arc::new(inner)))
     }
@@ -252,6 +253,7 @@ impl StateMachineInner {
             }
         }
         self.update_next_expiry(entry)?;
+
         self.publish(id.number);
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.proposals.applied(term);
@@ -285,6 +287,7 @@ impl RaftStateMachine<Types> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+
             // Applying an entry may block on the disk.
             let applied = tokio::task::block_in_place(|| self.0.apply(&entry));
             applied.inspect_err(|error| self.fail(error.to_string())).map_err(io::Error::other)?;
@@ -313,8 +316,10 @@ impl RaftStateMachine<Types> for StateMachine {
                 inner.replica.install(&node.checkpoint()?.path).map_err(io::Error::other)
             }
         })?;
+
         inner.proposals.abandon();
         inner.receipts.abandon("this node installed a Raft snapshot while it was waiting");
+
         inner.feed.restart(inner.replica.applied());
         inner.load().map_err(io::Error::other)
     }

@@ -34,6 +34,7 @@ pub(crate) fn meta_update_for(
     if previous == term {
         return Ok(None);
     }
+
     let mut starts = load(replica)?;
     if starts.last().is_some_and(|(last, _)| *last != previous) {
         starts.clear();

@@ -71,6 +71,7 @@ impl SnapshotInbox {
         // full cluster could not be replaced by one of the same size.
         let margin = (self.replica.min_free_bytes() / 2).max(reserve::STARTUP_BYTES);
         let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
+
         drop(self.transfers.lock().end());
         let free = self.replica.free_bytes();
         let previous = std::mem::replace(
@@ -89,6 +90,7 @@ impl SnapshotInbox {
                  or replace the node with an empty one"
             );
         }
+
         let reason = format!(
             "the node needs {needed} bytes of free space for a snapshot in addition to its own \
              data, but has {free}"
@@ -109,6 +111,7 @@ impl SnapshotInbox {
         let session_dir = self.session_dir(body)?;
         let name = read_file_name(body)?;
         let offset = body.take_varint().map_err(invalid_data)?;
+
         let mut transfers = self.transfers.lock();
         if !transfers.is_current(&session_dir) {
             if offset > 0 || transfers.ended == session_dir {
@@ -137,6 +140,7 @@ impl SnapshotInbox {
     /// from the inbox. Blocks.
     pub(super) fn take_snapshot(&self, body: &mut &[u8]) -> io::Result<SnapshotDir> {
         let session_dir = self.session_dir(body)?;
+
         let mut transfers = self.transfers.lock();
         let snapshot = transfers
             .is_current(&session_dir)
@@ -144,6 +148,7 @@ impl SnapshotInbox {
             .flatten()
             .ok_or_else(transfer_abandoned)?;
         drop(transfers);
+
         for file in fs::read_dir(&session_dir)? {
             File::open(file?.path())?.sync_all()?;
         }
@@ -155,6 +160,7 @@ impl SnapshotInbox {
     /// is being written.
     pub(crate) fn remove_if_idle(&self, now: Instant) {
         let Some(mut transfers) = self.transfers.try_lock() else { return };
+
         let idle_timeout = if self.replica.applied().number > transfers.applied {
             CATCHING_UP_IDLE_TIMEOUT
         } else {

@@ -66,10 +66,12 @@ impl SnapshotRecipient<'_> {
                 let read = tokio::task::block_in_place(|| {
                     source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
                 })?;
+
                 // Empty files must be sent too.
                 if read > 0 || offset == 0 {
                     self.call(SNAPSHOT_CHUNK, chunk.into(), 0).await?;
                 }
+
                 offset += read as u64;
                 if read < CHUNK_BYTES {
                     break;

@@ -114,6 +114,7 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass
         };
         Ok(Item { key, mutation, condition })
     })?;
+
     let batch = match idempotency {
         // This may be the commit of a transaction, which can have more items than `WriteBatch::new`
         // allows.
@@ -181,11 +182,13 @@ impl WireOutcome for Outcome {
                 out.push(if *replayed { 1 } else { 0 });
                 out.put_varint(revision.0);
                 out.put_time(*stamp);
+
                 out.put_varint(items.len() as u64);
                 for ItemOutcome { kind, header } in items {
                     out.push(kind.as_byte());
                     put_optional_header(out, header.as_ref());
                 }
+
                 out.put_varint(values.len() as u64);
                 for (index, value) in values {
                     out.put_varint(*index as u64);
@@ -270,6 +273,7 @@ impl WireOutcome for RestoreOutcome {
 pub(crate) fn encode_write_reply<T: WireOutcome>(reply: &WriteReply<T>, applied: u64) -> Bytes {
     let mut out = Vec::with_capacity(128);
     out.extend_from_slice(&applied.to_le_bytes());
+
     match reply {
         WriteReply::NotLeader => out.push(NOT_LEADER),
         WriteReply::Done(Ok(outcome)) => {
@@ -289,6 +293,7 @@ pub(crate) fn decode_write_reply<T: WireOutcome>(
 ) -> DecodeResult<(WriteReply<T>, u64)> {
     let mut body = BodyReader::new(body);
     let applied = u64::from_le_bytes(body.rest.take_array()?);
+
     let reply = match body.tag()? {
         NOT_LEADER => WriteReply::NotLeader,
         DONE => WriteReply::Done(Ok(T::decode(&mut body)?)),

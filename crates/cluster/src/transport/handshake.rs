@@ -103,6 +103,7 @@ pub(crate) async fn respond(
     let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
     stream.read_exact(&mut theirs).await?;
     let peer = parse_hello(&theirs)?;
+
     let transcript = [&theirs[..], &ours].concat();
     stream.write_all(&ours).await?;
     stream.write_all(&prove(secret, "answers", &transcript)).await?;

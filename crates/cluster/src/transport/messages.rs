@@ -75,6 +75,7 @@ pub(crate) fn encode_append(
     headers.put_varint(request.entries.len() as u64);
     request.entries.iter().for_each(|entry| codec::put_entry(&mut headers, entry));
     put_log_id(&mut headers, known_end.as_ref());
+
     let values = request.entries.iter().flat_map(codec::values);
     let mut out =
         Vec::with_capacity(headers.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
@@ -89,6 +90,7 @@ pub(crate) fn decode_append(
     let mut rest = &body[..];
     let headers = &mut rest.take_bytes()?;
     let mut values = body.slice_ref(rest);
+
     let vote = take_required_vote(headers)?;
     let (prev_log_id, leader_commit) = (take_log_id(headers)?, take_log_id(headers)?);
     let first = prev_log_id.map_or(0, |id| id.index + 1);

@@ -115,6 +115,7 @@ impl RaftNetworkV2<Types> for RaftClient {
                 reply = peers.call(self.id, &self.url, ConnectionPurpose::Entries, APPEND, body) => reply.map_err(to_rpc_error)?,
             }
         };
+
         let reply = messages::decode_append_reply(&reply, &request).map_err(invalid_reply)?;
         if let Ok(accepted) = reply {
             log.followers().record_accepted(self.id, &request);
@@ -153,6 +154,7 @@ impl RaftNetworkV2<Types> for RaftClient {
             url: &self.url,
             failures: &mut self.snapshot_failures,
         };
+
         tokio::select! {
             sent = snapshots.send(vote, snapshot.meta.last_log_id, log, recipient) => {
                 sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))

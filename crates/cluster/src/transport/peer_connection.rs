@@ -113,6 +113,7 @@ impl PeerEndpoint {
         if peer.version >= COLLECTIONS_VERSION || !self.has_collections.load(Ordering::Acquire) {
             return Ok(peer);
         }
+
         let reason = format!(
             "node {:016x} runs a version without collections, but this cluster has enabled them; \
              upgrade that node",
@@ -156,6 +157,7 @@ impl PeerConnection {
             let _ =
                 frames.try_send(PeerFrame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
         }
+
         let direction = if purpose.is_some() { 0 } else { REVERSE };
         let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
         let state = Arc::new(PeerConnectionState {
@@ -176,6 +178,7 @@ impl PeerConnection {
                 () = endpoint.close_all.cancelled() => {}
             }
         });
+
         Self { peer, state, _task: task }
     }
 
@@ -207,11 +210,13 @@ impl PeerConnection {
             (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
         self.state.pending.lock().insert(call, sender);
         permit.send(PeerFrame { call, kind, body });
+
         let reply = tokio::select! {
             biased;
             reply = reply => reply.ok(),
             () = self.closed() => None,
         };
+
         let PeerFrame { kind, body, .. } = reply.ok_or(CallError::Lost)?;
         if kind == FAILED {
             Err(CallError::Rejected(String::from_utf8_lossy(&body).into_owned()))
@@ -232,6 +237,7 @@ impl PeerConnectionState {
     ) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(64 << 10, reader);
         let mut calls = JoinSet::new();
+
         loop {
             let mut header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
             let (length, call, kind) =

@@ -130,6 +130,7 @@ impl Peers {
     /// `other_urls`.
     pub(crate) async fn locate(&self, id: u64, url: &str, other_urls: &[String]) {
         let dial_error = self.dial_node(id, url, ConnectionPurpose::Control).await.err();
+
         let mut address = url;
         if dial_error.is_some() && !mutant::is_enabled("ignores-new-addresses") {
             let found =
@@ -138,6 +139,7 @@ impl Peers {
                 }));
             address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
         }
+
         let mut known = self.known.lock();
         let peer = known.entry(id).or_default();
         peer.address = Some(address.to_owned());
@@ -261,6 +263,7 @@ impl Peers {
         purpose: ConnectionPurpose,
     ) -> Result<Arc<PeerConnection>, CallError> {
         let connection = self.dial(url, purpose).await?;
+
         if connection.peer.id == id {
             Ok(connection)
         } else {
@@ -282,9 +285,11 @@ impl Peers {
             if let Some(connection) = slot.as_ref().filter(|connection| !connection.is_closed()) {
                 return Ok(Arc::clone(connection));
             }
+
             let mut stream = (self.connect)(url.to_owned()).await?;
             let peer = handshake::initiate(&mut stream, self.id, &self.secrets).await?;
             self.endpoint.admit(peer)?;
+
             let connection = PeerConnection::start(
                 stream,
                 peer,
@@ -293,6 +298,7 @@ impl Peers {
             );
             Ok(Arc::clone(slot.insert(Arc::new(connection))))
         };
+
         let connected = timeout(self.connect_timeout, connect)
             .await
             .unwrap_or_else(|elapsed| Err(elapsed.into()));

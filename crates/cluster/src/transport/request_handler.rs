@@ -38,6 +38,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
         } else {
             (kind, body, None)
         };
+
         match kind {
             WRITE | TIMED_WRITE => {
                 let (batch, class) = decode_batch(&body).map_err(malformed_request)?;

@@ -104,6 +104,7 @@ pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
             out.put_varint(initial_ttl.code());
         }
     }
+
     match expiry {
         Expiry::Keep => out.push(0),
         Expiry::Set(ttl) => {
@@ -111,6 +112,7 @@ pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
             out.put_varint(ttl.map_or(0, Ttl::code));
         }
     }
+
     out.put_varint(*value_bytes_max as u64);
 }
 
@@ -125,11 +127,13 @@ pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> DecodeResult<Patch> {
         },
         _ => return Err(DecodeError::OutOfRange),
     };
+
     let expiry = match body.tag()? {
         0 => Expiry::Keep,
         1 => Expiry::Set(take_ttl(body)?),
         _ => return Err(DecodeError::OutOfRange),
     };
+
     Ok(Patch { edit, expiry, value_bytes_max: body.size()? })
 }
 
@@ -141,6 +145,7 @@ pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: PatchError) {
         PatchError::SumTooLarge => (3, 0),
         PatchError::TooLarge { bytes } => (4, bytes as u64),
     };
+
     out.push(tag);
     out.put_varint(bytes);
 }

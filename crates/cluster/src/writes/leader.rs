@@ -79,6 +79,7 @@ impl<E: Replica> LocalMember<E> {
             result = write(writer) => result,
             () = quorum_lost => Err(RejectionReason::NoMajority.outcome_unknown(UNCONFIRMED)),
         };
+
         match result {
             Err(error) if error.rejection_reason().is_some_and(is_stopping) => {
                 WriteReply::NotLeader

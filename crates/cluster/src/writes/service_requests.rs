@@ -73,6 +73,7 @@ impl<E: Replica> LocalMember<E> {
         is_abandoned: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Bytes>, StoreError> {
         use RejectionReason::{LeaderOutdated, MemoryFull};
+
         let request = Submission {
             kind: kind(topic),
             bytes: body.len(),
@@ -98,6 +99,7 @@ impl<E: Replica> LocalMember<E> {
         let recipients = members.nodes().filter(|(id, node)| {
             **id != self.id && self.peers.version(**id, &node.addr) >= Some(RECEIPTS_VERSION)
         });
+
         let mut calls = Vec::new();
         for (id, node) in recipients {
             let call = self.peers.call(

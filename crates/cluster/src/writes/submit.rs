@@ -76,6 +76,7 @@ impl<E: Replica> LocalMember<E> {
                 WriteReply::NotLeader => Err(RejectionReason::NoLeader.into()),
             };
         }
+
         let request = Submission {
             kind: WRITE,
             bytes: batch.weight(),
@@ -138,6 +139,7 @@ impl<E: Replica> LocalMember<E> {
                 }
                 _ => local().await,
             };
+
             match reply {
                 WriteReply::Done(Err(error @ StoreError::Unknown(_))) if request.is_idempotent => {
                     // The attempt has already waited for its outcome.
@@ -148,6 +150,7 @@ impl<E: Replica> LocalMember<E> {
                 WriteReply::Done(result) => return result,
                 WriteReply::NotLeader => {}
             }
+
             sleep(RETRY_PAUSE).await;
             if self.is_overdue(*first_failure.get_or_insert_with(Instant::now))
                 || (request.is_abandoned)()
@@ -254,6 +257,7 @@ impl<E: Replica> LocalMember<E> {
                 sleep(RETRY_PAUSE).await;
             }
         };
+
         tokio::select! {
             () = revoke => {}
             () = self.overdue() => {}

@@ -29,6 +29,7 @@ impl RaftLog {
     pub(crate) fn backlog(&self, applied: u64) -> Option<BacklogCause> {
         let contents = self.contents();
         let unapplied = contents.committed.min(contents.last).next_index().saturating_sub(applied);
+
         if contents.is_full {
             Some(BacklogCause::Full)
         } else if contents.unsynced_bytes > UNSYNCED_BYTES_MAX {

@@ -100,6 +100,7 @@ impl LogContents {
                 }
             }
         })?;
+
         contents.written = contents.last.next_index();
         Ok(contents)
     }
@@ -132,6 +133,7 @@ impl LogContents {
         if previous == self.last {
             return;
         }
+
         let next = previous.next_index();
         if next > self.last.next_index() {
             // A snapshot covers the skipped entries.
@@ -143,10 +145,12 @@ impl LogContents {
             // can truncate the log to an even earlier entry, and the log then starts there.
             self.purged = previous;
         }
+
         while self.recent.back().is_some_and(|entry| entry.log_id.index >= next) {
             self.recent.pop_back();
         }
         self.recent_bytes = self.recent.iter().map(entry_bytes).sum();
+
         drop(self.locations.split_off(&next));
         self.written = self.written.min(next);
         self.last = previous;
@@ -182,6 +186,7 @@ impl LogContents {
     /// Records that these updates are on disk.
     pub(super) fn mark_written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
         self.is_full = false;
+
         for update in updates {
             self.unsynced_bytes -= update.entries.iter().map(entry_bytes).sum::<u64>();
             if let Some((first, last)) = update.entries.first().zip(update.entries.last())
@@ -201,6 +206,7 @@ impl LogContents {
     /// Purges the entries up to and including `upto`. Returns whether the log is now empty.
     pub(super) fn purge(&mut self, upto: LogId) -> bool {
         self.purged = self.purged.max(Some(upto));
+
         // Keep the record that may contain the first remaining entry.
         if let Some((first, location)) = self
             .locations
@@ -214,6 +220,7 @@ impl LogContents {
         while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
             self.drop_oldest();
         }
+
         let is_empty = self.last.next_index() <= self.purged.next_index();
         if is_empty {
             self.last = self.purged;
@@ -276,6 +283,7 @@ impl LogContents {
         let (mut locations, mut bytes) = (self.locations.iter().peekable(), 0);
         self.closed.iter().map_while(move |file| {
             while locations.next_if(|(_, location)| location.number <= file.last).is_some() {}
+
             let earlier_bytes = bytes;
             bytes += file.bytes;
             Some(LogFile {

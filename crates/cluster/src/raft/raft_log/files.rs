@@ -74,6 +74,7 @@ impl LogFiles {
             if before.is_some_and(|before| record.id.number >= before) {
                 break;
             }
+
             for update in decode(&record, range).map_err(corrupt)?.updates {
                 let next = update.previous.next_index();
                 found.retain(|entry: &RaftLogEntry| entry.log_id.index < next);

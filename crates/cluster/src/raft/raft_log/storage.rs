@@ -64,6 +64,7 @@ impl RaftLog {
     fn read(&self, range: &Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
         let contents = self.contents();
         check_start(&contents, range)?;
+
         let (in_files, recent) = contents.read_recent(range);
         if in_files.is_empty() {
             return Ok(recent);
@@ -83,6 +84,7 @@ impl RaftLog {
                 in_files.end - 1
             )));
         }
+
         entries.extend(recent);
         Ok(entries)
     }
@@ -100,6 +102,7 @@ impl RaftLog {
         };
         let end = range.end.min(contents.chunk_end(start));
         drop(contents);
+
         self.read(&(start..end))
     }
 
@@ -109,6 +112,7 @@ impl RaftLog {
         if let Some(failure) = &contents.failure {
             return Err(io::Error::other(failure.clone()));
         }
+
         change(&mut contents);
         self.0.state.changed.notify_all();
         Ok(())
@@ -146,6 +150,7 @@ impl RaftLogReader<Types> for RaftLog {
                 if from >= range.end {
                     return Ok(None);
                 }
+
                 let chunk = tokio::task::block_in_place(|| log.read_chunk(from..range.end))?;
                 let next = chunk.last().map_or(range.end, |entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(Some((stream::iter(chunk.into_iter().map(Ok)), next)))
@@ -177,8 +182,10 @@ impl RaftLogStorage<Types> for RaftLog {
             contents.vote = Some(*vote);
             contents.append(Vec::new(), Some(IOFlushed::signal(sender)));
         })?;
+
         self.0.state.vote.send_replace(Some(*vote));
         self.0.state.progress.send_replace(());
+
         synced.await.map_err(io::Error::other)?
     }
 
@@ -208,6 +215,7 @@ impl RaftLogStorage<Types> for RaftLog {
         if last.next_index() >= self.last().next_index() {
             return Ok(());
         }
+
         let (sender, synced) = Types::oneshot();
         self.change(|contents| {
             contents.continue_after(last);

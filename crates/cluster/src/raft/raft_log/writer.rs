@@ -71,6 +71,7 @@ impl RaftLogWriter {
         codec::put_vote(headers, contents.vote.as_ref());
         codec::put_log_id(headers, contents.committed.as_ref());
         drop(contents);
+
         for update in &updates {
             codec::put_log_id(headers, update.previous.as_ref());
             headers.put_varint(update.entries.len() as u64);
@@ -90,6 +91,7 @@ impl RaftLogWriter {
                 .for_each(|flushed| flushed.io_completed(Ok(())));
             std::thread::park_timeout(Duration::from_millis(20));
         }
+
         let appended = self.append(&updates);
         match &appended {
             Ok(id) => {
@@ -112,6 +114,7 @@ impl RaftLogWriter {
                 updates.append(&mut contents.queue);
             }
         }
+
         self.state.progress.send_replace(());
         let outcome =
             || appended.as_ref().map(drop).map_err(|error| io::Error::other(error.to_string()));
@@ -127,6 +130,7 @@ impl RaftLogWriter {
             self.state.contents.lock().syncs.begin(Instant::now());
             let appended = self.append_once(updates);
             self.state.contents.lock().syncs.end(Instant::now());
+
             match appended {
                 // Wait instead of failing, because an error would permanently stop Raft on this
                 // node. The deletes that free up space also need the log.
@@ -147,6 +151,7 @@ impl RaftLogWriter {
             Some(other) => return Err(AppendError::Failed(other.into())),
             None => {}
         }
+
         self.wal.append(
             &self.headers,
             updates.iter().flat_map(|update| update.entries.iter().flat_map(codec::values)),
