@@ -16,16 +16,18 @@ impl<E: Replica> LocalMember<E> {
             other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
         });
         let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
+
+        if self.local_writer().is_some() {
+            return ArchiveRole::Leader;
+        }
+
         // A leader that has resigned keeps archiving until it exits, because its successor may
         // be stopped next.
-        match self.local_writer() {
-            Some(_) => ArchiveRole::Leader,
-            None if self.exclusion.rejection_reason().is_some()
-                || follows && !self.has_resigned.load(Ordering::Relaxed) =>
-            {
-                ArchiveRole::Follower
-            }
-            None => ArchiveRole::Unknown,
+        let is_excluded = self.exclusion.rejection_reason().is_some();
+        if is_excluded || (follows && !self.has_resigned.load(Ordering::Relaxed)) {
+            ArchiveRole::Follower
+        } else {
+            ArchiveRole::Unknown
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Bootstraps a cluster from the data of one node, which is either a standalone node or the
 //! survivor of a cluster that has lost its quorum.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeMap, fs, io, path::Path};
 
 use kvstore_embedded::replication::{RESTORED_REVISIONS_SKIPPED, Replica, mutant};
 use kvstore_storage::{OpenError, RecordId};
@@ -25,7 +25,7 @@ pub(crate) fn node_id(identity: &str) -> Result<u64, OpenError> {
     })
 }
 
-fn open_error(error: impl std::fmt::Display) -> OpenError {
+pub(crate) fn open_error(error: impl std::fmt::Display) -> OpenError {
     OpenError::Other(error.to_string())
 }
 
@@ -35,11 +35,9 @@ pub(crate) type ClusterMeta = Vec<(String, Vec<u8>)>;
 /// Returns the metadata for a new cluster whose only member is this node.
 pub(crate) fn single_node_meta(identity: &str, url: &str) -> Result<ClusterMeta, OpenError> {
     let id = node_id(identity)?;
-    let membership = Membership::new(
-        vec![[id].into()],
-        std::collections::BTreeMap::from([(id, BasicNode::new(url))]),
-    );
-    let membership = membership.map_err(open_error)?;
+    let nodes = BTreeMap::from([(id, BasicNode::new(url))]);
+    let membership = Membership::new(vec![[id].into()], nodes).map_err(open_error)?;
+
     let membership = encode_stored_membership(&StoredMembership::new(None, membership));
     let number = cluster_number(std::iter::once(id)).to_be_bytes().to_vec();
     Ok(vec![
@@ -71,20 +69,8 @@ pub(crate) fn catch_up(
 ) -> Result<(), OpenError> {
     loop {
         // Read the log even if no entry is known to be committed, because the read detects a gap.
-        let mut chunk = log.read_chunk(replica.applied().number..u64::MAX).map_err(|error| {
-            if !is_purged(&error) {
-                return open_error(error);
-            }
-            let advice = if state.membership().voter_ids().count() == 1 {
-                LOG_GAP_ADVICE_SINGLE_NODE
-            } else {
-                LOG_GAP_ADVICE
-            };
-            OpenError::Incomplete(format!(
-                "this node's database is older than its log, so some data is missing: {error}. \
-                 {advice}"
-            ))
-        })?;
+        let unapplied = replica.applied().number..u64::MAX;
+        let mut chunk = log.read_chunk(unapplied).map_err(|error| read_error(&error, state))?;
         chunk.retain(|entry| entry.log_id.index < end);
         if chunk.is_empty() || state.diverged_at().is_some() {
             return Ok(());
@@ -92,6 +78,19 @@ pub(crate) fn catch_up(
 
         state.apply_all(&chunk).map_err(open_error)?;
     }
+}
+
+/// Converts the error of a log read, and adds advice if the cause is a gap before the log.
+fn read_error(error: &io::Error, state: &StateMachine) -> OpenError {
+    if !is_purged(error) {
+        return open_error(error);
+    }
+
+    let is_only_voter = state.membership().voter_ids().count() == 1;
+    let advice = if is_only_voter { LOG_GAP_ADVICE_SINGLE_NODE } else { LOG_GAP_ADVICE };
+    OpenError::Incomplete(format!(
+        "this node's database is older than its log, so some data is missing: {error}. {advice}"
+    ))
 }
 
 /// Returns this node's URL from its stored membership. A failed `recover` can leave a single-node
@@ -107,12 +106,9 @@ pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
 /// Returns whether a `recover` updated the storage engine but was interrupted before it assigned
 /// the node its new ID.
 pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
-    let members = replica
-        .meta(MEMBERSHIP_META_KEY)
-        .ok()
-        .flatten()
-        .and_then(|bytes| decode_stored_membership(&bytes).ok());
-    members.is_some_and(|members| members.log_id().is_none() && members.get_node(&id).is_none())
+    let Ok(Some(stored)) = replica.meta(MEMBERSHIP_META_KEY) else { return false };
+    let Ok(members) = decode_stored_membership(&stored) else { return false };
+    members.log_id().is_none() && members.get_node(&id).is_none()
 }
 
 /// Converts the node into a single-node cluster, and quarantines the old Raft log once the storage
@@ -146,6 +142,12 @@ pub(crate) fn convert_to_single_node_cluster(
                 .into(),
         ));
     }
+
+    quarantine_log(root)
+}
+
+/// Moves the Raft log into the directory `damaged`, under a random name.
+fn quarantine_log(root: &Path) -> Result<(), OpenError> {
     let quarantine_dir = root.join("damaged");
     fs::create_dir_all(&quarantine_dir).map_err(open_error)?;
     let name = format!("raft-{:016x}", getrandom::u64().map_err(open_error)?);

@@ -80,12 +80,11 @@ impl ClusterClock {
 
     pub(crate) fn correct(&self, readings: &ClockReadings, at: Instant) {
         let mut state = self.state.lock();
-        let (wall, now) = (self.local_clock.wall().as_micros(), self.local_clock.now().as_micros());
-        let Some(time) = readings
-            .corrected(now, state.corrected_at.map(|last| at.saturating_duration_since(last)))
-        else {
-            return;
-        };
+        let wall = self.local_clock.wall().as_micros();
+        let now = self.local_clock.now().as_micros();
+        let elapsed = state.corrected_at.map(|last| at.saturating_duration_since(last));
+        let Some(time) = readings.corrected(now, elapsed) else { return };
+
         self.local_clock.correct(time - now);
         if state.corrected_at.is_some() && time - now > CLOCK_TOLERANCE_MICROS {
             tracing::warn!(
@@ -96,22 +95,8 @@ impl ClusterClock {
         }
         state.corrected_at = Some(at);
         metrics::gauge!("kvstore_clock_ahead_seconds").set((time - wall) as f64 / 1e6);
-        // A clock that agrees with a majority is not at fault, even while the cluster clock is
-        // still converging.
-        let agreeing = readings
-            .voters
-            .iter()
-            .filter(|(other, _)| (other - wall).abs() <= CLOCK_TOLERANCE_MICROS)
-            .count();
-        let problem = ((wall - time).abs() > CLOCK_TOLERANCE_MICROS
-            && agreeing < readings.majority)
-            .then(|| {
-                let seconds = (wall - time).abs() / 1_000_000;
-                format!(
-                    "the clock of this machine differs by {seconds} seconds from the cluster's \
-                     time; check its time synchronization"
-                )
-            });
+
+        let problem = readings.system_clock_problem(wall, time);
         if problem.is_some() && state.problem.is_none() {
             tracing::error!(
                 ahead_seconds = (wall - time) / 1_000_000,
@@ -123,6 +108,29 @@ impl ClusterClock {
 }
 
 impl ClockReadings {
+    /// Describes the problem with a system clock that reads `wall` at the cluster time `time`, if
+    /// there is one.
+    fn system_clock_problem(&self, wall: i64, time: i64) -> Option<String> {
+        let difference = (wall - time).abs();
+        if difference <= CLOCK_TOLERANCE_MICROS {
+            return None;
+        }
+
+        // A clock that agrees with a majority is not at fault, even while the cluster clock is
+        // still converging.
+        let agreeing =
+            self.voters.iter().filter(|(other, _)| (other - wall).abs() <= CLOCK_TOLERANCE_MICROS);
+        if agreeing.count() >= self.majority {
+            return None;
+        }
+
+        let seconds = difference / 1_000_000;
+        Some(format!(
+            "the clock of this machine differs by {seconds} seconds from the cluster's time; \
+             check its time synchronization"
+        ))
+    }
+
     /// Returns the corrected value of a cluster clock that reads `now` and was last corrected
     /// `elapsed` ago.
     fn corrected(&self, now: i64, elapsed: Option<Duration>) -> Option<i64> {
@@ -132,23 +140,34 @@ impl ClockReadings {
 
         // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If
         // all voters respond, both are the median.
-        let (lower, upper) = (
-            earliest.iter().nth_back(self.majority - 1).copied(),
-            latest.get(self.majority - 1).copied(),
-        );
-        let Some(elapsed) = elapsed else { return Some(lower.max(self.leader)?.max(self.stamp)) };
-        let span = |clocks: &[i64]| Some(clocks.last()? - clocks.first()?);
-        let agree = earliest
-            .windows(self.majority)
-            .any(|clocks| span(clocks) <= Some(CLOCK_TOLERANCE_MICROS));
+        let lower = earliest.iter().nth_back(self.majority - 1).copied();
+        let upper = latest.get(self.majority - 1).copied();
+
+        // The first correction sets the clock, which needs a majority or a leader.
+        let Some(elapsed) = elapsed else {
+            let start = lower.max(self.leader)?;
+            return Some(start.max(self.stamp));
+        };
+
+        // Move forward if the clock is behind the majority, the leader or the last entry.
         let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
-        let ahead = lower
-            .map(|lower| if agree { lower } else { lower.min(now + slew) })
-            .max(self.leader)
-            .max(Some(self.stamp));
-        ahead
-            .filter(|ahead| *ahead > now)
-            .or(upper.map(|upper| upper.clamp(now - slew, now)))
-            .or(Some(now))
+        let may_jump = has_agreeing_majority(&earliest, self.majority);
+        let from_majority = lower.map(|lower| if may_jump { lower } else { lower.min(now + slew) });
+        if let Some(ahead) = from_majority.max(self.leader).max(Some(self.stamp))
+            && ahead > now
+        {
+            return Some(ahead);
+        }
+
+        // Otherwise, slow down if the clock is ahead of the majority.
+        Some(upper.map_or(now, |upper| upper.clamp(now - slew, now)))
     }
+}
+
+/// Returns whether `majority` of the sorted clock readings are within the tolerance of each other.
+fn has_agreeing_majority(sorted: &[i64], majority: usize) -> bool {
+    sorted.windows(majority).any(|clocks| match clocks {
+        [first, .., last] => last - first <= CLOCK_TOLERANCE_MICROS,
+        _ => true,
+    })
 }

@@ -10,12 +10,12 @@ use kvstore_embedded::{
         new_id,
     },
 };
-use kvstore_storage::{Clock, EngineError, OpenError, RecordId, Store};
+use kvstore_storage::{Clock, OpenError, RecordId, Store};
 use kvstore_types::FeedCursor;
 
 use crate::{
     bootstrap::{
-        catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, own_url,
+        catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, open_error, own_url,
         single_node_meta,
     },
     raft::{
@@ -74,23 +74,20 @@ pub fn open_cluster_with_timeout(
             "an earlier `kvstore cluster recover` did not finish; run it again".into(),
         ));
     }
-    match entry_id(applied).filter(|_| raft_log.is_new()) {
-        Some(last) if is_bootstrap => raft_log.start_after(last, id),
+
+    if let Some(last) = entry_id(applied)
+        && raft_log.is_new()
+    {
         // Without its log, the node has forgotten its vote and the entries that it acknowledged.
-        Some(_) => return Err(log_is_missing(&config.data_dir)),
-        None => {}
+        if !is_bootstrap {
+            return Err(log_is_missing(&config.data_dir));
+        }
+        raft_log.start_after(last, id);
     }
-    let started = ClusterStore::start(
-        id,
-        (Arc::new(engine), log),
-        config,
-        membership,
-        clock,
-        RaftTiming { election: election_timeout },
-    );
-    let (store, accept) = started.map_err(|error| {
-        error.downcast().unwrap_or_else(|error| OpenError::Other(error.to_string()))
-    })?;
+
+    let timing = RaftTiming { election: election_timeout };
+    let started = ClusterStore::start(id, Arc::new(engine), log, config, membership, clock, timing);
+    let (store, accept) = started.map_err(|error| error.downcast().unwrap_or_else(open_error))?;
     Ok((store, accept))
 }
 
@@ -128,47 +125,63 @@ fn open_cluster_engine(
     missing_log: MissingLog,
 ) -> Result<(RocksEngine, OpenedLog), OpenError> {
     let mut opened = None;
-    let engine = RocksEngine::open_cluster_node(
-        config,
-        &mut |OpenLogParams { root, identity, applied, is_bootstrap }| {
-            // The first startup creates the log before it writes `CURRENT`, so the log must exist.
-            // Even a node with an empty storage engine may have voted or acknowledged entries.
-            if !is_bootstrap
-                && root.join("CURRENT").exists()
-                && !root.join(RAFT_DIR).exists()
-                && (missing_log == MissingLog::Fail || applied.number == 0)
-            {
-                return Err(log_is_missing(root));
-            }
-            let raft_log = RaftLog::open(
-                &root.join(RAFT_DIR),
-                identity,
-                entry_id(applied).as_ref(),
-                config.memory,
-            );
-            let raft_log = raft_log.map_err(|error| match error.kind() {
-                std::io::ErrorKind::InvalidData => OpenError::Corrupt(format!(
-                    "the Raft log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
-                    root.join(RAFT_DIR).display()
-                )),
-                _ => OpenError::Other(format!("the Raft log cannot be opened: {error}")),
-            })?;
-            let end = FeedCursor {
-                record: applied.number,
-                run: applied.incarnation,
-                ..FeedCursor::default()
-            };
-            let feed = Arc::new(ChangeFeed::new(
-                Arc::new(raft_log.clone()),
-                end,
-                config.budget.sub_budget(config.budget.limit() / 2),
-            ));
-            let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
-            opened = Some(OpenedLog { log: Arc::clone(&log), raft_log, applied, is_bootstrap });
-            Ok(log)
-        },
-    )?;
-    Ok((engine, opened.ok_or_else(|| OpenError::Other("the Raft log was not opened".into()))?))
+    let engine = RocksEngine::open_cluster_node(config, &mut |params| {
+        check_log_exists(&params, missing_log)?;
+
+        let raft_log = open_raft_log(config, &params)?;
+        let OpenLogParams { applied, is_bootstrap, .. } = params;
+        let feed = open_change_feed(config, &raft_log, applied);
+        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
+
+        opened = Some(OpenedLog { log: Arc::clone(&log), raft_log, applied, is_bootstrap });
+        Ok(log)
+    })?;
+
+    let opened = opened.ok_or_else(|| OpenError::Other("the Raft log was not opened".into()))?;
+    Ok((engine, opened))
+}
+
+fn check_log_exists(params: &OpenLogParams<'_>, missing_log: MissingLog) -> Result<(), OpenError> {
+    let OpenLogParams { root, applied, is_bootstrap, .. } = *params;
+
+    // The first startup creates the log before it writes `CURRENT`, so the log must exist. Even a
+    // node with an empty storage engine may have voted or acknowledged entries.
+    let is_missing =
+        !is_bootstrap && root.join("CURRENT").exists() && !root.join(RAFT_DIR).exists();
+    let can_use_stored_data = missing_log == MissingLog::UseStoredData && applied.number > 0;
+    if is_missing && !can_use_stored_data {
+        return Err(log_is_missing(root));
+    }
+    Ok(())
+}
+
+fn open_raft_log(
+    config: &EmbeddedConfig,
+    params: &OpenLogParams<'_>,
+) -> Result<RaftLog, OpenError> {
+    let dir = params.root.join(RAFT_DIR);
+    let applied = entry_id(params.applied);
+
+    let opened = RaftLog::open(&dir, params.identity, applied.as_ref(), config.memory);
+    opened.map_err(|error| match error.kind() {
+        std::io::ErrorKind::InvalidData => OpenError::Corrupt(format!(
+            "the Raft log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
+            dir.display()
+        )),
+        _ => OpenError::Other(format!("the Raft log cannot be opened: {error}")),
+    })
+}
+
+/// Creates a change feed that reads `raft_log` and ends at the record `applied`.
+fn open_change_feed(
+    config: &EmbeddedConfig,
+    raft_log: &RaftLog,
+    applied: RecordId,
+) -> Arc<ChangeFeed> {
+    let end =
+        FeedCursor { record: applied.number, run: applied.incarnation, ..FeedCursor::default() };
+    let budget = config.budget.sub_budget(config.budget.limit() / 2);
+    Arc::new(ChangeFeed::new(Arc::new(raft_log.clone()), end, budget))
 }
 
 /// Converts the data of a stopped standalone node into the first node of a cluster. That node is
@@ -179,11 +192,12 @@ fn open_cluster_engine(
 pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenError> {
     require_existing_store(config)?;
     let engine = RocksEngine::open(config)?;
-    let other = |error: EngineError| OpenError::Other(error.to_string());
+
     let meta = single_node_meta(engine.id(), url)?;
     let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
-    engine.set_stamp(engine.position().stamp, &meta).map_err(other)?;
-    engine.bootstrap_cluster(engine.id(), engine.id()).map_err(other)
+    engine.set_stamp(engine.position().stamp, &meta).map_err(open_error)?;
+
+    engine.bootstrap_cluster(engine.id(), engine.id()).map_err(open_error)
 }
 
 /// Creates a new single-node cluster from the data of a stopped cluster node, after a permanent
@@ -200,20 +214,24 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
         MissingLog::UseStoredData
     };
     let (engine, OpenedLog { log, raft_log, .. }) = open_cluster_engine(config, missing_log)?;
+    let engine = Arc::new(engine);
+
     let old_node_id = node_id(engine.id())?;
-    let other = |error: EngineError| OpenError::Other(error.to_string());
-    let (engine, id) =
-        (Arc::new(engine), new_id().map_err(|error| OpenError::Other(error.to_string()))?);
+    let id = new_id().map_err(open_error)?;
+
     let replica: Arc<dyn Replica> = Arc::clone(&engine) as _;
     let state =
         StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals))
-            .map_err(other)?;
+            .map_err(open_error)?;
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
-    let url = url.map(str::to_owned).or_else(|| own_url(&state, old_node_id));
-    let url = url
-        .ok_or_else(|| OpenError::Other("this node has never been a member of a cluster".into()))?;
+
+    let Some(url) = url.map(str::to_owned).or_else(|| own_url(&state, old_node_id)) else {
+        return Err(OpenError::Other("this node has never been a member of a cluster".into()));
+    };
+
     let origin = cluster_name(log.feed.end().store);
-    convert_to_single_node_cluster(&*replica, single_node_meta(&id, &url)?, &config.data_dir)?;
+    let meta = single_node_meta(&id, &url)?;
+    convert_to_single_node_cluster(&*replica, meta, &config.data_dir)?;
     engine.bootstrap_cluster(&id, &origin).map_err(|error| {
         OpenError::Other(format!(
             "{error}; fix the problem and run `kvstore cluster recover` again"
@@ -233,10 +251,10 @@ pub fn check_log(dir: &Path, identity: &str, applied: RecordId) -> std::io::Resu
 /// Fails unless the directory contains a store, because these operations must not create an empty
 /// one.
 fn require_existing_store(config: &EmbeddedConfig) -> Result<(), OpenError> {
-    let (path, exists) = (config.data_dir.clone(), config.data_dir.join("IDENTITY").exists());
-    if exists {
-        Ok(())
-    } else {
-        Err(OpenError::Unusable { path, reason: "it does not contain a store".into() })
+    if config.data_dir.join("IDENTITY").exists() {
+        return Ok(());
     }
+
+    let path = config.data_dir.clone();
+    Err(OpenError::Unusable { path, reason: "it does not contain a store".into() })
 }

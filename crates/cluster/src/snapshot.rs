@@ -39,7 +39,7 @@ use crate::{
             put_log_id, put_vote, take_log_id, take_required_vote,
         },
         raft_log::RaftLog,
-        raft_types::{LogId, RaftVote, SnapshotMeta, Types, entry_id},
+        raft_types::{LogId, RaftVote, SnapshotMeta, StoredMembership, Types, entry_id},
     },
     transport::messages::{SNAPSHOT_END, SNAPSHOT_OFFER},
 };
@@ -77,11 +77,8 @@ impl SnapshotManager {
     /// Creates a checkpoint of this node's data. Blocks.
     pub(crate) fn checkpoint(&self) -> io::Result<SnapshotDir> {
         create_private_dir(&self.dir)?;
-        let checkpoint = SnapshotDir {
-            path: self
-                .dir
-                .join(format!("snapshot-{:016x}", getrandom::u64().map_err(io::Error::other)?)),
-        };
+        let name = format!("snapshot-{:016x}", getrandom::u64().map_err(io::Error::other)?);
+        let checkpoint = SnapshotDir { path: self.dir.join(name) };
         self.replica.checkpoint(&checkpoint.path).map_err(io::Error::other)?;
         Ok(checkpoint)
     }
@@ -138,14 +135,12 @@ impl SnapshotManager {
         }
 
         let snapshots = self.clone();
-        let checkpoint = Arc::new(
-            tokio::task::spawn_blocking(move || snapshots.checkpoint())
-                .await
-                .map_err(io::Error::other)??,
-        );
-        let (node, entries) = (recipient.url, self.replica.applied().number);
+        let created = tokio::task::spawn_blocking(move || snapshots.checkpoint()).await;
+        let checkpoint = Arc::new(created.map_err(io::Error::other)??);
+
+        let entries = self.replica.applied().number;
         tracing::info!(
-            node,
+            node = recipient.url,
             entries,
             bytes,
             "sending a snapshot to a node that needs entries that are no longer in the log"
@@ -156,13 +151,9 @@ impl SnapshotManager {
         )?;
 
         let meta = tokio::task::block_in_place(|| self.read_meta(&checkpoint))?;
-        let mut end = Vec::new();
-        end.put_bytes(checkpoint.session().as_bytes());
-        put_vote(&mut end, Some(&vote));
-        put_log_id(&mut end, meta.last_log_id.as_ref());
-        end.extend_from_slice(&encode_stored_membership(&meta.last_membership));
-        take_required_vote(&mut &recipient.call(SNAPSHOT_END, end.into(), bytes).await?[..])
-            .map_err(invalid_data)
+        let end = encode_end(&checkpoint, vote, &meta);
+        let reply = recipient.call(SNAPSHOT_END, end, bytes).await?;
+        take_required_vote(&mut &reply[..]).map_err(invalid_data)
     }
 
     fn read_meta(&self, checkpoint: &SnapshotDir) -> io::Result<SnapshotMeta> {
@@ -170,14 +161,13 @@ impl SnapshotManager {
             .replica
             .inspect_snapshot(&checkpoint.path, MEMBERSHIP_META_KEY)
             .map_err(io::Error::other)?;
-        let membership = membership
-            .map(|bytes| decode_stored_membership(&bytes))
-            .transpose()
-            .map_err(invalid_data)?;
-        Ok(SnapshotMeta {
-            last_log_id: entry_id(applied),
-            last_membership: membership.unwrap_or_default(),
-        })
+
+        // A node that has not applied a membership has none in its metadata.
+        let last_membership = match membership {
+            Some(bytes) => decode_stored_membership(&bytes).map_err(invalid_data)?,
+            None => StoredMembership::default(),
+        };
+        Ok(SnapshotMeta { last_log_id: entry_id(applied), last_membership })
     }
 
     /// Completes a transfer by syncing and verifying the received files. Returns the sender's vote
@@ -195,12 +185,18 @@ impl SnapshotManager {
                 installed");
             return Err(error);
         }
-        Ok((
-            vote,
-            RaftSnapshot {
-                meta: SnapshotMeta { last_log_id, last_membership },
-                snapshot: SnapshotData::Received(checkpoint),
-            },
-        ))
+
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        Ok((vote, RaftSnapshot { meta, snapshot: SnapshotData::Received(checkpoint) }))
     }
+}
+
+/// Encodes the message that ends the transfer of `checkpoint`.
+fn encode_end(checkpoint: &SnapshotDir, vote: RaftVote, meta: &SnapshotMeta) -> Bytes {
+    let mut out = Vec::new();
+    out.put_bytes(checkpoint.session().as_bytes());
+    put_vote(&mut out, Some(&vote));
+    put_log_id(&mut out, meta.last_log_id.as_ref());
+    out.extend_from_slice(&encode_stored_membership(&meta.last_membership));
+    out.into()
 }

@@ -1,53 +1,28 @@
 //! Implements the `Store` trait for a cluster node.
 
 mod operations;
+mod start;
 
 use std::{
-    io,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use async_trait::async_trait;
-use kvstore_embedded::{
-    EmbeddedConfig,
-    replication::{CLOSE_MS_MAX, EngineReader, Replica},
-};
+use kvstore_embedded::replication::{CLOSE_MS_MAX, Replica};
 use kvstore_storage::{
-    Clock, ClusterNode, Maintenance, RejectionReason, ReservedRead, SpaceClass, StartedRead, Store,
+    ClusterNode, Maintenance, RejectionReason, ReservedRead, SpaceClass, StartedRead, Store,
     StoreCapabilities, StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
-use tokio::{
-    runtime::Runtime,
-    sync::watch,
-    time::{Instant, timeout},
-};
-use tokio_util::sync::CancellationToken;
+use tokio::{runtime::Runtime, time::timeout};
 
 use crate::{
-    bootstrap::catch_up,
-    clock::ClusterClock,
-    health::monitor::describe_metrics,
     member::{ListenerProblem, LocalMember},
-    membership::{exclusion::ExclusionState, log_ends::LogEnds},
-    raft::{
-        leader::KnownLeader,
-        quorum_log::QuorumLog,
-        replication_receiver::ReplicationReceiver,
-        state_machine::{Raft, StateMachine},
-        timing::RaftTiming,
-    },
-    snapshot::SnapshotManager,
-    transport::{
-        handshake::HandshakeSecrets,
-        network::PeerNetwork,
-        peer_connection::BoxStream,
-        peers::{PeerConnector, Peers},
-    },
+    transport::{peer_connection::BoxStream, peers::PeerConnector},
 };
 
 /// The time that shutdown allows for the last replies to reach other nodes.
@@ -83,125 +58,6 @@ pub(crate) struct ClusterStore<E: Replica> {
 }
 
 impl<E: Replica> ClusterStore<E> {
-    /// Starts Raft and the node's background tasks.
-    pub(crate) fn start(
-        id: u64,
-        (engine, log): (Arc<E>, Arc<QuorumLog>),
-        config: &EmbeddedConfig,
-        membership: MembershipSettings,
-        clock: Arc<dyn Clock>,
-        timing: RaftTiming,
-    ) -> io::Result<(Arc<Self>, PeerAcceptor)> {
-        let (raft_log, log_ends) =
-            (log.raft_log.clone(), Arc::new(LogEnds::open(&config.data_dir)));
-        let MembershipSettings {
-            nodes,
-            secret,
-            secondary_secret,
-            bootstrap_blocker,
-            listener_problem,
-            connect,
-        } = membership;
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .thread_name("raft")
-            .enable_all()
-            .build()?;
-        let state = StateMachine::new(
-            Arc::clone(&engine) as _,
-            Arc::clone(&log.feed),
-            Arc::clone(&log.proposals),
-        )
-        .map_err(io::Error::other)?;
-        // Apply the committed entries here, because openraft would read 64 entries at a time
-        // regardless of their size.
-        catch_up(&*engine, &raft_log, &state, raft_log.committed_end())
-            .map_err(io::Error::other)?;
-        let peers = Arc::new(Peers::new(
-            id,
-            HandshakeSecrets::new(&secret, secondary_secret.as_deref()),
-            connect,
-            timing.connect(),
-            Arc::clone(state.has_collections()),
-        ));
-        let snapshots = SnapshotManager::new(Arc::clone(&engine) as _);
-        let network = PeerNetwork {
-            peers: Arc::clone(&peers),
-            snapshots: snapshots.clone(),
-            log: raft_log.clone(),
-            log_ends: Arc::clone(&log_ends),
-            timeout: timing.election,
-        };
-        let create_raft = Raft::new(
-            id,
-            timing.raft_config().map_err(io::Error::other)?,
-            network,
-            raft_log,
-            state.clone(),
-        );
-        // Use a separate thread, because the current thread may belong to another runtime, where
-        // `block_on` is not allowed.
-        let raft = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create_raft)).join());
-        let raft =
-            raft.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)?;
-        log.connect(raft.clone(), runtime.handle().clone());
-        let member = Arc::new(LocalMember {
-            id,
-            reads: EngineReader::start(Arc::clone(&engine))?,
-            receiver: ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied()),
-            engine,
-            raft,
-            log,
-            state,
-            peers,
-            snapshots,
-            contacts: Default::default(),
-            exclusion: ExclusionState::open(&config.data_dir, id),
-            log_ends,
-            read_rounds: Default::default(),
-            timing,
-            bootstrap_blocker: Default::default(),
-            checked_leader: Default::default(),
-            changing_voters: Default::default(),
-            quorum_shortage: Default::default(),
-            clock: ClusterClock::new(clock),
-            budget: config.budget.clone(),
-            change_retention: config.change_retention,
-            leader: watch::Sender::new(KnownLeader::None),
-            writer: watch::Sender::new(None),
-            forward_queues: Default::default(),
-            write_gate: Default::default(),
-            merge_queue: Default::default(),
-            rejects_writes: Default::default(),
-            revoking: Default::default(),
-            started: Instant::now(),
-            term_started: Instant::now().into(),
-            has_resigned: Default::default(),
-            stopping: CancellationToken::new(),
-            configured_urls: nodes,
-            listener_problem,
-        });
-        member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
-        describe_metrics();
-        let handle = runtime.handle().clone();
-        let _enter = handle.enter();
-        // This task is not canceled at shutdown, because it has to stop its writer first.
-        tokio::spawn(Arc::clone(&member).run_writer_while_leader(config.reclaim_interval));
-        member.spawn(LocalMember::track_leader);
-        member.spawn(LocalMember::run_election_timer);
-        member.spawn(LocalMember::transfer_when_impaired);
-        member.spawn(|member| member.form_cluster(bootstrap_blocker));
-        member.spawn(LocalMember::add_configured_nodes);
-        member.spawn(LocalMember::watch_members);
-        member.spawn(LocalMember::maintain_connections);
-        member.spawn(LocalMember::run_maintenance);
-        member.spawn(LocalMember::run_read_rounds);
-        let (peers, handle) = (Arc::clone(&member.peers), handle.clone());
-        let accept: PeerAcceptor =
-            Arc::new(move |stream| drop(handle.spawn(Arc::clone(&peers).accept(stream))));
-        Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
-    }
-
     /// Returns the time that is used for expiration. It is the timestamp of the last applied entry,
     /// so all nodes agree on it.
     fn now(&self) -> Timestamp {
@@ -215,6 +71,46 @@ impl<E: Replica> ClusterStore<E> {
             return Err(RejectionReason::NodeDiverged.into());
         }
         Ok(self.now())
+    }
+
+    /// Stops the writer, if this node has one, and waits for its last writes.
+    async fn finish_writes(&self) -> Result<(), StoreError> {
+        let member = &self.member;
+        let writer = member.writer.borrow().clone();
+        let finished = match writer {
+            Some(writer) => writer.stop().await,
+            None => Ok(()),
+        };
+
+        // A proposal cannot finish if the other nodes have stopped first. That is not a disk
+        // failure, and the next leader decides the proposal's outcome.
+        let awaits_quorum = !member.has_quorum_replied()
+            && member.log.raft_log.sync_delay() < member.timing.stall();
+        if awaits_quorum { Ok(()) } else { finished }
+    }
+
+    /// Closes the peer connections, and cancels the waits of the log and the engine.
+    fn disconnect(&self) {
+        self.member.peers.endpoint.close_all.cancel();
+        self.member.log.stop();
+        self.member.engine.stop_waiting();
+    }
+
+    /// Saves the log ends and flushes the engine.
+    async fn final_flush(&self) -> Result<(), StoreError> {
+        let member = Arc::clone(&self.member);
+        let flush = tokio::task::spawn_blocking(move || {
+            member.log_ends.save();
+            member.engine.flush()
+        });
+
+        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
+            Ok(Ok(flushed)) => {
+                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
+            }
+            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
+            Err(_) => Err(RejectionReason::StoreFailed.caused_by("the final flush timed out")),
+        }
     }
 }
 
@@ -280,7 +176,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
-        self.member.reads.snapshot(self.prepare_read(Consistency::Stale).await?).await
+        let now = self.prepare_read(Consistency::Stale).await?;
+        self.member.reads.snapshot(now).await
     }
 
     async fn write(&self, batch: Arc<WriteBatch>) -> Result<Outcome, StoreError> {
@@ -302,12 +199,15 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
         let end = self.member.log.feed.end();
+        if let Some(reason) = self.member.exclusion.rejection_reason() {
+            return Err(reason.into());
+        }
+
         // Until the cluster is bootstrapped, there is no history that a cursor could refer to.
-        self.member
-            .exclusion
-            .rejection_reason()
-            .or((end.store == 0).then_some(RejectionReason::NoLeader))
-            .map_or(Ok(()), |reason| Err(reason.into()))
+        if end.store == 0 {
+            return Err(RejectionReason::NoLeader.into());
+        }
+        Ok(())
     }
 
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {
@@ -340,7 +240,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     fn status(&self) -> StoreStatus {
-        let (engine, (state, problem)) = (&self.member.engine, self.member.health());
+        let engine = &self.member.engine;
+        let (state, problem) = self.member.health();
         let disk = engine.disk_usage();
 
         StoreStatus {
@@ -369,43 +270,22 @@ impl<E: Replica> Store for ClusterStore<E> {
         let member = &self.member;
         member.has_resigned.store(true, Ordering::Relaxed);
         member.stopping.cancel();
-        let writer = member.writer.borrow().clone();
-        let finished = match writer {
-            Some(writer) => writer.stop().await,
-            None => Ok(()),
-        };
-        // A proposal cannot finish if the other nodes have stopped first. That is not a disk
-        // failure, and the next leader decides the proposal's outcome.
-        let awaits_quorum = !member.has_quorum_replied()
-            && member.log.raft_log.sync_delay() < member.timing.stall();
-        let finished = if awaits_quorum { Ok(()) } else { finished };
+        let finished = self.finish_writes().await;
+
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
 
         // Forwarded writes have completed, but their replies are still in flight. A node of an
         // earlier version would report an unknown outcome without them.
         tokio::time::sleep(REPLY_DRAIN_DELAY).await;
-        member.peers.endpoint.close_all.cancel();
-        member.log.stop();
-        member.engine.stop_waiting();
+        self.disconnect();
         member.log.feed.close();
         finished?;
 
         // The result can be ignored, because Raft also reports any error to the tasks that are
         // waiting on it.
         let _ = timeout(Duration::from_millis(CLOSE_MS_MAX), member.raft.shutdown()).await;
-        let member = Arc::clone(member);
-        let flush = tokio::task::spawn_blocking(move || {
-            member.log_ends.save();
-            member.engine.flush()
-        });
-        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => {
-                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
-            }
-            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
-            Err(_) => Err(RejectionReason::StoreFailed.caused_by("the final flush timed out")),
-        }
+        self.final_flush().await
     }
 
     async fn failed(&self) -> String {
@@ -428,9 +308,7 @@ impl<E: Replica> Store for ClusterStore<E> {
 impl<E: Replica> Drop for ClusterStore<E> {
     fn drop(&mut self) {
         self.member.stopping.cancel();
-        self.member.peers.endpoint.close_all.cancel();
-        self.member.log.stop();
-        self.member.engine.stop_waiting();
+        self.disconnect();
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }

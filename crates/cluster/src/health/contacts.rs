@@ -23,9 +23,15 @@ pub(crate) struct MemberContacts {
     last: Mutex<HashMap<u64, Arc<MemberContact>>>,
     /// The replies from the most recent polling round.
     round: Mutex<Vec<Arc<MemberContact>>>,
-    /// The highest applied entry count of any member, in the previous round and in the latest
-    /// round.
-    max_applied: Mutex<Option<[u64; 2]>>,
+    /// `None` until the first round has ended.
+    max_applied: Mutex<Option<MaxApplied>>,
+}
+
+/// The highest applied entry count of any member, in the last two rounds.
+#[derive(Clone, Copy)]
+struct MaxApplied {
+    previous: u64,
+    latest: u64,
 }
 
 impl MemberContacts {
@@ -38,7 +44,8 @@ impl MemberContacts {
         *self.round.lock() = replies;
 
         let mut rounds = self.max_applied.lock();
-        *rounds = Some([rounds.map_or(max_applied, |[_, last]| last), max_applied]);
+        let previous = rounds.map_or(max_applied, |rounds| rounds.latest);
+        *rounds = Some(MaxApplied { previous, latest: max_applied });
     }
 
     pub(crate) fn last(&self, id: u64) -> Option<Arc<MemberContact>> {
@@ -53,6 +60,6 @@ impl MemberContacts {
     /// node has had time to apply those entries, so its lag is 0 even under load. The count from
     /// the latest round would include entries that are still in flight.
     pub(crate) fn lag(&self, applied: u64) -> Option<u64> {
-        self.max_applied.lock().map(|[earlier, _]| earlier.saturating_sub(applied))
+        self.max_applied.lock().map(|rounds| rounds.previous.saturating_sub(applied))
     }
 }

@@ -43,32 +43,42 @@ impl<E: Replica> LocalMember<E> {
 
     pub(crate) async fn run_maintenance(self: Arc<Self>) {
         loop {
-            let member = Arc::clone(&self);
-            let result = tokio::task::spawn_blocking(move || {
-                kvstore_storage::metrics::publish(member.engine.stats());
-                member.log_ends.save();
-                // Deletes need this node's log unless the others can commit them.
-                if member.log.raft_log.is_full() && !member.have_others_space() {
-                    member.engine.release_reserve();
-                }
-                member.engine.maintain_disk()
-            });
-            match result.await {
-                Ok(Err(error)) if self.engine.is_stuck() => self.state.fail(error.to_string()),
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "this node's disk is not accepting writes")
-                }
-                _ => {}
-            }
+            self.maintain_disk().await;
             self.enforce_log_retention().await;
             self.finish_change().await;
-            if let (Ok(Err(fatal)), false) = (
-                timeout(MAINTENANCE_INTERVAL, self.raft.is_initialized()).await,
-                self.stopping.is_cancelled(),
-            ) {
-                self.state.fail(fatal.to_string());
-            }
+            self.fail_if_raft_stopped().await;
             sleep(MAINTENANCE_INTERVAL).await;
+        }
+    }
+
+    async fn maintain_disk(self: &Arc<Self>) {
+        let member = Arc::clone(self);
+        let result = tokio::task::spawn_blocking(move || {
+            kvstore_storage::metrics::publish(member.engine.stats());
+            member.log_ends.save();
+
+            // Deletes need this node's log unless the others can commit them.
+            if member.log.raft_log.is_full() && !member.have_others_space() {
+                member.engine.release_reserve();
+            }
+            member.engine.maintain_disk()
+        });
+
+        let Ok(Err(error)) = result.await else { return };
+        if self.engine.is_stuck() {
+            self.state.fail(error.to_string());
+        } else {
+            tracing::warn!(%error, "this node's disk is not accepting writes");
+        }
+    }
+
+    /// Stops the node if Raft reports a fatal error outside of a shutdown.
+    async fn fail_if_raft_stopped(&self) {
+        let reply = timeout(MAINTENANCE_INTERVAL, self.raft.is_initialized()).await;
+        if let Ok(Err(fatal)) = reply
+            && !self.stopping.is_cancelled()
+        {
+            self.state.fail(fatal.to_string());
         }
     }
 }
@@ -130,31 +140,30 @@ pub(crate) fn describe_metrics() {
 /// A time series cannot be removed, so the series of a former member are set to NaN, which does not
 /// trigger alerts.
 fn publish(cluster: &ClusterStatus, sync_delay: Duration, published_urls: &mut BTreeSet<String>) {
-    let (leader, own_id) = (
-        cluster.leader().map(|leader| leader.id),
-        cluster.nodes.first().map(|own_node| own_node.id),
-    );
+    let leader = cluster.leader().map(|leader| leader.id);
+    let own_id = cluster.nodes.first().map(|own_node| own_node.id);
+    let voters = cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count();
+
     gauge!("kvstore_cluster_has_leader").set(u8::from(leader.is_some()));
     gauge!("kvstore_cluster_is_leader").set(u8::from(leader.is_some() && leader == own_id));
     gauge!("kvstore_cluster_term").set(cluster.term as f64);
-    gauge!("kvstore_cluster_voters")
-        .set(cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count() as f64);
+    gauge!("kvstore_cluster_voters").set(voters as f64);
     gauge!("kvstore_cluster_nodes_to_spare").set(cluster.failure_tolerance() as f64);
     gauge!("kvstore_cluster_sync_delay_seconds").set(sync_delay);
-    let set = |url: &str, lag: f64, reachable: f64| {
-        gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
-        gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
-    };
-    let previous_urls = std::mem::replace(
-        published_urls,
-        cluster.nodes.iter().map(|node| node.url.clone()).collect(),
-    );
-    previous_urls.difference(published_urls).for_each(|url| set(url, f64::NAN, f64::NAN));
-    for node in &cluster.nodes {
-        set(
-            &node.url,
-            node.lag.map_or(f64::NAN, |lag| lag as f64),
-            u8::from(node.is_reachable()).into(),
-        );
+
+    let urls = cluster.nodes.iter().map(|node| node.url.clone()).collect();
+    for former_url in published_urls.difference(&urls) {
+        publish_member(former_url, f64::NAN, f64::NAN);
     }
+    *published_urls = urls;
+
+    for node in &cluster.nodes {
+        let lag = node.lag.map_or(f64::NAN, |lag| lag as f64);
+        publish_member(&node.url, lag, u8::from(node.is_reachable()).into());
+    }
+}
+
+fn publish_member(url: &str, lag: f64, reachable: f64) {
+    gauge!("kvstore_cluster_lag_entries", "node" => url.to_owned()).set(lag);
+    gauge!("kvstore_cluster_node_reachable", "node" => url.to_owned()).set(reachable);
 }

@@ -82,14 +82,6 @@ pub(crate) enum LeaderEligibility {
     Excluded = 70,
 }
 
-fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
-    out.put_bytes(text.unwrap_or_default().as_bytes());
-}
-
-fn take_text(body: &mut &[u8]) -> Result<Option<String>, DecodeError> {
-    Ok(Some(decode_utf8(body.take_bytes()?)?.to_owned()).filter(|text| !text.is_empty()))
-}
-
 impl NodeStatus {
     pub(crate) fn peer(&self, id: u64) -> Option<&PeerReport> {
         self.peers.iter().find(|peer| peer.id == id)
@@ -102,11 +94,17 @@ impl NodeStatus {
         out.put_varint(self.applied);
 
         out.put_varint(self.configured_urls.len() as u64);
-        self.configured_urls.iter().for_each(|url| out.put_bytes(url.as_bytes()));
+        for url in &self.configured_urls {
+            out.put_bytes(url.as_bytes());
+        }
+
         out.put_varint(self.cluster_time.map_or(0, |time| time.as_micros().cast_unsigned()));
         out.put_varint(self.cluster.into());
         out.put_varint(self.members.len() as u64);
-        self.members.iter().for_each(|id| out.put_varint(*id));
+        for id in &self.members {
+            out.put_varint(*id);
+        }
+
         out.put_varint(self.version.into());
         put_text(&mut out, Some(self.state.as_str()));
         put_text(&mut out, self.problem.as_deref());
@@ -119,11 +117,7 @@ impl NodeStatus {
 
         out.put_varint(self.peers.len() as u64);
         for peer in &self.peers {
-            out.put_varint(peer.id);
-            put_text(&mut out, Some(&peer.url));
-            out.push(u8::from(peer.is_reachable));
-            put_text(&mut out, peer.dial_error.as_deref());
-            put_log_id(&mut out, peer.durable.as_ref());
+            peer.encode(&mut out);
         }
 
         out.put_varint(u64::try_from(self.sync_delay.as_millis()).unwrap_or(u64::MAX));
@@ -133,54 +127,92 @@ impl NodeStatus {
 
     pub(crate) fn decode(mut body: &[u8]) -> Result<Self, DecodeError> {
         let body = &mut body;
-        let peer = |body: &mut &[u8]| {
-            let (id, url, is_reachable) =
-                (body.take_varint()?, take_text(body)?.unwrap_or_default(), body.take_u8()? != 0);
-            Ok(PeerReport {
-                id,
-                url,
-                is_reachable,
-                dial_error: take_text(body)?,
-                durable: take_log_id(body)?,
-            })
-        };
         Ok(Self {
             id: body.take_varint()?,
             is_member: body.take_u8()? != 0,
             applied: body.take_varint()?,
-            configured_urls: (0..body.take_varint()?)
-                .map(|_| Ok(take_text(body)?.unwrap_or_default()))
-                .collect::<Result<_, DecodeError>>()?,
-            cluster_time: Some(body.take_varint()?.cast_signed())
-                .filter(|time| *time > 0)
-                .map(Timestamp::from_micros),
+            configured_urls: take_list(body, take_string)?,
+            cluster_time: take_cluster_time(body)?,
             cluster: u32::try_from(body.take_varint()?).map_err(|_| DecodeError::OutOfRange)?,
-            members: (0..body.take_varint()?)
-                .map(|_| body.take_varint())
-                .collect::<Result<_, _>>()?,
+            members: take_list(body, |body| body.take_varint())?,
             version: u8::try_from(body.take_varint()?).unwrap_or(u8::MAX),
+            // A newer node may send a state that this version does not know.
             state: take_text(body)?
                 .and_then(|name| StoreState::from_name(&name))
                 .unwrap_or(StoreState::Unreachable),
             problem: take_text(body)?,
-            eligibility: match body.take_u8()? {
-                // A node with message version 2 sends 20 if its disk is slow. Treat that node as
-                // eligible, because a slow disk affects eligibility only once it counts as stalled.
-                0 | 20 => LeaderEligibility::Eligible,
-                1..=30 => LeaderEligibility::Impaired,
-                31..=40 => LeaderEligibility::BelowReserve,
-                41..=60 => LeaderEligibility::CannotWrite,
-                _ => LeaderEligibility::Excluded,
-            },
+            eligibility: LeaderEligibility::from_byte(body.take_u8()?),
             term: body.take_varint()?,
             wall: body.take_time()?,
             position: take_position(body)?,
             durable: take_log_id(body)?,
-            peers: (0..body.take_varint()?)
-                .map(|_| peer(body))
-                .collect::<Result<_, DecodeError>>()?,
+            peers: take_list(body, PeerReport::decode)?,
+            // Earlier versions end the message before one or both of these fields.
             sync_delay: Duration::from_millis(body.take_varint().unwrap_or(0)),
             free_bytes: body.take_varint().unwrap_or(u64::MAX),
         })
     }
+}
+
+impl PeerReport {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_varint(self.id);
+        put_text(out, Some(&self.url));
+        out.push(u8::from(self.is_reachable));
+        put_text(out, self.dial_error.as_deref());
+        put_log_id(out, self.durable.as_ref());
+    }
+
+    fn decode(body: &mut &[u8]) -> Result<Self, DecodeError> {
+        Ok(Self {
+            id: body.take_varint()?,
+            url: take_string(body)?,
+            is_reachable: body.take_u8()? != 0,
+            dial_error: take_text(body)?,
+            durable: take_log_id(body)?,
+        })
+    }
+}
+
+impl LeaderEligibility {
+    const fn from_byte(byte: u8) -> Self {
+        match byte {
+            // A node with message version 2 sends 20 if its disk is slow. Treat that node as
+            // eligible, because a slow disk affects eligibility only once it counts as stalled.
+            0 | 20 => Self::Eligible,
+            1..=30 => Self::Impaired,
+            31..=40 => Self::BelowReserve,
+            41..=60 => Self::CannotWrite,
+            _ => Self::Excluded,
+        }
+    }
+}
+
+/// Appends an optional text. `None` is encoded as an empty string.
+fn put_text(out: &mut Vec<u8>, text: Option<&str>) {
+    out.put_bytes(text.unwrap_or_default().as_bytes());
+}
+
+fn take_text(body: &mut &[u8]) -> Result<Option<String>, DecodeError> {
+    let text = take_string(body)?;
+    Ok(if text.is_empty() { None } else { Some(text) })
+}
+
+fn take_string(body: &mut &[u8]) -> Result<String, DecodeError> {
+    Ok(decode_utf8(body.take_bytes()?)?.to_owned())
+}
+
+/// Reads the cluster time, for which a node that is not the leader sends 0.
+fn take_cluster_time(body: &mut &[u8]) -> Result<Option<Timestamp>, DecodeError> {
+    let micros = body.take_varint()?.cast_signed();
+    Ok((micros > 0).then(|| Timestamp::from_micros(micros)))
+}
+
+/// Reads a count, followed by that many items.
+fn take_list<T>(
+    body: &mut &[u8],
+    take_item: impl Fn(&mut &[u8]) -> Result<T, DecodeError>,
+) -> Result<Vec<T>, DecodeError> {
+    let count = body.take_varint()?;
+    (0..count).map(|_| take_item(body)).collect()
 }

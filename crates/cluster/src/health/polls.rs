@@ -8,7 +8,10 @@ use kvstore_embedded::replication::Replica;
 use kvstore_types::Timestamp;
 use tokio::time::{sleep, timeout};
 
-use super::{contacts::MemberContact, node_status::LeaderEligibility};
+use super::{
+    contacts::MemberContact,
+    node_status::{LeaderEligibility, NodeStatus},
+};
 use crate::{
     clock::{ClockReadings, micros},
     member::LocalMember,
@@ -51,55 +54,66 @@ impl<E: Replica> LocalMember<E> {
     /// Runs one round of polls, and updates everything that is derived from the responses.
     pub(crate) async fn poll_round(&self) {
         let logged_bytes = self.log.raft_log.stats().written_bytes();
-        let (contacts, cluster) = (self.poll_all().await, self.cluster_number());
+        let contacts = self.poll_all().await;
+
+        let cluster = self.cluster_number();
         let members = contacts
             .iter()
             .map(|contact| &contact.node)
             .filter(|node| node.cluster == cluster || cluster == 0);
         self.record_log_ends(members.clone());
-        // A member's log end is the last committed entry that it is known to have had on disk (see
-        // `log_ends.rs`). Each vote request includes the recipient's log end, so that a voter whose
-        // log was rolled back can detect that it has lost entries. While there is no usable leader,
-        // this node may send vote requests, so it also adopts the log ends that the other nodes
-        // have recorded.
-        let reports = members
-            .clone()
-            .filter(|node| node.eligibility < LeaderEligibility::Excluded)
-            .flat_map(|node| &node.peers);
-        reports
-            .filter(|peer| peer.id != self.id && !self.is_ready())
-            .for_each(|peer| self.log_ends.advance(peer.id, peer.durable));
-        let applied = members
-            .filter(|node| node.eligibility < LeaderEligibility::Excluded)
-            .map(|node| node.applied);
-        self.contacts
-            .end_round(contacts.clone(), applied.fold(self.engine.applied().number, u64::max));
+
+        let active = members.filter(|node| node.eligibility < LeaderEligibility::Excluded);
+        self.adopt_log_ends(active.clone());
+        let max_applied =
+            active.map(|node| node.applied).fold(self.engine.applied().number, u64::max);
+        self.contacts.end_round(contacts.clone(), max_applied);
+
         self.correct_clock();
         self.update_quorum_space(logged_bytes);
-        self.exclusion.set(self.detect_exclusion(&contacts).await);
+        let exclusion = self.detect_exclusion(&contacts).await;
+        self.exclusion.set(exclusion);
+    }
+
+    /// Adopts the log ends that `members` have recorded, but only while there is no usable leader,
+    /// because this node may then send vote requests.
+    ///
+    /// A member's log end is the last committed entry that it is known to have had on disk (see
+    /// `log_ends.rs`). Each vote request includes the recipient's log end, so that a voter whose
+    /// log was rolled back can detect that it has lost entries.
+    fn adopt_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
+        for peer in members.flat_map(|node| &node.peers) {
+            if peer.id != self.id && !self.is_ready() {
+                self.log_ends.advance(peer.id, peer.durable);
+            }
+        }
     }
 
     /// Corrects the cluster clock using the last round of polls.
     pub(crate) fn correct_clock(&self) {
-        let (contacts, voters) = (self.contacts.last_round(), self.voters());
-        let current = |time: Timestamp, contact: &MemberContact| {
-            time.as_micros() + micros(contact.at.elapsed())
-        };
-        let other_members = contacts.iter().filter(|contact| voters.contains(&contact.node.id));
-        let other_members = other_members
-            .map(|contact| (current(contact.node.wall, contact), micros(contact.round_trip)));
-        let own = voters.contains(&self.id).then(|| (self.clock.local_clock.wall().as_micros(), 0));
-        let members =
-            contacts.iter().filter(|contact| contact.node.cluster == self.cluster_number());
+        let contacts = self.contacts.last_round();
+        let voters = self.voters();
+
+        let mut system_clocks = Vec::new();
+        for contact in contacts.iter().filter(|contact| voters.contains(&contact.node.id)) {
+            let earliest = extrapolate(contact.node.wall, contact);
+            system_clocks.push((earliest, earliest + micros(contact.round_trip)));
+        }
+        if voters.contains(&self.id) {
+            let wall = self.clock.local_clock.wall().as_micros();
+            system_clocks.push((wall, wall));
+        }
+
+        let leader = contacts
+            .iter()
+            .filter(|contact| contact.node.cluster == self.cluster_number())
+            .filter_map(|contact| Some(extrapolate(contact.node.cluster_time?, contact)))
+            .max();
+
         let readings = ClockReadings {
-            voters: other_members
-                .chain(own)
-                .map(|(wall, uncertainty)| (wall, wall + uncertainty))
-                .collect(),
+            voters: system_clocks,
             majority: voters.len() / 2 + 1,
-            leader: members
-                .filter_map(|contact| Some(current(contact.node.cluster_time?, contact)))
-                .max(),
+            leader,
             stamp: self.engine.position().stamp.as_micros(),
         };
         self.clock.correct(&readings, Instant::now());
@@ -108,8 +122,10 @@ impl<E: Replica> LocalMember<E> {
     /// Detects that the cluster is running without this node, either because the node was removed
     /// or because the other nodes bootstrapped a new cluster.
     async fn detect_exclusion(&self, contacts: &[Arc<MemberContact>]) -> Option<ExclusionCause> {
-        let (other_members, cluster, mut without_this_node) =
-            (self.other_members(), self.cluster_number(), 0);
+        let other_members = self.other_members();
+        let cluster = self.cluster_number();
+
+        let mut without_this_node = 0;
         for (id, url) in &other_members {
             let node = match contacts.iter().find(|contact| contact.node.id == *id) {
                 Some(contact) => contact.node.clone(),
@@ -123,8 +139,9 @@ impl<E: Replica> LocalMember<E> {
             if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
                 return Some(ExclusionCause::AnotherCluster(url.clone()));
             }
-            without_this_node +=
-                usize::from(!node.members.is_empty() && !node.members.contains(&self.id));
+            if !node.members.is_empty() && !node.members.contains(&self.id) {
+                without_this_node += 1;
+            }
         }
 
         (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
@@ -136,9 +153,11 @@ impl<E: Replica> LocalMember<E> {
         loop {
             join_all(self.other_members().into_iter().map(async |(id, url)| {
                 self.peers.locate(id, &url, &self.configured_urls).await;
-                if self.contacts.last(id).is_some_and(|last| {
+
+                let cannot_dial_this_node = self.contacts.last(id).is_some_and(|last| {
                     last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())
-                }) {
+                });
+                if cannot_dial_this_node {
                     self.peers.offer_connections(id, &url).await;
                 }
             }))
@@ -146,4 +165,9 @@ impl<E: Replica> LocalMember<E> {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Advances a clock reading from `contact` by the time since it arrived, and returns microseconds.
+fn extrapolate(time: Timestamp, contact: &MemberContact) -> i64 {
+    time.as_micros() + micros(contact.at.elapsed())
 }

@@ -18,13 +18,13 @@ impl<E: Replica> LocalMember<E> {
         let followers_needed = count / 2;
 
         let low = others.iter().filter(|other| is_low(other)).count();
-        *self.quorum_shortage.lock() =
-            (low > 0 && others.len() - low < followers_needed).then(|| {
-                DiskShortage::WriteDenied(format!(
-                    "{low} of the cluster's {count} nodes are below their free-space threshold; \
+        let is_quorum_low = low > 0 && others.len() - low < followers_needed;
+        *self.quorum_shortage.lock() = is_quorum_low.then(|| {
+            DiskShortage::WriteDenied(format!(
+                "{low} of the cluster's {count} nodes are below their free-space threshold; \
                  deletes are still accepted"
-                ))
-            });
+            ))
+        });
 
         let mut free: Vec<u64> = others.iter().map(|other| other.node.free_bytes).collect();
         free.sort_unstable();

@@ -16,10 +16,23 @@ use openraft::async_runtime::WatchReceiver as _;
 use super::node_status::{LeaderEligibility, NodeStatus, PeerReport};
 use crate::{member::LocalMember, raft::leader::KnownLeader, transport::messages::VERSION};
 
+/// The condition of this node's disk.
+struct DiskHealth {
+    state: StoreState,
+    eligibility: LeaderEligibility,
+    problem: Option<String>,
+}
+
+impl DiskHealth {
+    const fn full(eligibility: LeaderEligibility, problem: String) -> Self {
+        Self { state: StoreState::DiskFull, eligibility, problem: Some(problem) }
+    }
+}
+
 impl<E: Replica> LocalMember<E> {
     /// Returns this node's state and a description of its problems.
     pub(crate) fn health(&self) -> (StoreState, Option<String>) {
-        let (disk_state, _, disk_problem) = self.disk_health();
+        let disk = self.disk_health();
         let is_excluded = self.exclusion.rejection_reason().is_some();
         let read_outage = if is_excluded {
             None
@@ -28,18 +41,18 @@ impl<E: Replica> LocalMember<E> {
         };
 
         let has_failed = self.state.failure().borrow().is_some();
-        let state = match disk_state {
-            StoreState::Corrupt if has_failed => disk_state,
+        let state = match disk.state {
+            StoreState::Corrupt if has_failed => disk.state,
             _ if has_failed => return (StoreState::Failed, None),
             _ if self.stopping.is_cancelled() => return (StoreState::Stopping, None),
             _ if is_excluded || read_outage.is_some() => StoreState::Unreachable,
-            _ => disk_state,
+            _ => disk.state,
         };
 
         let problems = [
             read_outage,
             self.exclusion.reason(),
-            disk_problem,
+            disk.problem,
             self.listener_problem().or_else(|| self.dial_problem()),
             self.clock.problem(),
         ];
@@ -48,31 +61,27 @@ impl<E: Replica> LocalMember<E> {
 
     /// Returns the reason why linearizable reads fail on this node, if they do.
     fn read_outage(&self) -> Option<String> {
-        let round_trip = self
-            .contacts
-            .last_round()
-            .iter()
-            .map(|contact| contact.round_trip)
-            .max()
-            .unwrap_or_default();
-        (!self.is_ready()).then(|| {
-            // `disk_health` reports a slow disk.
-            match self.timing.problem(round_trip, Duration::ZERO) {
-                _ if !self.cluster_view(None).has_majority() => {
-                    "the cluster has no leader: a majority of its nodes must be available"
-                        .to_owned()
-                }
-                Some(problem) => format!("this node has no stable leader: {problem}"),
-                None => format!("reads are failing: {}", self.read_error()),
-            }
+        if self.is_ready() {
+            return None;
+        }
+        if !self.cluster_view(None).has_majority() {
+            return Some(
+                "the cluster has no leader: a majority of its nodes must be available".to_owned(),
+            );
+        }
+
+        let contacts = self.contacts.last_round();
+        let round_trip =
+            contacts.iter().map(|contact| contact.round_trip).max().unwrap_or_default();
+        // `disk_health` reports a slow disk.
+        Some(match self.timing.problem(round_trip, Duration::ZERO) {
+            Some(problem) => format!("this node has no stable leader: {problem}"),
+            None => format!("reads are failing: {}", self.read_error()),
         })
     }
 
     pub(crate) fn eligibility(&self) -> LeaderEligibility {
-        let contacts = self.contacts.last_round();
-        let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
-        let is_unreachable = views.peek().is_some() && views.all(|view| view.dial_error.is_some())
-            || self.listener_problem().is_some();
+        let is_unreachable = self.fails_all_dials() || self.listener_problem().is_some();
         match self.unavailable_reason() {
             Some(RejectionReason::ShuttingDown) => LeaderEligibility::CannotWrite,
             Some(_) => LeaderEligibility::Excluded,
@@ -82,18 +91,24 @@ impl<E: Replica> LocalMember<E> {
             {
                 LeaderEligibility::Eligible
             }
-            None => self.disk_health().1.max(if is_unreachable {
-                LeaderEligibility::Impaired
-            } else {
-                LeaderEligibility::Eligible
-            }),
+            None if is_unreachable => {
+                self.disk_health().eligibility.max(LeaderEligibility::Impaired)
+            }
+            None => self.disk_health().eligibility,
         }
     }
 
-    fn disk_health(&self) -> (StoreState, LeaderEligibility, Option<String>) {
-        let (delay, full) = (self.log.raft_log.sync_delay(), |problem| {
-            (StoreState::DiskFull, LeaderEligibility::CannotWrite, Some(problem))
-        });
+    /// Returns whether other members report on this node, and none of them can connect to it.
+    fn fails_all_dials(&self) -> bool {
+        let contacts = self.contacts.last_round();
+        let mut views = contacts.iter().filter_map(|contact| contact.node.peer(self.id)).peekable();
+        views.peek().is_some() && views.all(|view| view.dial_error.is_some())
+    }
+
+    fn disk_health(&self) -> DiskHealth {
+        use LeaderEligibility::{BelowReserve, CannotWrite, Eligible, Impaired};
+
+        let delay = self.log.raft_log.sync_delay();
         let slow = self
             .timing
             .problem(Duration::ZERO, delay)
@@ -102,30 +117,26 @@ impl<E: Replica> LocalMember<E> {
         match (self.engine.write_availability(), self.engine.last_write_shortage()) {
             (WriteAvailability::Corrupt, _) => {
                 let advice = "is corrupt or unreadable; check the disk and replace this node";
-                (
-                    StoreState::Corrupt,
-                    LeaderEligibility::CannotWrite,
-                    Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default())),
-                )
+                let problem =
+                    Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default()));
+                DiskHealth { state: StoreState::Corrupt, eligibility: CannotWrite, problem }
             }
             (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => {
-                full(shortage.to_string())
+                DiskHealth::full(CannotWrite, shortage.to_string())
             }
             _ if !self.log.has_space() => {
-                full("no disk space for the Raft log; free up disk space".to_owned())
+                let problem = "no disk space for the Raft log; free up disk space";
+                DiskHealth::full(CannotWrite, problem.to_owned())
             }
             (WriteAvailability::Low(shortage), _) => {
-                let eligibility = if self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN {
-                    LeaderEligibility::BelowReserve
-                } else {
-                    LeaderEligibility::Impaired
-                };
-                (StoreState::DiskFull, eligibility, Some(shortage.to_string()))
+                let is_below_reserve = self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN;
+                let eligibility = if is_below_reserve { BelowReserve } else { Impaired };
+                DiskHealth::full(eligibility, shortage.to_string())
             }
             _ if delay >= self.timing.stall() => {
-                (StoreState::Stalled, LeaderEligibility::CannotWrite, slow)
+                DiskHealth { state: StoreState::Stalled, eligibility: CannotWrite, problem: slow }
             }
-            _ => (StoreState::Ready, LeaderEligibility::Eligible, slow),
+            _ => DiskHealth { state: StoreState::Ready, eligibility: Eligible, problem: slow },
         }
     }
 
@@ -135,25 +146,25 @@ impl<E: Replica> LocalMember<E> {
 
     fn dial_problem(&self) -> Option<String> {
         self.contacts.last_round().iter().find_map(|contact| {
-            let (id, PeerReport { url, dial_error, .. }) =
-                (contact.node.id, contact.node.peer(self.id)?);
+            let PeerReport { url, dial_error, .. } = contact.node.peer(self.id)?;
+            let error = dial_error.as_ref()?;
+
+            let id = contact.node.id;
             let advice = "check this node's certificate and the firewalls of both nodes, or run \
                 `kvstore cluster add NEW_URL` if the address has changed";
-            Some(format!(
-                "node {id:016x} cannot connect to this node at {url} ({}); {advice}",
-                dial_error.as_ref()?
-            ))
+            Some(format!("node {id:016x} cannot connect to this node at {url} ({error}); {advice}"))
         })
     }
 
     /// Returns what the initial bootstrap of the cluster is waiting for, if anything.
     fn bootstrap_problem(&self) -> Option<String> {
+        let blocker = self.bootstrap_blocker.lock().clone()?;
         // The cluster number is 0 until the first entry is applied.
-        let bootstrap_problem =
-            self.bootstrap_blocker.lock().clone().filter(|_| self.cluster_number() == 0)?;
-        Some(format!(
-            "waiting for the other nodes in order to bootstrap the cluster: {bootstrap_problem}"
-        ))
+        if self.cluster_number() != 0 {
+            return None;
+        }
+
+        Some(format!("waiting for the other nodes in order to bootstrap the cluster: {blocker}"))
     }
 
     /// Returns the reason why this node cannot serve clients, regardless of which node is the
@@ -184,6 +195,7 @@ impl<E: Replica> LocalMember<E> {
         self.cluster_view(Some(self.health()))
     }
 
+    /// Like [`Self::cluster_status`], but reports this node's health only if it is passed in.
     pub(crate) fn cluster_view(
         &self,
         mut own_health: Option<(StoreState, Option<String>)>,
@@ -191,60 +203,72 @@ impl<E: Replica> LocalMember<E> {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let voter_sets = metrics.membership_config.membership().get_joint_config().clone();
         // Raft's own view of the leader is out of date while Raft waits for a stalled disk.
-        let leader = metrics.current_leader.filter(|_| *self.leader.borrow() != KnownLeader::None);
-        let nodes = metrics.membership_config.nodes().map(|(&id, node)| {
-            let role = match leader {
-                Some(leader) if leader == id => MemberRole::Leader,
-                _ if voter_sets.iter().any(|voters| voters.contains(&id)) => MemberRole::Follower,
-                _ => MemberRole::Learner,
+        let has_leader = *self.leader.borrow() != KnownLeader::None;
+
+        let mut nodes = Vec::new();
+        for (&id, node) in metrics.membership_config.nodes() {
+            let role = if has_leader && metrics.current_leader == Some(id) {
+                MemberRole::Leader
+            } else if voter_sets.iter().any(|voters| voters.contains(&id)) {
+                MemberRole::Follower
+            } else {
+                MemberRole::Learner
             };
 
             let mut member = MemberStatus::not_contacted(id, node.addr.clone(), role);
             if id == self.id {
-                (member.last_contact, member.is_excluded) =
-                    (Some(Duration::ZERO), self.exclusion.rejection_reason().is_some());
-                member.lag = self.contacts.lag(self.engine.applied().number);
-                (member.state, member.problem) = own_health
-                    .take()
-                    .map_or((None, None), |(state, problem)| (Some(state), problem));
+                self.fill_own_status(&mut member, own_health.take());
             } else {
                 self.fill_peer_status(&mut member);
             }
-            member
-        });
-        let mut nodes: Vec<_> = nodes.collect();
+            nodes.push(member);
+        }
+        // This node comes first.
         nodes.sort_by_key(|node| node.id != self.id);
 
         let mut status = ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets };
         // Raft remembers a leader that is unreachable or has lost its majority.
         if status.leader().is_none() {
-            let former = status.nodes.iter_mut().filter(|node| node.role == MemberRole::Leader);
-            former.for_each(|node| node.role = MemberRole::Follower);
+            for former in status.nodes.iter_mut().filter(|node| node.role == MemberRole::Leader) {
+                former.role = MemberRole::Follower;
+            }
         }
         status
+    }
+
+    fn fill_own_status(
+        &self,
+        member: &mut MemberStatus,
+        health: Option<(StoreState, Option<String>)>,
+    ) {
+        member.last_contact = Some(Duration::ZERO);
+        member.is_excluded = self.exclusion.rejection_reason().is_some();
+        member.lag = self.contacts.lag(self.engine.applied().number);
+
+        member.state = health.as_ref().map(|(state, _)| *state);
+        member.problem = health.and_then(|(_, problem)| problem);
     }
 
     fn fill_peer_status(&self, member: &mut MemberStatus) {
         let contact = self.contacts.last(member.id);
         member.last_contact = contact.as_ref().map(|contact| contact.at.elapsed());
         member.lag = contact.as_ref().and_then(|contact| self.contacts.lag(contact.node.applied));
-        match contact.as_ref().filter(|_| member.is_reachable()).map(|contact| &contact.node) {
-            Some(node) => {
-                (member.state, member.is_excluded) =
-                    (Some(node.state), node.eligibility == LeaderEligibility::Excluded);
-                member.problem = node.problem.clone().or_else(|| {
-                    (node.state == StoreState::Stopping)
-                        .then(|| "the node is shutting down".to_owned())
-                });
+
+        if let Some(contact) = contact
+            && member.is_reachable()
+        {
+            let node = &contact.node;
+            member.state = Some(node.state);
+            member.is_excluded = node.eligibility == LeaderEligibility::Excluded;
+            member.problem = node.problem.clone();
+            if member.problem.is_none() && node.state == StoreState::Stopping {
+                member.problem = Some("the node is shutting down".to_owned());
             }
-            None => {
-                let cause = self
-                    .peers
-                    .dial_error(member.id)
-                    .map(|cause| format!(": {cause}"))
-                    .unwrap_or_default();
-                member.problem = Some(format!("the node is not responding{cause}"));
-            }
+        } else {
+            member.problem = Some(match self.peers.dial_error(member.id) {
+                Some(cause) => format!("the node is not responding: {cause}"),
+                None => "the node is not responding".to_owned(),
+            });
         }
     }
 
@@ -257,8 +281,10 @@ impl<E: Replica> LocalMember<E> {
             id: node.id,
             url: node.url,
         });
-        let ((state, problem), (applied, position)) =
-            (self.health(), self.state.applied_position());
+
+        let (state, problem) = self.health();
+        let (applied, position) = self.state.applied_position();
+
         NodeStatus {
             id: self.id,
             is_member: !self.log.raft_log.is_new(),

@@ -9,7 +9,7 @@
 //! change is interrupted after its first step, the current leader completes it, even if another
 //! leader started it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
@@ -26,12 +26,15 @@ use openraft::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    health::node_status::{LeaderEligibility, NodeStatus},
+    health::{
+        contacts::MemberContact,
+        node_status::{LeaderEligibility, NodeStatus},
+    },
     member::LocalMember,
     raft::{
         codec::{decode_utf8, encoded},
         leader::KnownLeader,
-        raft_types::Types,
+        raft_types::{StoredMembership, Types},
         timing::{POLL_INTERVAL, POLL_TIMEOUT, RETRY_PAUSE},
     },
     transport::{messages::CHANGE_MEMBERS, peer_connection::CallError, peers::ConnectionPurpose},
@@ -40,27 +43,41 @@ use crate::{
 /// The maximum time for a new node to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3_600);
 
+// The tags of the encoded changes. Each is followed by a node ID.
+const ADD: u8 = 0;
+const REMOVE: u8 = 1;
+const TRANSFER_LEADERSHIP: u8 = 2;
+
 fn encode_change(change: &MembershipChange) -> Bytes {
-    let (tag, id, url) = match change {
-        MembershipChange::Add { url, replaces } => (0, replaces.unwrap_or(0), Some(url)),
-        MembershipChange::Remove { id } => (1, *id, None),
-        MembershipChange::TransferLeadership { id } => (2, *id, None),
-    };
-    encoded(|out| {
-        out.push(tag);
-        out.put_varint(id);
-        url.into_iter().for_each(|url| out.put_bytes(url.as_bytes()));
+    encoded(|out| match change {
+        MembershipChange::Add { url, replaces } => {
+            out.push(ADD);
+            // The ID 0 means that no node is replaced.
+            out.put_varint(replaces.unwrap_or(0));
+            out.put_bytes(url.as_bytes());
+        }
+        MembershipChange::Remove { id } => {
+            out.push(REMOVE);
+            out.put_varint(*id);
+        }
+        MembershipChange::TransferLeadership { id } => {
+            out.push(TRANSFER_LEADERSHIP);
+            out.put_varint(*id);
+        }
     })
 }
 
 pub(crate) fn decode_change(mut body: &[u8]) -> Result<MembershipChange, DecodeError> {
-    match (body.take_u8()?, body.take_varint()?) {
-        (0, id) => Ok(MembershipChange::Add {
+    let tag = body.take_u8()?;
+    let id = body.take_varint()?;
+
+    match tag {
+        ADD => Ok(MembershipChange::Add {
             replaces: (id > 0).then_some(id),
             url: decode_utf8(body.take_bytes()?)?.to_owned(),
         }),
-        (1, id) => Ok(MembershipChange::Remove { id }),
-        (2, id) => Ok(MembershipChange::TransferLeadership { id }),
+        REMOVE => Ok(MembershipChange::Remove { id }),
+        TRANSFER_LEADERSHIP => Ok(MembershipChange::TransferLeadership { id }),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -94,11 +111,8 @@ impl<E: Replica> LocalMember<E> {
         url: &str,
         change: &MembershipChange,
     ) -> Option<Result<(), String>> {
-        match self
-            .peers
-            .call(id, url, ConnectionPurpose::Bulk, CHANGE_MEMBERS, encode_change(change))
-            .await
-        {
+        let body = encode_change(change);
+        match self.peers.call(id, url, ConnectionPurpose::Bulk, CHANGE_MEMBERS, body).await {
             Ok(_) => Some(Ok(())),
             Err(CallError::NotSent(_)) => None,
             Err(CallError::Rejected(reason)) => Some(Err(reason)),
@@ -135,49 +149,26 @@ impl<E: Replica> LocalMember<E> {
 
     async fn add(&self, url: &str, replaces: Option<u64>) -> Result<(), String> {
         let members = self.membership();
-        let is_voter = |id| members.voter_ids().any(|voter| voter == id);
-        if let Some(lost) = replaces.filter(|lost| !is_voter(*lost)) {
+        if let Some(lost) = replaces
+            && !is_voter(&members, lost)
+        {
             return Err(format!("there is no node {lost:016x} in this cluster"));
         }
 
         let node = timeout(self.timing.request(), self.peers.identify(url))
             .await
             .map_err(|_| format!("{url} is not responding"))??;
-        let has_moved = members.get_node(&node.id).is_some_and(|known| known.addr != url)
-            && !mutant::is_enabled("ignores-new-addresses");
-        match replaces {
-            Some(lost) if is_voter(node.id) && lost != node.id => {
-                return Err(format!(
-                    "{url} is already a member of this cluster; remove the lost node with \
-                     `kvstore cluster remove {lost:016x}`"
-                ));
-            }
-            _ if is_voter(node.id) && !has_moved => {
-                return Err(format!("{url} is already a member of this cluster"));
-            }
-            _ if node.is_member && !self.is_member(node.id) => {
-                return Err(format!(
-                    "{url} already contains cluster data; start it with an empty data directory"
-                ));
-            }
-            _ => {}
+        self.check_new_node(&members, &node, url, replaces)?;
+
+        if has_moved(&members, node.id, url) {
+            let new_address = [(node.id, BasicNode::new(url))];
+            self.commit_change(ChangeMembers::SetNodes(new_address.into())).await?;
         }
-        if has_moved {
-            self.commit_change(ChangeMembers::SetNodes([(node.id, BasicNode::new(url))].into()))
-                .await?;
-        }
-        if is_voter(node.id) {
+        if is_voter(&members, node.id) {
             return Ok(());
         }
-        if let Some((former, _)) = members
-            .nodes()
-            .find(|(id, known)| known.addr == url && is_voter(**id) && replaces != Some(**id))
-        {
-            return Err(format!(
-                "node {former:016x} had this address and would remain a member that never \
-                 responds; run `kvstore cluster replace {former:016x} {url}`"
-            ));
-        }
+
+        check_address_is_free(&members, url, replaces)?;
         self.check_majorities(&[], None).await?;
         self.add_learner(node.id, url).await?;
 
@@ -187,6 +178,37 @@ impl<E: Replica> LocalMember<E> {
                 .await;
         }
         self.change_voters(&[node.id], replaces).await
+    }
+
+    /// Rejects the node at `url` if it is already a voter and cannot just change its address, or if
+    /// it has cluster data without being a member.
+    fn check_new_node(
+        &self,
+        members: &StoredMembership,
+        node: &NodeStatus,
+        url: &str,
+        replaces: Option<u64>,
+    ) -> Result<(), String> {
+        if is_voter(members, node.id) {
+            if let Some(lost) = replaces
+                && lost != node.id
+            {
+                return Err(format!(
+                    "{url} is already a member of this cluster; remove the lost node with \
+                     `kvstore cluster remove {lost:016x}`"
+                ));
+            }
+            if !has_moved(members, node.id, url) {
+                return Err(format!("{url} is already a member of this cluster"));
+            }
+        }
+
+        if node.is_member && !self.is_member(node.id) {
+            return Err(format!(
+                "{url} already contains cluster data; start it with an empty data directory"
+            ));
+        }
+        Ok(())
     }
 
     async fn remove(&self, id: u64) -> Result<(), String> {
@@ -231,52 +253,71 @@ impl<E: Replica> LocalMember<E> {
     /// sufficient, because it counts a learner as caught up even if the learner lacks up to 5,000
     /// entries, which may be the whole log.
     pub(crate) async fn add_learner(&self, id: u64, url: &str) -> Result<(), String> {
-        // A learner that restarted with an empty directory has a new id, so its former id will
-        // never respond again.
-        let (members, voters) = (self.membership(), self.voters());
-        for (former, _) in members
-            .nodes()
-            .filter(|(former, node)| node.addr == url && **former != id && !voters.contains(former))
-        {
-            self.commit_change(ChangeMembers::RemoveNodes([*former].into())).await?;
-        }
+        self.remove_former_learners(id, url).await?;
         if !self.is_member(id) {
             self.commit_change(ChangeMembers::AddNodes([(id, BasicNode::new(url))].into())).await?;
         }
+
+        // The log grows in the meantime, so repeat the wait until one round is short.
         let deadline = Instant::now() + CATCH_UP_MAX;
         loop {
-            let (started, end) =
-                (Instant::now(), self.raft.metrics().borrow_watched().last_log_index);
-            // Also stop waiting if this node is no longer the leader or the learner has been
-            // removed. The next step then fails.
-            let is_caught_up = |metrics: &RaftMetrics<Types>| {
-                let Some(matched) = &metrics.replication else { return true };
-                !self.is_member(id)
-                    || matched
-                        .get(&id)
-                        .is_some_and(|matched| matched.map(|matched| matched.index) >= end)
-            };
-            while self
-                .raft
-                .wait(Some(POLL_INTERVAL))
-                .metrics(is_caught_up, "the learner has caught up")
-                .await
-                .is_err()
-            {
-                if self.peers.node_at(url).is_some_and(|found| found != id) {
-                    return Err(format!(
-                        "{url} was restarted with an empty data directory; run the command again"
-                    ));
-                }
-                if Instant::now() > deadline || self.stopping.is_cancelled() {
-                    return Err(format!("{url} did not catch up in time"));
-                }
-                sleep(RETRY_PAUSE).await;
-            }
+            let started = Instant::now();
+            self.wait_for_learner(id, url, deadline).await?;
             if started.elapsed() <= self.timing.request() / 2 {
                 return Ok(());
             }
         }
+    }
+
+    /// Removes the learners at `url` other than `id`. A learner that restarted with an empty
+    /// directory has a new ID, so its former ID will never respond again.
+    async fn remove_former_learners(&self, id: u64, url: &str) -> Result<(), String> {
+        let members = self.membership();
+        let voters = self.voters();
+
+        for (&former, node) in members.nodes() {
+            if node.addr == url && former != id && !voters.contains(&former) {
+                self.commit_change(ChangeMembers::RemoveNodes([former].into())).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a learner has all entries that the log contains now.
+    async fn wait_for_learner(&self, id: u64, url: &str, deadline: Instant) -> Result<(), String> {
+        let end = self.raft.metrics().borrow_watched().last_log_index;
+        loop {
+            let wait = self.raft.wait(Some(POLL_INTERVAL));
+            let caught_up = wait.metrics(
+                |metrics| self.is_wait_over(metrics, id, end),
+                "the learner has caught up",
+            );
+            if caught_up.await.is_ok() {
+                return Ok(());
+            }
+
+            if self.peers.node_at(url).is_some_and(|found| found != id) {
+                return Err(format!(
+                    "{url} was restarted with an empty data directory; run the command again"
+                ));
+            }
+            if Instant::now() > deadline || self.stopping.is_cancelled() {
+                return Err(format!("{url} did not catch up in time"));
+            }
+
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns whether a learner has reached the index `end`. The wait is also over if this node is
+    /// no longer the leader or the learner has been removed. The next step then fails.
+    fn is_wait_over(&self, metrics: &RaftMetrics<Types>, learner: u64, end: Option<u64>) -> bool {
+        let Some(replication) = &metrics.replication else { return true };
+        if !self.is_member(learner) {
+            return true;
+        }
+
+        replication.get(&learner).is_some_and(|matched| matched.map(|id| id.index) >= end)
     }
 
     /// Adds and removes voters relative to the current membership instead of replacing the whole
@@ -291,54 +332,62 @@ impl<E: Replica> LocalMember<E> {
         self.check_majorities(added, removed).await?;
 
         let add = ChangeMembers::AddVoterIds(added.iter().copied().collect());
-        self.commit_change(ChangeMembers::Batch(vec![
-            add,
-            ChangeMembers::RemoveVoters(removed.into_iter().collect()),
-        ]))
-        .await
+        let remove = ChangeMembers::RemoveVoters(removed.into_iter().collect());
+        self.commit_change(ChangeMembers::Batch(vec![add, remove])).await
     }
 
     /// Rejects a change unless both a majority of the current voters and a majority of the
     /// resulting voters respond.
     async fn check_majorities(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
-        let (members, replies) = (self.membership(), self.poll_all().await);
-        let current = members.membership().get_joint_config();
-        let next = current
-            .last()
-            .into_iter()
-            .flatten()
-            .chain(added)
-            .copied()
-            .filter(|id| Some(*id) != removed)
-            .collect();
+        let members = self.membership();
+        let replies = self.poll_all().await;
+
         // A node with corrupt data counts toward the majority of the current voters, but not toward
         // the majority of the resulting voters. Such a node still acknowledges entries for a while,
         // which may be long enough to commit this change.
-        let resulting = (current.last() != Some(&next)).then_some((&next, None));
-        let sets =
-            current.iter().map(|voters| (voters, Some(StoreState::Corrupt))).chain(resulting);
-        for (voters, tolerated) in sets {
-            let is_writable = |node: &NodeStatus| {
-                node.eligibility < LeaderEligibility::CannotWrite || Some(node.state) == tolerated
-            };
-            let can_write = |id: u64| {
-                id == self.id
-                    || replies.iter().any(|reply| reply.node.id == id && is_writable(&reply.node))
-            };
-            let name = |id: &u64| {
-                format!("{id:016x} ({})", members.get_node(id).map_or("unknown", |node| &node.addr))
-            };
-            let unavailable: Vec<_> =
-                voters.iter().filter(|id| !can_write(**id)).map(name).collect();
-            if unavailable.len() * 2 >= voters.len() {
-                return Err(format!(
-                    "the change needs {} of {} nodes, but these are not responding or cannot \
-                     write: {}. Bring them back, or replace or remove them first",
-                    voters.len() / 2 + 1,
-                    voters.len(),
-                    unavailable.join(", ")
-                ));
+        let current = members.membership().get_joint_config();
+        for voters in current {
+            self.check_majority(&members, voters, &replies, Some(StoreState::Corrupt))?;
+        }
+
+        let with_added = current.last().into_iter().flatten().chain(added).copied();
+        let resulting = with_added.filter(|id| Some(*id) != removed).collect();
+        if current.last() != Some(&resulting) {
+            self.check_majority(&members, &resulting, &replies, None)?;
+        }
+        Ok(())
+    }
+
+    /// Fails unless a majority of `voters` has replied and can write. A node in the state
+    /// `tolerated` counts as able to write.
+    fn check_majority(
+        &self,
+        members: &StoredMembership,
+        voters: &BTreeSet<u64>,
+        replies: &[Arc<MemberContact>],
+        tolerated: Option<StoreState>,
+    ) -> Result<(), String> {
+        let mut unavailable = Vec::new();
+        for id in voters.iter().filter(|id| **id != self.id) {
+            let can_write = replies.iter().map(|reply| &reply.node).any(|node| {
+                node.id == *id
+                    && (node.eligibility < LeaderEligibility::CannotWrite
+                        || Some(node.state) == tolerated)
+            });
+            if !can_write {
+                let url = members.get_node(id).map_or("unknown", |node| &node.addr);
+                unavailable.push(format!("{id:016x} ({url})"));
             }
+        }
+
+        if unavailable.len() * 2 >= voters.len() {
+            return Err(format!(
+                "the change needs {} of {} nodes, but these are not responding or cannot write: \
+                 {}. Bring them back, or replace or remove them first",
+                voters.len() / 2 + 1,
+                voters.len(),
+                unavailable.join(", ")
+            ));
         }
         Ok(())
     }
@@ -347,18 +396,20 @@ impl<E: Replica> LocalMember<E> {
     /// step.
     pub(crate) async fn finish_change(&self) {
         let Ok(_guard) = self.changing_voters.try_lock() else { return };
-        if self.local_writer().is_some()
-            && self.membership().membership().get_joint_config().len() > 1
-        {
-            let finished = timeout(
-                POLL_TIMEOUT,
-                self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false),
-            )
-            .await;
-            // On failure, the next call tries again.
-            if let Ok(Ok(_)) = finished {
-                tracing::info!("completed an interrupted membership change");
-            }
+        if self.local_writer().is_none() {
+            return;
+        }
+
+        let is_interrupted = self.membership().membership().get_joint_config().len() > 1;
+        if !is_interrupted {
+            return;
+        }
+
+        let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
+        let finished = timeout(POLL_TIMEOUT, self.raft.change_membership(no_change, false)).await;
+        // On failure, the next call tries again.
+        if let Ok(Ok(_)) = finished {
+            tracing::info!("completed an interrupted membership change");
         }
     }
 
@@ -387,4 +438,31 @@ impl<E: Replica> LocalMember<E> {
             .await
             .unwrap_or_else(|_| Err(timed_out.to_owned()))
     }
+}
+
+fn is_voter(members: &StoredMembership, id: u64) -> bool {
+    members.voter_ids().any(|voter| voter == id)
+}
+
+/// Returns whether `members` lists the node `id` under an address other than `url`.
+fn has_moved(members: &StoredMembership, id: u64, url: &str) -> bool {
+    members.get_node(&id).is_some_and(|known| known.addr != url)
+        && !mutant::is_enabled("ignores-new-addresses")
+}
+
+/// Fails if a voter has the address `url`, unless that voter is being replaced.
+fn check_address_is_free(
+    members: &StoredMembership,
+    url: &str,
+    replaces: Option<u64>,
+) -> Result<(), String> {
+    for (&former, node) in members.nodes() {
+        if node.addr == url && is_voter(members, former) && replaces != Some(former) {
+            return Err(format!(
+                "node {former:016x} had this address and would remain a member that never \
+                 responds; run `kvstore cluster replace {former:016x} {url}`"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -26,7 +26,7 @@ use crate::{
     member::LocalMember,
     raft::{
         codec::{encoded, put_log_id, put_position, take_log_id, take_position},
-        raft_types::{LogId, RaftVote, Types, entry_id},
+        raft_types::{LogId, RaftLogEntry, RaftVote, Types, entry_id},
         term_starts,
     },
     transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
@@ -43,12 +43,13 @@ impl<E: Replica> LocalMember<E> {
         let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
 
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
-        let Some(known) = known
-            .filter(|known| end < Some(*known) && !mutant::is_enabled("takes-back-a-reverted-log"))
-        else {
+        let Some(known) = known else { return Ok(()) };
+        if end >= Some(known) || mutant::is_enabled("takes-back-a-reverted-log") {
             return Ok(());
-        };
-        let (has, had) = (end.map_or(0, |end| end.index + 1), known.index + 1);
+        }
+
+        let has = end.map_or(0, |end| end.index + 1);
+        let had = known.index + 1;
         Err(self.exclusion.raise_alarm(&format!(
             "its log was rolled back to {has} entries after it had acknowledged {had}"
         )))
@@ -57,7 +58,8 @@ impl<E: Replica> LocalMember<E> {
     /// Rejects a candidate if its log has lost entries or lacks entries that are committed on this
     /// node. This applies even if the candidate's last entry has a later term.
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
-        let (end, committed) = (request.last_log_id, self.committed());
+        let end = request.last_log_id;
+        let committed = self.committed();
         let lacks_committed =
             end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
         let is_rolled_back =
@@ -93,29 +95,8 @@ impl<E: Replica> LocalMember<E> {
         }
 
         if let Some(entry) = self.committed() {
-            let body = encoded(|out| {
-                put_log_id(out, Some(&entry));
-                out.put_varint(self.log.raft_log.term());
-            });
-            // This node does not know the URL of a leader that joined while this node was down. In
-            // that case, the call uses a connection that the leader has opened to this node.
-            let id = leader.leader_id.voted_for;
-            let url =
-                self.membership().get_node(&id).map(|node| node.addr.clone()).unwrap_or_default();
-            let reply = self
-                .peers
-                .call(id, &url, ConnectionPurpose::Control, HAS_ENTRY, body)
-                .await
-                .map_err(|error| error.to_string())?;
-            // The two histories may use the same terms, so compare their last writes too.
-            let differs = |mut rest: &[u8]| {
-                take_position(&mut rest)
-                    .ok()
-                    .zip(self.last_write(entry))
-                    .is_some_and(|(leader_position, own)| leader_position != own)
-            };
-            if reply.split_first().is_some_and(|(has_entry, rest)| *has_entry == 0 || differs(rest))
-            {
+            let reply = self.ask_for_entry(leader.leader_id.voted_for, entry).await?;
+            if self.shows_fork(&reply, entry) {
                 let revision = self.engine.position().revision;
                 return Err(self.exclusion.raise_alarm(&format!(
                     "the leader lacks acknowledged writes that this node has, up to revision \
@@ -128,6 +109,37 @@ impl<E: Replica> LocalMember<E> {
         Ok(())
     }
 
+    /// Asks the node `leader` whether it has `entry`, and returns its reply.
+    async fn ask_for_entry(&self, leader: u64, entry: LogId) -> Result<Bytes, String> {
+        let body = encoded(|out| {
+            put_log_id(out, Some(&entry));
+            out.put_varint(self.log.raft_log.term());
+        });
+
+        // This node does not know the URL of a leader that joined while this node was down. In
+        // that case, the call uses a connection that the leader has opened to this node.
+        let url =
+            self.membership().get_node(&leader).map(|node| node.addr.clone()).unwrap_or_default();
+        let reply = self.peers.call(leader, &url, ConnectionPurpose::Control, HAS_ENTRY, body);
+        reply.await.map_err(|error| error.to_string())
+    }
+
+    /// Returns whether the leader's reply proves that its history does not contain `entry`.
+    fn shows_fork(&self, reply: &[u8], entry: LogId) -> bool {
+        // The reply is empty if the node could not confirm its leadership.
+        let Some((&has_entry, mut rest)) = reply.split_first() else { return false };
+        if has_entry == 0 {
+            return true;
+        }
+
+        // The two histories may use the same terms, so compare their last writes too. Either node
+        // may no longer have that write in its log.
+        match (take_position(&mut rest), self.last_write(entry)) {
+            (Ok(leader_position), Some(own_position)) => leader_position != own_position,
+            _ => false,
+        }
+    }
+
     /// The leader's side of [`Self::check_leader`]. The reply is empty if this node cannot confirm
     /// that it is still the leader. A former leader can lack an entry that its successor committed,
     /// and reporting that would raise a false alarm.
@@ -135,36 +147,43 @@ impl<E: Replica> LocalMember<E> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
         // Nodes of message version 2 send no term.
         let asker_term = body.take_varint().unwrap_or(u64::MAX);
-        let vote = self
-            .log
-            .raft_log
-            .watch_vote()
-            .borrow()
-            .filter(|vote| vote.committed && vote.leader_id.voted_for == self.id);
-        let is_current = vote.is_some_and(|vote| vote.leader_id.term >= asker_term)
-            || self.confirm_leadership().await.is_some();
-        let (true, Ok(ids)) =
-            (is_current, self.raft.with_raft_state(|state| state.log_ids.clone()).await)
-        else {
+
+        let is_current =
+            self.is_elected_since(asker_term) || self.confirm_leadership().await.is_some();
+        if !is_current {
+            return Ok(Bytes::new());
+        }
+        let Ok(ids) = self.raft.with_raft_state(|state| state.log_ids.clone()).await else {
             return Ok(Bytes::new());
         };
 
         let has_entry = match ids.purged() {
-            // If the term of a purged entry is no longer known, assume that the entry matches.
-            Some(purged) if purged.index > entry.index => {
-                let term = tokio::task::block_in_place(|| {
-                    term_starts::term_of(&*self.engine, entry.index)
-                });
-                term.map_or(purged.leader_id >= entry.leader_id, |term| {
-                    term == entry.leader_id.term
-                })
-            }
+            Some(purged) if purged.index > entry.index => self.had_purged_entry(entry, purged),
             _ => ids.get(entry.index) == Some(entry),
         };
         Ok(encoded(|out| {
             out.push(has_entry.into());
-            self.last_write(entry).into_iter().for_each(|position| put_position(out, position));
+            if let Some(position) = self.last_write(entry) {
+                put_position(out, position);
+            }
         }))
+    }
+
+    /// Returns whether this node's vote names it as the elected leader of `term` or a later term.
+    fn is_elected_since(&self, term: u64) -> bool {
+        let vote = *self.log.raft_log.watch_vote().borrow();
+        vote.is_some_and(|vote| {
+            vote.committed && vote.leader_id.voted_for == self.id && vote.leader_id.term >= term
+        })
+    }
+
+    /// Returns whether the log contained `entry` before it was purged up to `purged`.
+    fn had_purged_entry(&self, entry: LogId, purged: &LogId) -> bool {
+        match tokio::task::block_in_place(|| term_starts::term_of(&*self.engine, entry.index)) {
+            Some(term) => term == entry.leader_id.term,
+            // If the term of a purged entry is no longer known, assume that the entry matches.
+            None => purged.leader_id >= entry.leader_id,
+        }
     }
 
     /// Returns the last committed entry that this node has on disk. Returns `None` while the last
@@ -178,32 +197,36 @@ impl<E: Replica> LocalMember<E> {
 
     /// Records, for this node and each of `members`, the last committed entry that it has on disk.
     pub(crate) fn record_log_ends<'a>(&self, members: impl Iterator<Item = &'a NodeStatus>) {
-        members
-            .map(|node| (node.id, node.durable))
-            .chain([(self.id, self.last_durable_entry())])
-            .for_each(|(id, end)| self.log_ends.advance(id, end));
+        let own_end = self.last_durable_entry();
+        for node in members {
+            self.log_ends.advance(node.id, node.durable);
+        }
+        self.log_ends.advance(self.id, own_end);
     }
 
     /// Returns the last entry that this node has and knows to be committed.
     fn committed(&self) -> Option<LogId> {
-        entry_id(self.engine.applied())
-            .max(self.log_ends.get(self.id))
-            .filter(|_| !mutant::is_enabled("takes-back-a-reverted-log"))
+        if mutant::is_enabled("takes-back-a-reverted-log") {
+            return None;
+        }
+        entry_id(self.engine.applied()).max(self.log_ends.get(self.id))
     }
 
     /// Returns the position of the last write at or before the entry `up_to`, if the log contains
     /// both `up_to` and the entry of that write. Installing a snapshot may have removed them.
     fn last_write(&self, up_to: LogId) -> Option<Position> {
-        let read = |index| {
-            tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1))
-                .ok()?
-                .pop()
-        };
-        let last = read(up_to.index).filter(|last| last.log_id == up_to)?;
-        let earlier = (0..up_to.index).rev().take(LOOK_BACK_MAX).map_while(read);
+        let last = self.read_entry(up_to.index).filter(|last| last.log_id == up_to)?;
+        let earlier_indexes = (0..up_to.index).rev().take(LOOK_BACK_MAX);
+        let earlier = earlier_indexes.map_while(|index| self.read_entry(index));
+
         std::iter::once(last).chain(earlier).find_map(|entry| match entry.payload {
             EntryPayload::Normal(proposal) => Some(proposal.record.position),
             EntryPayload::Blank | EntryPayload::Membership(_) => None,
         })
+    }
+
+    fn read_entry(&self, index: u64) -> Option<RaftLogEntry> {
+        let chunk = tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1));
+        chunk.ok()?.pop()
     }
 }

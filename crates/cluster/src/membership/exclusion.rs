@@ -40,11 +40,12 @@ impl ExclusionState {
     /// alarm by changing the ID.
     pub(crate) fn open(root: &Path, id: u64) -> Self {
         let exclusion = Self { cause: watch::Sender::default(), file: root.join("EXCLUDED"), id };
+
+        // The file exists only after an alarm.
         let text = fs::read_to_string(&exclusion.file).unwrap_or_default();
-        exclusion.set(
-            text.strip_prefix(&format!("{id:016x}\n"))
-                .map(|reason| ExclusionCause::Diverged(reason.trim_end().to_owned())),
-        );
+        if let Some(reason) = text.strip_prefix(&format!("{id:016x}\n")) {
+            exclusion.set(Some(ExclusionCause::Diverged(reason.trim_end().to_owned())));
+        }
         exclusion
     }
 
@@ -88,13 +89,10 @@ impl ExclusionState {
              empty data directory and run `kvstore cluster replace {id:016x} URL`. To continue \
              with the data of a single node, run `kvstore cluster recover` there"
         );
-        if self.set(Some(ExclusionCause::Diverged(reason.clone())))
-            && let Err(error) = tokio::task::block_in_place(|| {
-                write_atomically(&self.file, &format!("{id:016x}\n{reason}\n"))
-            })
-        {
-            tracing::error!(%error, "the divergence alarm could not be stored, so a restart \
-                clears it until the divergence is detected again");
+
+        let is_new = self.set(Some(ExclusionCause::Diverged(reason.clone())));
+        if is_new {
+            self.store_alarm(&reason);
         }
         reason
     }
@@ -102,12 +100,24 @@ impl ExclusionState {
     /// Replaces the cause unless the node has diverged, and returns whether it changed.
     pub(crate) fn set(&self, cause: Option<ExclusionCause>) -> bool {
         self.cause.send_if_modified(|current| {
-            let is_new = *current != cause && !matches!(current, Some(ExclusionCause::Diverged(_)));
-            if is_new {
-                cause.iter().for_each(|reason| tracing::error!(%reason, "this node is no longer in the same cluster as the other nodes"));
-                *current = cause;
+            if *current == cause || matches!(current, Some(ExclusionCause::Diverged(_))) {
+                return false;
             }
-            is_new
+
+            if let Some(reason) = &cause {
+                tracing::error!(%reason, "this node is no longer in the same cluster as the other \
+                    nodes");
+            }
+            *current = cause;
+            true
         })
+    }
+
+    fn store_alarm(&self, reason: &str) {
+        let text = format!("{:016x}\n{reason}\n", self.id);
+        if let Err(error) = tokio::task::block_in_place(|| write_atomically(&self.file, &text)) {
+            tracing::error!(%error, "the divergence alarm could not be stored, so a restart \
+                clears it until the divergence is detected again");
+        }
     }
 }

@@ -19,33 +19,37 @@ impl<E: Replica> LocalMember<E> {
     /// bootstrap.
     pub(crate) async fn form_cluster(self: Arc<Self>, bootstrap_blocker: Option<String>) {
         while !self.raft.is_initialized().await.unwrap_or(true) {
-            match self
-                .discover_nodes_consistently()
-                .await
-                .and_then(|all| bootstrap_blocker.clone().map_or(Ok(all), Err))
-            {
-                Ok(all) if all.keys().next() == Some(&self.id) => {
-                    tracing::info!(nodes = ?self.configured_urls, "all nodes are reachable and \
-                        empty, so this node is bootstrapping the cluster");
-                    if let Err(error) = self.raft.initialize(all).await {
-                        tracing::warn!(%error, "failed to bootstrap the cluster; retrying");
-                    }
-                }
-                Ok(_) => {}
-                Err(reason) => {
-                    let before = self.bootstrap_blocker.lock().replace(reason.clone());
-                    if before.as_ref() != Some(&reason) {
-                        tracing::info!(
-                            reason,
-                            "waiting for the other nodes before bootstrapping the cluster"
-                        );
-                    }
-                }
+            let discovered = self.discover_nodes_consistently().await;
+            match (discovered, &bootstrap_blocker) {
+                (Err(reason), _) => self.report_bootstrap_blocker(&reason),
+                (Ok(_), Some(reason)) => self.report_bootstrap_blocker(reason),
+                (Ok(all), None) => self.bootstrap_if_lowest(all).await,
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
 
         *self.bootstrap_blocker.lock() = None;
+    }
+
+    /// Bootstraps a cluster of `all` nodes if this node has the lowest ID among them.
+    async fn bootstrap_if_lowest(&self, all: BTreeMap<u64, BasicNode>) {
+        if all.keys().next() != Some(&self.id) {
+            return;
+        }
+
+        tracing::info!(nodes = ?self.configured_urls, "all nodes are reachable and empty, so this \
+            node is bootstrapping the cluster");
+        if let Err(error) = self.raft.initialize(all).await {
+            tracing::warn!(%error, "failed to bootstrap the cluster; retrying");
+        }
+    }
+
+    /// Records why the cluster cannot be bootstrapped yet, and logs the reason if it has changed.
+    fn report_bootstrap_blocker(&self, reason: &str) {
+        let previous = self.bootstrap_blocker.lock().replace(reason.to_owned());
+        if previous.as_deref() != Some(reason) {
+            tracing::info!(reason, "waiting for the other nodes before bootstrapping the cluster");
+        }
     }
 
     /// Adds the other configured nodes to a cluster that started with only this node. They all

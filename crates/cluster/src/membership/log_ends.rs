@@ -27,19 +27,8 @@ impl LogEnds {
     pub(crate) fn open(root: &Path) -> Self {
         let file = root.join("LOG_ENDS");
         let text = fs::read_to_string(&file).unwrap_or_default();
-        let parse = |line: &str| {
-            let [id, term, index] =
-                line.strip_suffix('\n')?.split(' ').collect::<Vec<_>>().try_into().ok()?;
-            Some((
-                u64::from_str_radix(id, 16).ok()?,
-                log_id(term.parse().ok()?, index.parse().ok()?),
-            ))
-        };
-        Self {
-            ends: Mutex::new(text.split_inclusive('\n').filter_map(parse).collect()),
-            saved: Mutex::new(text),
-            file,
-        }
+        let ends = text.split_inclusive('\n').filter_map(parse_line).collect();
+        Self { ends: Mutex::new(ends), saved: Mutex::new(text), file }
     }
 
     pub(crate) fn get(&self, id: u64) -> Option<LogId> {
@@ -75,4 +64,14 @@ impl LogEnds {
             *saved = text;
         }
     }
+}
+
+/// Parses the ID and the log end of one member. Returns `None` for an incomplete or invalid line,
+/// which a crash can leave behind because the file is not synced.
+fn parse_line(line: &str) -> Option<(u64, LogId)> {
+    let fields: Vec<_> = line.strip_suffix('\n')?.split(' ').collect();
+    let [id, term, index] = fields.try_into().ok()?;
+
+    let id = u64::from_str_radix(id, 16).ok()?;
+    Some((id, log_id(term.parse().ok()?, index.parse().ok()?)))
 }

@@ -8,7 +8,8 @@
 //! necessary because an older binary can still start on an empty directory, or on one that has not
 //! received the record.
 //!
-//! The `reserve` permission needs no such record, because an older node that returns only ignores it.
+//! The `reserve` permission needs no such record, because an older node that returns only ignores
+//! it.
 
 use std::sync::atomic::Ordering;
 
@@ -21,6 +22,13 @@ use crate::{
     raft::{codec::COLLECTIONS_META_KEY, timing::POLL_INTERVAL},
     transport::messages::{COLLECTIONS_VERSION, RESERVE_VERSION},
 };
+
+/// How a member counts if its version is unknown because no connection to it is open.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AbsentMembers {
+    Ignore,
+    Wait,
+}
 
 impl<E: Replica> LocalMember<E> {
     pub(crate) fn supports_collections(&self) -> bool {
@@ -45,22 +53,25 @@ impl<E: Replica> LocalMember<E> {
         // An empty cluster does not wait for a member that is down. If that member runs an older
         // version, it must be upgraded before it can join.
         let is_empty = self.engine.position().revision == Revision(0);
-        self.try_enable_collections(writer, is_empty).await;
+        let absent = if is_empty { AbsentMembers::Ignore } else { AbsentMembers::Wait };
+        self.try_enable_collections(writer, absent).await;
     }
 
     /// Waits until every member has been upgraded, and then enables collections.
     pub(crate) async fn enable_collections_after_upgrade(&self, writer: &EngineWriter<E>) {
         while !self.supports_collections() {
             sleep(POLL_INTERVAL).await;
-            self.try_enable_collections(writer, false).await;
+            self.try_enable_collections(writer, AbsentMembers::Wait).await;
         }
     }
 
-    async fn try_enable_collections(&self, writer: &EngineWriter<E>, ignores_absent: bool) {
-        if !self.supports_collections()
-            && self.are_members_upgraded(ignores_absent)
-            && self.commit_current_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await.is_some()
-        {
+    async fn try_enable_collections(&self, writer: &EngineWriter<E>, absent: AbsentMembers) {
+        if self.supports_collections() || !self.are_members_upgraded(absent) {
+            return;
+        }
+
+        let committed = self.commit_current_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await;
+        if committed.is_some() {
             tracing::info!(
                 "every member supports collections, so they are now enabled and older versions \
                  can no longer join this cluster"
@@ -68,11 +79,13 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    fn are_members_upgraded(&self, ignores_absent: bool) -> bool {
+    fn are_members_upgraded(&self, absent: AbsentMembers) -> bool {
         let members = self.membership();
         members.nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
-            let version = self.peers.version(*id, &node.addr);
-            version.map_or(ignores_absent, |version| version >= COLLECTIONS_VERSION)
+            match self.peers.version(*id, &node.addr) {
+                Some(version) => version >= COLLECTIONS_VERSION,
+                None => absent == AbsentMembers::Ignore,
+            }
         })
     }
 }

@@ -29,10 +29,13 @@ impl<E: Replica> LocalMember<E> {
 
     /// Returns whether a request that has been waiting for a leader since `start` must fail.
     pub(crate) fn is_overdue(&self, start: Instant) -> bool {
-        self.has_timed_out(start)
-            || start.elapsed() >= WAIT_WITHOUT_QUORUM
-                && self.read_rounds.last_success().is_some_and(|at| self.has_timed_out(at))
-                && !self.cluster_view(None).has_majority()
+        if self.has_timed_out(start) {
+            return true;
+        }
+
+        start.elapsed() >= WAIT_WITHOUT_QUORUM
+            && self.read_rounds.last_success().is_some_and(|at| self.has_timed_out(at))
+            && !self.cluster_view(None).has_majority()
     }
 
     /// Completes when a request that starts waiting for a leader now must fail.
@@ -61,7 +64,8 @@ impl<E: Replica> LocalMember<E> {
     /// A new term extends the timeout up to twice its length, so that a split vote fails no
     /// request. Because of the pre-vote, a term starts only if a majority is reachable.
     fn has_timed_out(&self, start: Instant) -> bool {
-        let (elapsed, timeout) = (start.elapsed(), self.timing.request());
+        let elapsed = start.elapsed();
+        let timeout = self.timing.request();
         elapsed > timeout && (elapsed > timeout * 2 || self.term_started.lock().elapsed() > timeout)
     }
 }

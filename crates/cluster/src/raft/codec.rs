@@ -39,6 +39,10 @@ const BLANK: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
+const NO_VOTE: u8 = 0;
+const VOTED: u8 = 1;
+const COMMITTED: u8 = 2;
+
 /// Derives the number that identifies a cluster from the random IDs of its initial nodes. Change
 /// feed cursors contain this number.
 pub(crate) fn cluster_number(initial_nodes: impl Iterator<Item = u64>) -> u32 {
@@ -65,7 +69,8 @@ pub(crate) fn put_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
 }
 
 pub(crate) fn take_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
-    let (number, term) = (bytes.take_varint()?, bytes.take_varint()?);
+    let number = bytes.take_varint()?;
+    let term = bytes.take_varint()?;
     Ok(number.checked_sub(1).map(|index| log_id(term, index)))
 }
 
@@ -79,7 +84,11 @@ pub(crate) fn take_position(bytes: &mut &[u8]) -> Result<Position, DecodeError> 
 }
 
 pub(crate) fn put_vote(out: &mut Vec<u8>, vote: Option<&RaftVote>) {
-    out.push(vote.map_or(0, |vote| 1 + u8::from(vote.committed)));
+    out.push(match vote {
+        None => NO_VOTE,
+        Some(vote) if vote.committed => COMMITTED,
+        Some(_) => VOTED,
+    });
     out.put_varint(vote.map_or(0, |vote| vote.leader_id.term));
     out.put_varint(vote.map_or(0, |vote| vote.leader_id.voted_for));
 }
@@ -88,8 +97,8 @@ pub(crate) fn take_vote(bytes: &mut &[u8]) -> Result<Option<RaftVote>, DecodeErr
     let kind = bytes.take_u8()?;
     let leader_id = LeaderId { term: bytes.take_varint()?, voted_for: bytes.take_varint()? };
     match kind {
-        0 => Ok(None),
-        1 | 2 => Ok(Some(RaftVote { leader_id, committed: kind == 2 })),
+        NO_VOTE => Ok(None),
+        VOTED | COMMITTED => Ok(Some(RaftVote { leader_id, committed: kind == COMMITTED })),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -103,7 +112,9 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
     out.put_varint(membership.get_joint_config().len() as u64);
     for config in membership.get_joint_config() {
         out.put_varint(config.len() as u64);
-        config.iter().for_each(|id| out.put_varint(*id));
+        for id in config {
+            out.put_varint(*id);
+        }
     }
 
     out.put_varint(membership.nodes().count() as u64);
@@ -114,13 +125,20 @@ fn put_membership(out: &mut Vec<u8>, membership: &Membership) {
 }
 
 fn take_membership(bytes: &mut &[u8]) -> Result<Membership, DecodeError> {
-    let configs = (0..bytes.take_varint()?).map(|_| {
-        (0..bytes.take_varint()?).map(|_| bytes.take_varint()).collect::<Result<BTreeSet<_>, _>>()
-    });
-    let configs = configs.collect::<Result<Vec<_>, _>>()?;
-    let nodes = (0..bytes.take_varint()?)
-        .map(|_| Ok((bytes.take_varint()?, BasicNode::new(decode_utf8(bytes.take_bytes()?)?))));
-    let nodes = nodes.collect::<Result<BTreeMap<_, _>, DecodeError>>()?;
+    let mut configs = Vec::new();
+    for _ in 0..bytes.take_varint()? {
+        let voter_count = bytes.take_varint()?;
+        let voters = (0..voter_count).map(|_| bytes.take_varint());
+        configs.push(voters.collect::<Result<BTreeSet<_>, _>>()?);
+    }
+
+    let mut nodes = BTreeMap::new();
+    for _ in 0..bytes.take_varint()? {
+        let id = bytes.take_varint()?;
+        let address = decode_utf8(bytes.take_bytes()?)?;
+        nodes.insert(id, BasicNode::new(address));
+    }
+
     Membership::new(configs, nodes).map_err(|_| DecodeError::OutOfRange)
 }
 

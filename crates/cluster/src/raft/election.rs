@@ -16,7 +16,10 @@ impl<E: Replica> LocalMember<E> {
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a
     /// learner.
     pub(crate) async fn run_election_timer(self: Arc<Self>) {
-        let (timeout, mut jitter, mut last_attempt) = (self.timing.election, Duration::ZERO, None);
+        let timeout = self.timing.election;
+        let mut jitter = Duration::ZERO;
+        let mut last_attempt = None;
+
         while let Ok((last_heard, had_leader)) = self
             .raft
             .with_raft_state(|raft| (raft.vote_last_modified(), raft.vote_ref().committed))
@@ -25,29 +28,31 @@ impl<E: Replica> LocalMember<E> {
             let silence =
                 last_heard.max(last_attempt).map_or(Duration::ZERO, |since| since.elapsed());
             if silence < timeout / 2 || jitter.is_zero() {
-                jitter =
-                    timeout.mul_f64(f64::from(getrandom::u32().unwrap_or(1)) / f64::from(u32::MAX));
+                jitter = random_duration(timeout);
             }
-            let eligibility = self.eligibility();
+
             // A leader sends no heartbeats during a leadership transfer, and it leaves a failed
             // one only through openraft's timer. The other nodes may be unable to win an election.
             // The timer does not affect a leader without a transfer.
-            self.raft.runtime_config().elect(
-                self.raft.is_leader()
-                    && !self.has_quorum_replied()
-                    && eligibility < LeaderEligibility::Excluded,
-            );
+            let eligibility = self.eligibility();
+            let may_campaign = eligibility < LeaderEligibility::Excluded;
+            let is_isolated_leader = self.raft.is_leader() && !self.has_quorum_replied();
+            self.raft.runtime_config().elect(is_isolated_leader && may_campaign);
+
             // Wait longer after an unsuccessful election, because a candidate needs time to sync
             // its vote. An impaired node lets the others try first, but still campaigns because its
             // log may be the only one that can win.
-            let timeout_multiplier = 1
-                + u32::from(!had_leader)
-                + 2 * u32::from(eligibility > LeaderEligibility::Eligible);
+            let mut silence_max = timeout + jitter;
+            if !had_leader {
+                silence_max += timeout;
+            }
+            if eligibility > LeaderEligibility::Eligible {
+                silence_max += timeout * 2;
+            }
+
             let is_sole_voter_at_startup =
                 last_attempt.is_none() && self.membership().voter_ids().eq([self.id]);
-            if eligibility < LeaderEligibility::Excluded
-                && (is_sole_voter_at_startup || silence > timeout * timeout_multiplier + jitter)
-            {
+            if may_campaign && (is_sole_voter_at_startup || silence > silence_max) {
                 last_attempt = Some(TokioInstant::now());
                 // If Raft has stopped, the next iteration ends the loop.
                 let _ = self.raft.trigger().elect(true).await;
@@ -56,4 +61,10 @@ impl<E: Replica> LocalMember<E> {
             sleep(timeout / 20).await;
         }
     }
+}
+
+/// Returns a random duration between zero and `max`.
+fn random_duration(max: Duration) -> Duration {
+    let random = getrandom::u32().unwrap_or(1);
+    max.mul_f64(f64::from(random) / f64::from(u32::MAX))
 }

@@ -35,11 +35,26 @@ pub(crate) struct LogDemand {
     pub(crate) idle: Duration,
 }
 
+/// How far a follower has come.
+#[derive(Clone, Copy)]
+struct FollowerProgress {
+    mode: CatchUpMode,
+    /// The index of the first entry that the follower lacks.
+    from: u64,
+    /// The time of the last progress.
+    at: Instant,
+}
+
+impl FollowerProgress {
+    fn now(mode: CatchUpMode, from: u64) -> Self {
+        Self { mode, from, at: Instant::now() }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct FollowerTracker {
-    /// For each node ID, the catch-up mode, the first missing entry, and the time of the last
-    /// progress.
-    progress: Mutex<BTreeMap<u64, (CatchUpMode, u64, Instant)>>,
+    /// The progress of each follower, by node ID.
+    progress: Mutex<BTreeMap<u64, FollowerProgress>>,
     /// The index of the first entry after each snapshot that is being transferred.
     snapshots: Mutex<Vec<Weak<u64>>>,
     /// Entries before this index are no longer sent.
@@ -53,20 +68,21 @@ pub(crate) struct SnapshotTransferGuard(Arc<u64>);
 impl FollowerTracker {
     /// Records that a follower has accepted an append request.
     pub(crate) fn record_accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
-        let (Some(last), mut progress) = (request.entries.last(), self.progress.lock()) else {
-            return;
-        };
+        let Some(last) = request.entries.last() else { return };
         let is_behind = Some(last.log_id) < request.leader_commit;
-        let mode = progress
-            .get(&id)
-            .filter(|_| is_behind)
-            .map_or(CatchUpMode::Entries, |(mode, ..)| *mode);
-        progress.insert(id, (mode, last.log_id.index + 1, Instant::now()));
+
+        let mut progress = self.progress.lock();
+        let mode = match progress.get(&id) {
+            Some(previous) if is_behind => previous.mode,
+            _ => CatchUpMode::Entries,
+        };
+        progress.insert(id, FollowerProgress::now(mode, last.log_id.index + 1));
     }
 
     /// Records the start of a transfer of a snapshot that ends at `last` or later.
     pub(crate) fn begin_snapshot_transfer(&self, last: Option<LogId>) -> SnapshotTransferGuard {
-        let (from, mut snapshots) = (Arc::new(last.next_index()), self.snapshots.lock());
+        let from = Arc::new(last.next_index());
+        let mut snapshots = self.snapshots.lock();
         snapshots.retain(|snapshot| snapshot.strong_count() > 0);
         snapshots.push(Arc::downgrade(&from));
         SnapshotTransferGuard(from)
@@ -74,33 +90,42 @@ impl FollowerTracker {
 
     /// Records that a follower has installed its snapshot.
     pub(crate) fn finish_snapshot_transfer(&self, id: u64, snapshot: SnapshotTransferGuard) {
-        self.progress.lock().insert(id, (CatchUpMode::Snapshot, *snapshot.0, Instant::now()));
+        self.progress.lock().insert(id, FollowerProgress::now(CatchUpMode::Snapshot, *snapshot.0));
     }
 
     pub(crate) fn log_demands(&self) -> Vec<LogDemand> {
-        let (snapshots, progress) = (self.snapshots.lock(), self.progress.lock());
-        let snapshots = snapshots
+        let snapshots = self.snapshots.lock();
+        let progress = self.progress.lock();
+
+        let transfers = snapshots
             .iter()
             .filter_map(Weak::upgrade)
-            .map(|from| (CatchUpMode::Snapshot, *from, Instant::now()));
-        let all = progress.values().copied().chain(snapshots);
-        all.map(|(mode, from, since)| LogDemand { mode, from, idle: since.elapsed() }).collect()
+            .map(|from| FollowerProgress::now(CatchUpMode::Snapshot, *from));
+        let all = progress.values().copied().chain(transfers);
+        all.map(|FollowerProgress { mode, from, at }| LogDemand { mode, from, idle: at.elapsed() })
+            .collect()
     }
 
     /// Aborts the transfers that need entries before `index`.
     pub(crate) fn discard_before(&self, index: u64) {
         self.retained_from.send_if_modified(|retained_from| {
-            std::mem::replace(retained_from, index.max(*retained_from)) < index
+            let is_later = index > *retained_from;
+            if is_later {
+                *retained_from = index;
+            }
+            is_later
         });
     }
 
     /// Waits until the entry after `previous` is no longer retained.
     pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
-        let is_discarded = |retained_from: &u64| {
-            previous.next_index() < *retained_from
-                && !mutant::is_enabled("waits-for-a-full-follower")
-        };
+        let mut retained_from = self.retained_from.subscribe();
         // The sender is a field of `self`, so the channel stays open.
-        let _ = self.retained_from.subscribe().wait_for(is_discarded).await;
+        let _ = retained_from
+            .wait_for(|retained_from| {
+                previous.next_index() < *retained_from
+                    && !mutant::is_enabled("waits-for-a-full-follower")
+            })
+            .await;
     }
 }

@@ -62,23 +62,32 @@ impl HistoryReader for RaftHistoryReader<'_> {
         let index = from.record;
         let Some(predecessor_incarnation) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
-        let proposal =
-            if let EntryPayload::Normal(proposal) = &entry.payload { Some(proposal) } else { None };
-        let no_changes = || encoded(|headers| CommitRecord::default().encode_headers(headers));
+
+        let proposal = match &entry.payload {
+            EntryPayload::Normal(proposal) => Some(proposal),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        };
+        // An entry without data appears as a record without changes.
+        let entry_headers = match proposal {
+            Some(proposal) => proposal.headers.clone(),
+            None => encoded(|headers| CommitRecord::default().encode_headers(headers)),
+        };
+
         let values = proposal.into_iter().flat_map(|proposal| proposal.record.values());
         let mut record = RawWalRecord {
             id: record_id(&entry.log_id),
             predecessor_incarnation,
-            entry_headers: proposal.map_or_else(no_changes, |proposal| proposal.headers.clone()),
+            entry_headers,
             values: Bytes::new(),
             values_len: values.clone().map(|value| value.len() as u64).sum(),
         };
 
         if wants_values(&record) {
-            let mut joined = BytesMut::with_capacity(
-                usize::try_from(record.values_len).map_err(io::Error::other)?,
-            );
-            values.for_each(|value| joined.extend_from_slice(value));
+            let capacity = usize::try_from(record.values_len).map_err(io::Error::other)?;
+            let mut joined = BytesMut::with_capacity(capacity);
+            for value in values {
+                joined.extend_from_slice(value);
+            }
             record.values = joined.freeze();
         }
         Ok(Some((record, LogOffset::default())))

@@ -18,6 +18,14 @@ use crate::{
 /// successor has caught up.
 const LAG_MAX: u64 = 16;
 
+/// A voter that could become the next leader.
+#[derive(Clone, Copy)]
+struct Successor {
+    id: u64,
+    /// The number of entries that the voter lacks.
+    lag: u64,
+}
+
 impl<E: Replica> LocalMember<E> {
     /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
     /// one and whose disk is fast enough.
@@ -25,34 +33,49 @@ impl<E: Replica> LocalMember<E> {
         let mut was_needed = false;
         loop {
             sleep(POLL_INTERVAL * 2).await;
-            let (own, contacts) = (self.eligibility(), self.contacts.last_round());
-            let healthier =
-                contacts.iter().map(|contact| &contact.node).filter(|node| node.eligibility < own);
-            let next = self.best_successor(
-                healthier.filter(|node| self.timing.tolerates_sync_delay(node.sync_delay)),
-            );
-            let next = next.filter(|(_, lag)| *lag <= LAG_MAX && self.is_leader());
-            if let (true, Some((id, _))) =
-                (std::mem::replace(&mut was_needed, next.is_some()), next)
-            {
-                let (to, (_, problem)) = (format!("{id:016x}"), self.health());
-                tracing::warn!(to, problem, "transferring leadership to a healthier node");
-                self.transfer(id).await;
+            let Some(Successor { id, .. }) = self.healthier_successor() else {
                 was_needed = false;
+                continue;
+            };
+            if !was_needed {
+                was_needed = true;
+                continue;
             }
+
+            let to = format!("{id:016x}");
+            let (_, problem) = self.health();
+            tracing::warn!(to, problem, "transferring leadership to a healthier node");
+            self.transfer(id).await;
+            was_needed = false;
         }
+    }
+
+    /// Returns a node that is healthier than this one and can take over now, if this node leads.
+    fn healthier_successor(&self) -> Option<Successor> {
+        let own_eligibility = self.eligibility();
+        let contacts = self.contacts.last_round();
+        let healthier = contacts.iter().map(|contact| &contact.node).filter(|node| {
+            node.eligibility < own_eligibility && self.timing.tolerates_sync_delay(node.sync_delay)
+        });
+
+        let best = self.best_successor(healthier)?;
+        (best.lag <= LAG_MAX && self.is_leader()).then_some(best)
     }
 
     /// Transfers leadership to the best other node, if this node is the leader.
     pub(crate) async fn transfer_leadership(&self) {
-        if self.raft.is_leader()
-            && let Some((id, _)) =
-                self.best_successor(self.poll_all().await.iter().map(|contact| &contact.node))
-            && self.transfer(id).await.is_none()
-        {
+        if !self.raft.is_leader() {
+            return;
+        }
+
+        let contacts = self.poll_all().await;
+        let nodes = contacts.iter().map(|contact| &contact.node);
+        let Some(successor) = self.best_successor(nodes) else { return };
+
+        let new_leader = self.transfer(successor.id).await;
+        if new_leader.is_none() {
             tracing::info!(
-                "no other node has taken over leadership yet, so the cluster will hold an \
-                 election"
+                "no other node has taken over leadership yet, so the cluster will hold an election"
             );
         }
     }
@@ -69,48 +92,53 @@ impl<E: Replica> LocalMember<E> {
 
         let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
         let node = &contact.ok_or_else(|| format!("node {id:016x} is not responding"))?.node;
-        match self.best_successor(
-            [node].into_iter().filter(|node| node.eligibility <= self.eligibility()),
-        ) {
-            None => Err(format!(
+
+        let is_as_healthy = node.eligibility <= self.eligibility();
+        let successor =
+            if is_as_healthy { self.best_successor(std::iter::once(node)) } else { None };
+        let Some(Successor { lag, .. }) = successor else {
+            return Err(format!(
                 "node {id:016x} is not eligible to become the leader: {}",
                 node.problem.as_deref().unwrap_or("it is starting up or shutting down")
-            )),
-            Some((_, lag)) if lag > LAG_MAX => Err(format!(
+            ));
+        };
+        if lag > LAG_MAX {
+            return Err(format!(
                 "node {id:016x} is {lag} entries behind; try again once it has caught up"
-            )),
-            Some(_) if self.transfer(id).await == Some(id) => Ok(()),
-            Some(_) => Err(format!(
-                "node {id:016x} did not become the leader in time; see `kvstore cluster status`"
-            )),
+            ));
         }
+
+        let new_leader = self.transfer(id).await;
+        if new_leader != Some(id) {
+            return Err(format!(
+                "node {id:016x} did not become the leader in time; see `kvstore cluster status`"
+            ));
+        }
+        Ok(())
     }
 
-    /// Returns the ID of the best successor among the voters in `nodes`, and the number of entries
-    /// that it lacks. Returns `None` if there is none or if this node is not the leader.
-    fn best_successor<'a>(
-        &self,
-        nodes: impl Iterator<Item = &'a NodeStatus>,
-    ) -> Option<(u64, u64)> {
+    /// Returns the best successor among the voters in `nodes`. Returns `None` if there is none or
+    /// if this node is not the leader.
+    fn best_successor<'a>(&self, nodes: impl Iterator<Item = &'a NodeStatus>) -> Option<Successor> {
         let metrics = self.raft.metrics().borrow_watched().clone();
-        let (matched, end) = (metrics.replication?, metrics.last_log_index?);
+        let matched = metrics.replication?;
+        let end = metrics.last_log_index?;
         let voters = metrics.membership_config.membership().get_joint_config().last()?;
 
         let eligible = nodes.filter(|node| {
             voters.contains(&node.id) && node.eligibility < LeaderEligibility::CannotWrite
         });
         let lags = eligible.filter_map(|node| {
-            Some((node, end.saturating_sub(matched.get(&node.id)?.as_ref()?.index)))
+            let last_matched = matched.get(&node.id)?.as_ref()?;
+            Some((node, end.saturating_sub(last_matched.index)))
         });
-        let best = lags.min_by_key(|(node, lag)| {
-            (
-                *lag > LAG_MAX,
-                node.eligibility,
-                !self.timing.tolerates_sync_delay(node.sync_delay),
-                *lag,
-            )
-        });
-        best.map(|(node, lag)| (node.id, lag))
+
+        let (node, lag) = lags.min_by_key(|(node, lag)| {
+            let is_far_behind = *lag > LAG_MAX;
+            let has_slow_disk = !self.timing.tolerates_sync_delay(node.sync_delay);
+            (is_far_behind, node.eligibility, has_slow_disk, *lag)
+        })?;
+        Some(Successor { id: node.id, lag })
     }
 
     /// Transfers leadership and returns the new leader, if one emerges in time. The leader sends no
@@ -119,12 +147,10 @@ impl<E: Replica> LocalMember<E> {
         self.raft.trigger().transfer_leader(to).await.ok()?;
 
         let wait = self.raft.wait(Some(self.timing.request() / 2));
-        wait.metrics(
+        let transferred = wait.metrics(
             |metrics| metrics.current_leader.is_some_and(|leader| leader != self.id),
             "another leader",
-        )
-        .await
-        .ok()?
-        .current_leader
+        );
+        transferred.await.ok()?.current_leader
     }
 }

@@ -7,50 +7,30 @@
 use std::{sync::Arc, time::Duration};
 
 use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, mutant};
-use openraft::{ServerState, async_runtime::WatchReceiver as _};
+use openraft::{ServerState, async_runtime::WatchReceiver as _, metrics::RaftServerMetrics};
+use tokio::sync::watch;
 
-use super::{leader::KnownLeader, timing::RETRY_PAUSE};
+use super::{leader::KnownLeader, raft_types::Types, timing::RETRY_PAUSE};
 use crate::member::LocalMember;
 
 impl<E: Replica> LocalMember<E> {
     /// Tracks the current leader until the node shuts down.
     pub(crate) async fn track_leader(self: Arc<Self>) {
-        let (mut metrics, mut voted) = (self.raft.server_metrics(), self.log.raft_log.watch_vote());
+        let mut metrics = self.raft.server_metrics();
+        let mut voted = self.log.raft_log.watch_vote();
         let mut last_term = 0;
 
         loop {
             let voted_term = self.log.raft_log.term();
-            if std::mem::replace(&mut last_term, voted_term) < voted_term {
+            if voted_term > last_term {
                 *self.term_started.lock() = tokio::time::Instant::now();
             }
+            last_term = voted_term;
+
             let current = metrics.borrow_watched().clone();
-            let term = current.vote.leader_id.term;
-            // Raft's metrics do not change while it waits for a stalled disk to store a vote. The
-            // log reports the new term even before the vote is synced, so a higher term there means
-            // that the leader in the metrics is out of date.
-            let leader = match current.current_leader.filter(|_| self.log.raft_log.term() <= term) {
-                Some(id) if id == self.id => {
-                    (current.state == ServerState::Leader).then_some(KnownLeader::Local(term))
-                }
-                Some(id) => current
-                    .membership_config
-                    .get_node(&id)
-                    .map(|node| KnownLeader::Remote { id, url: node.addr.clone(), term }),
-                None => None,
-            };
-            let leader = leader.unwrap_or(KnownLeader::None);
+            let leader = self.leader_from(&current);
             if *self.leader.borrow() != leader {
-                let node = current
-                    .current_leader
-                    .filter(|_| leader != KnownLeader::None)
-                    .and_then(|id| current.membership_config.get_node(&id));
-                tracing::info!(
-                    leader = node.map_or("none", |node| &node.addr),
-                    term,
-                    "the cluster leader changed"
-                );
-                metrics::counter!("kvstore_cluster_leader_changes_total")
-                    .increment((leader != KnownLeader::None).into());
+                report_leader_change(&leader, &current);
                 self.leader.send_replace(leader);
             }
 
@@ -61,55 +41,47 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
+    /// Derives the current leader from Raft's metrics.
+    fn leader_from(&self, current: &RaftServerMetrics<Types>) -> KnownLeader {
+        let Some(id) = current.current_leader else { return KnownLeader::None };
+
+        // Raft's metrics do not change while it waits for a stalled disk to store a vote. The log
+        // reports the new term even before the vote is synced, so a higher term there means that
+        // the leader in the metrics is out of date.
+        let term = current.vote.leader_id.term;
+        if self.log.raft_log.term() > term {
+            return KnownLeader::None;
+        }
+
+        if id == self.id {
+            let is_leading = current.state == ServerState::Leader;
+            return if is_leading { KnownLeader::Local(term) } else { KnownLeader::None };
+        }
+        match current.membership_config.get_node(&id) {
+            Some(node) => KnownLeader::Remote { id, url: node.addr.clone(), term },
+            None => KnownLeader::None,
+        }
+    }
+
     /// Starts a writer each time this node becomes the leader, and stops it when the leadership
     /// ends.
     pub(crate) async fn run_writer_while_leader(self: Arc<Self>, reclaim_every: Option<Duration>) {
         let mut leader = self.leader.subscribe();
-        loop {
-            let term = tokio::select! {
-                biased;
-                () = self.stopping.cancelled() => return,
-                became_leader = leader.wait_for(|leader| matches!(leader, KnownLeader::Local(_))) => match became_leader.as_deref() {
-                    Ok(KnownLeader::Local(term)) => *term,
-                    _ => return,
-                },
-            };
-            if self.clock.now().is_none() {
-                self.poll_round().await;
-            }
-            let is_caught_up = async {
-                self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)
-            };
-            let may_lead = self.unavailable_reason().is_none() && self.clock.now().is_some();
-            if !may_lead || !(mutant::is_enabled("leads-before-it-caught-up") || is_caught_up.await)
-            {
+        while let Some(term) = self.wait_for_leadership(&mut leader).await {
+            let is_prepared = self.prepare_to_lead(term).await;
+            if !is_prepared {
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             }
-            self.log.set_leader_term(term);
-            self.correct_clock();
-            let (engine, time) = (
-                Arc::clone(&self.engine),
-                StoreClock::new(Arc::clone(&self.clock.local_clock), self.engine.position().stamp),
-            );
-            let started = tokio::task::spawn_blocking(move || {
-                EngineWriter::start(&engine, time, None, reclaim_every)
-            })
-            .await;
+
             // A leader without a writer would block the cluster, so the node exits and another one
             // takes over.
-            let Ok(Ok(writer)) = started else {
+            let Some(writer) = self.start_writer(term, reclaim_every).await else {
                 return self.state.fail("failed to start the writer threads".into());
             };
-            let writer = Arc::new(writer);
-            let serve = async {
-                self.enable_collections_before_serving(&writer).await;
-                self.writer.send_replace(Some(Arc::clone(&writer)));
-                self.enable_collections_after_upgrade(&writer).await;
-                std::future::pending::<()>().await;
-            };
+
             tokio::select! {
-                () = serve => {}
+                () = self.serve_with(&writer) => {}
                 _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
                 _ = writer.committer.failed() => {}
                 _ = self.exclusion.wait_for_rejection() => {}
@@ -121,6 +93,81 @@ impl<E: Replica> LocalMember<E> {
             // overlaps with it.
             stop_writer(writer).await;
         }
+    }
+
+    /// Waits until this node is the leader, and returns its term. Returns `None` at shutdown.
+    async fn wait_for_leadership(&self, leader: &mut watch::Receiver<KnownLeader>) -> Option<u64> {
+        tokio::select! {
+            biased;
+            () = self.stopping.cancelled() => None,
+            current = leader.wait_for(|leader| matches!(leader, KnownLeader::Local(_))) => {
+                match current.as_deref() {
+                    Ok(KnownLeader::Local(term)) => Some(*term),
+                    _ => None,
+                }
+            }
+        }
+    }
+
+    /// Obtains the cluster time and commits the blank entry of `term`. Returns whether this node
+    /// may start a writer.
+    async fn prepare_to_lead(&self, term: u64) -> bool {
+        if self.clock.now().is_none() {
+            self.poll_round().await;
+        }
+        if self.unavailable_reason().is_some() || self.clock.now().is_none() {
+            return false;
+        }
+
+        if mutant::is_enabled("leads-before-it-caught-up") {
+            return true;
+        }
+        self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)
+    }
+
+    /// Starts the writer of `term`. Returns `None` if its threads cannot be started.
+    async fn start_writer(
+        &self,
+        term: u64,
+        reclaim_every: Option<Duration>,
+    ) -> Option<Arc<EngineWriter<E>>> {
+        self.log.set_leader_term(term);
+        self.correct_clock();
+
+        let engine = Arc::clone(&self.engine);
+        let time =
+            StoreClock::new(Arc::clone(&self.clock.local_clock), self.engine.position().stamp);
+        let started = tokio::task::spawn_blocking(move || {
+            EngineWriter::start(&engine, time, None, reclaim_every)
+        });
+        let Ok(Ok(writer)) = started.await else { return None };
+        Some(Arc::new(writer))
+    }
+
+    /// Makes `writer` available to requests, and enables collections. This never completes.
+    async fn serve_with(&self, writer: &Arc<EngineWriter<E>>) {
+        self.enable_collections_before_serving(writer).await;
+        self.writer.send_replace(Some(Arc::clone(writer)));
+        self.enable_collections_after_upgrade(writer).await;
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Logs and counts a change of the leader.
+fn report_leader_change(leader: &KnownLeader, current: &RaftServerMetrics<Types>) {
+    let has_leader = *leader != KnownLeader::None;
+    let node = match current.current_leader {
+        Some(id) if has_leader => current.membership_config.get_node(&id),
+        _ => None,
+    };
+
+    tracing::info!(
+        leader = node.map_or("none", |node| &node.addr),
+        term = current.vote.leader_id.term,
+        "the cluster leader changed"
+    );
+    if has_leader {
+        metrics::counter!("kvstore_cluster_leader_changes_total").increment(1);
     }
 }
 

@@ -70,11 +70,8 @@ impl RetentionInputs {
         });
 
         let must_free = file.earlier_bytes < self.shortfall_bytes;
-        for_restart
-            || !must_free
-                && (for_watchers
-                    || for_archive
-                    || self.log_demands.iter().any(|demand| self.retains_for_node(demand, file)))
+        let for_nodes = self.log_demands.iter().any(|demand| self.retains_for_node(demand, file));
+        for_restart || (!must_free && (for_watchers || for_archive || for_nodes))
     }
 
     fn retains_for_node(&self, demand: &LogDemand, file: &LogFile) -> bool {
@@ -101,7 +98,9 @@ impl<E: Replica> LocalMember<E> {
         if let Some(failure) = log.failure() {
             return self.state.fail(failure);
         }
-        let (engine, inbox) = (Arc::clone(&self.engine), Arc::clone(&self.snapshots.inbox));
+
+        let engine = Arc::clone(&self.engine);
+        let inbox = Arc::clone(&self.snapshots.inbox);
         let read = tokio::task::spawn_blocking(move || {
             inbox.remove_if_idle(Instant::now());
             engine.persisted().map(|persisted| (persisted.number, engine.disk_usage()))
@@ -118,35 +117,42 @@ impl<E: Replica> LocalMember<E> {
         // Raft only purges entries that a snapshot covers. Request a snapshot even if there is
         // nothing to purge yet, so that one exists before the disk fills up. A full disk blocks the
         // state machine, which then cannot build a snapshot.
-        let end = purgeable_end.min(self.snapshot_until(inputs.persisted.max(purgeable_end)).await);
-        if let Some(last) =
-            end.checked_sub(1).filter(|last| log.purged().is_none_or(|purged| purged.index < *last))
-            && self.raft.trigger().purge_log(last).await.is_ok()
-        {
+        let snapshot_end = self.snapshot_until(inputs.persisted.max(purgeable_end)).await;
+        self.purge_before(purgeable_end.min(snapshot_end)).await;
+    }
+
+    /// Asks Raft to purge the entries before index `end`, unless they are already purged.
+    async fn purge_before(&self, end: u64) {
+        let log = &self.log.raft_log;
+        let Some(last) = end.checked_sub(1) else { return };
+        if log.purged().is_some_and(|purged| purged.index >= last) {
+            return;
+        }
+
+        let triggered = self.raft.trigger().purge_log(last).await;
+        if triggered.is_ok() {
             log.followers().discard_before(end);
         }
     }
 
     fn retention_inputs(&self, persisted: u64, disk: Option<DiskUsage>) -> RetentionInputs {
         let log = &self.log.raft_log;
-        let (log_bytes, min_free_bytes) = (log.stats().bytes(), self.engine.min_free_bytes());
-        let (free_bytes, data_bytes, shortfall_bytes) = disk.map_or((u64::MAX, 0, 0), |disk| {
-            (disk.free_bytes, disk.data_bytes, disk.shortfall_bytes)
-        });
+        let log_bytes = log.stats().bytes();
+        let min_free_bytes = self.engine.min_free_bytes();
+        let free_bytes = disk.map_or(u64::MAX, |disk| disk.free_bytes);
+        let shortfall_bytes = disk.map_or(0, |disk| disk.shortfall_bytes);
+
         // A disk quota can reject writes even though the file system reports free space. The quota
         // cannot be queried, so free a fixed amount after a rejected write.
-        let after_rejection_bytes = if log.is_full() || self.engine.last_write_shortage().is_some()
-        {
-            reserve::RUNNING_BYTES
-        } else {
-            0
-        };
+        let was_write_rejected = log.is_full() || self.engine.last_write_shortage().is_some();
+        let after_rejection_bytes = if was_write_rejected { reserve::RUNNING_BYTES } else { 0 };
+
         RetentionInputs {
             persisted,
             change_retention: self.change_retention,
             log_demands: log.followers().log_demands(),
             archive: self.engine.retained_for_archive(),
-            data_bytes,
+            data_bytes: disk.map_or(0, |disk| disk.data_bytes),
             capacity_bytes: free_bytes.saturating_add(log_bytes).saturating_sub(min_free_bytes),
             shortfall_bytes: shortfall_bytes
                 .max(after_rejection_bytes)
@@ -158,15 +164,17 @@ impl<E: Replica> LocalMember<E> {
     /// entries that its snapshot covers. Raft only purges entries that are in a snapshot. Creating
     /// one costs nothing, because the snapshot is just the live state.
     async fn snapshot_until(&self, end: u64) -> u64 {
-        let known = || self.raft.metrics().borrow_watched().snapshot.next_index();
-        if known() < end && self.raft.trigger().snapshot().await.is_ok() {
-            let _ = self
-                .raft
-                .wait(Some(SNAPSHOT_WAIT_MAX))
-                .metrics(|metrics| metrics.snapshot.next_index() >= end, "a snapshot")
-                .await;
+        if self.snapshot_end() < end && self.raft.trigger().snapshot().await.is_ok() {
+            let wait = self.raft.wait(Some(SNAPSHOT_WAIT_MAX));
+            let _ =
+                wait.metrics(|metrics| metrics.snapshot.next_index() >= end, "a snapshot").await;
         }
-        known()
+        self.snapshot_end()
+    }
+
+    /// Returns the number of entries that Raft's current snapshot covers.
+    fn snapshot_end(&self) -> u64 {
+        self.raft.metrics().borrow_watched().snapshot.next_index()
     }
 }
 

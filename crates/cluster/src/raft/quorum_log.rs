@@ -131,16 +131,17 @@ impl QuorumLog {
         proposed.map_err(|error| {
             EngineError::Write(format!("cannot propose to the Raft log: {error}"))
         })?;
-        // Only these two errors prove that the entry was not appended. After any other error, the
-        // state machine determines the outcome.
+
         let rejected = async {
-            let response = response.await;
-            if !matches!(
-                response,
+            // Only these two errors prove that the entry was not appended. After any other error,
+            // the state machine determines the outcome.
+            let was_not_appended = matches!(
+                response.await,
                 Ok(Err(
                     ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)
                 ))
-            ) {
+            );
+            if !was_not_appended {
                 std::future::pending::<()>().await;
             }
         };
@@ -167,16 +168,8 @@ impl CommitLog for QuorumLog {
             // every record must change the revision or the timestamp.
             record.position.stamp = record.position.stamp.next();
         }
-        // The log keeps entries in memory for lagging followers. Copy the values so that those
-        // entries do not keep request bodies and their memory reservations alive.
-        for change in &mut record.keys {
-            if let NewState::Put(_, value) = &mut change.after {
-                *value = kvstore_types::Value::from_stored(
-                    Bytes::copy_from_slice(&value.bytes),
-                    value.media_type.clone(),
-                );
-            }
-        }
+        copy_values(&mut record);
+
         let proposal = RaftProposal::new(evaluated_on, record);
         match runtime.block_on(self.propose(raft, self.leader_term(), proposal))? {
             ProposalOutcome::Applied => Ok(()),
@@ -230,5 +223,18 @@ impl CommitLog for QuorumLog {
 
     fn has_space(&self) -> bool {
         !self.raft_log.is_full()
+    }
+}
+
+/// Gives each value its own allocation. The log keeps entries in memory for lagging followers, and
+/// those entries must not keep request bodies and their memory reservations alive.
+fn copy_values(record: &mut CommitRecord) {
+    for change in &mut record.keys {
+        if let NewState::Put(_, value) = &mut change.after {
+            *value = kvstore_types::Value::from_stored(
+                Bytes::copy_from_slice(&value.bytes),
+                value.media_type.clone(),
+            );
+        }
     }
 }

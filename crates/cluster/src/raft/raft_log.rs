@@ -84,7 +84,6 @@ impl Drop for RaftLogGuard {
 /// such a loss, but a cluster node cannot.
 fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, AppliedPosition)> {
     let recovery = WalRecovery::read_all(dir, identity)?;
-    let corrupt = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
     if let Some(corruption) =
         recovery.corruption().filter(|corruption| corruption.has_later_records)
     {
@@ -102,6 +101,10 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, A
     }
 }
 
+fn corrupt(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
 /// Verifies the log of a stopped node without modifying it, and returns the number of entries.
 /// `applied` is the last entry that was flushed to the storage engine.
 ///
@@ -113,12 +116,11 @@ pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::
     let contents = LogContents::read(&LogFiles::new(LogReader::new(dir, identity)), None, 0)?;
 
     let (first, end) = contents.range();
-    if first > applied.copied().next_index() {
-        let reason = format!(
-            "the log starts at entry {first}, but the stored data ends before entry {}",
-            applied.copied().next_index()
-        );
-        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    let applied_end = applied.copied().next_index();
+    if first > applied_end {
+        return Err(corrupt(format!(
+            "the log starts at entry {first}, but the stored data ends before entry {applied_end}"
+        )));
     }
     Ok(end - first)
 }
@@ -140,16 +142,15 @@ impl RaftLog {
         let high_water_mark = HighWaterMark::create(dir, identity, dir, reached)?;
 
         let files = LogFiles::new(wal.reader());
-        let mut contents =
-            LogContents::read(&files, applied, RECENT_BYTES_MAX.min(memory.in_flight / 2))?;
+        let recent_bytes_max = RECENT_BYTES_MAX.min(memory.in_flight / 2);
+        let mut contents = LogContents::read(&files, applied, recent_bytes_max)?;
         if mutant::is_enabled("resumes-without-its-vote") {
             contents.vote = None;
         }
         contents.closed = wal.closed_segments();
-        let (state, stats) = (
-            Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() }),
-            wal.stats(),
-        );
+
+        let state = Arc::new(LogState { contents: Mutex::new(contents), ..LogState::default() });
+        let stats = wal.stats();
         let writer = RaftLogWriter::new(Arc::clone(&state), wal, high_water_mark);
         let thread = Builder::new().name("raft-log".into()).spawn(move || writer.run())?;
 

@@ -55,7 +55,8 @@ impl RaftProposal {
     }
 
     /// Returns the approximate memory usage. The bytes of the headers count three times, because
-    /// they are also in the record's keys and metadata, and in the message that a follower received.
+    /// they are also in the record's keys and metadata, and in the message that a follower
+    /// received.
     pub(crate) fn bytes(&self) -> u64 {
         let values: usize = self.record.values().map(Bytes::len).sum();
         (self.record.overhead_bytes() + 3 * self.headers.len() + values) as u64

@@ -30,17 +30,24 @@ use crate::{
 impl<E: Replica> LocalMember<E> {
     /// Waits until this node has applied every entry that was committed before the call.
     pub(crate) async fn wait_for_read_barrier(&self) -> Result<(), StoreError> {
-        let check_available =
-            || self.unavailable_reason().map_or(Ok(()), |reason| Err(StoreError::from(reason)));
-        check_available()?;
+        self.check_available()?;
+
         let has_passed_barrier = mutant::is_enabled("reads-without-a-barrier")
             || tokio::select! {
                 biased;
                 () = self.read_rounds.wait_for_next() => true,
                 () = self.overdue() => false,
             };
-        check_available()?;
+
+        self.check_available()?;
         if has_passed_barrier { Ok(()) } else { Err(self.read_error()) }
+    }
+
+    fn check_available(&self) -> Result<(), StoreError> {
+        match self.unavailable_reason() {
+            Some(reason) => Err(reason.into()),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn read_error(&self) -> StoreError {
@@ -50,10 +57,12 @@ impl<E: Replica> LocalMember<E> {
     }
 
     pub(crate) async fn run_read_rounds(self: Arc<Self>) {
-        let (mut leader, mut applied) = (self.leader.subscribe(), self.state.applied());
+        let mut leader = self.leader.subscribe();
+        let mut applied = self.state.applied();
+
         loop {
-            let (round, current_leader) =
-                (self.read_rounds.start(), leader.borrow_and_update().clone());
+            let round = self.read_rounds.start();
+            let current_leader = leader.borrow_and_update().clone();
             let request = async {
                 match current_leader {
                     KnownLeader::Local(_) => self.read_index().await,
@@ -73,18 +82,17 @@ impl<E: Replica> LocalMember<E> {
             };
 
             self.read_rounds.committed.store(committed, Ordering::Relaxed);
-            if applied.wait_for(|applied| *applied >= committed).await.is_ok() {
+            let is_applied = applied.wait_for(|applied| *applied >= committed).await.is_ok();
+            if is_applied {
                 self.read_rounds.finish(round, POLL_INTERVAL).await;
             }
         }
     }
 
     async fn request_read_index(&self, id: u64, url: &str) -> Option<u64> {
-        let reply = self
-            .peers
-            .call(id, url, ConnectionPurpose::Control, READ_INDEX, Bytes::new())
-            .await
-            .ok()?;
+        let call = self.peers.call(id, url, ConnectionPurpose::Control, READ_INDEX, Bytes::new());
+        let reply = call.await.ok()?;
+
         // A node that is not the leader sends an empty reply, or 0 if it uses version 2 of the
         // message format.
         (&mut &reply[..]).take_varint().ok().filter(|committed| *committed > 0)
@@ -131,16 +139,21 @@ impl<E: Replica> LocalMember<E> {
         writer: &EngineWriter<E>,
         meta: &'static [(&str, &[u8])],
     ) -> Option<u64> {
-        let (engine, time) = (Arc::clone(&self.engine), Arc::clone(&writer.time));
+        let engine = Arc::clone(&self.engine);
+        let time = Arc::clone(&writer.time);
         let (sender, receiver) = oneshot::channel();
-        let tick = move || -> Result<(), EngineError> {
-            let now = time.now().max(engine.position().stamp);
-            let ticked = engine.set_stamp(now, meta);
-            time.advance_to(engine.position().stamp);
-            let _ = sender.send(ticked.is_ok().then(|| engine.applied().number));
-            ticked
-        };
-        writer.committer.submit_task(Box::new(tick)).ok()?;
+
+        let submitted =
+            writer.committer.submit_task(Box::new(move || -> Result<(), EngineError> {
+                let now = time.now().max(engine.position().stamp);
+                let ticked = engine.set_stamp(now, meta);
+                time.advance_to(engine.position().stamp);
+
+                let _ = sender.send(ticked.is_ok().then(|| engine.applied().number));
+                ticked
+            }));
+        submitted.ok()?;
+
         receiver.await.ok()?
     }
 }

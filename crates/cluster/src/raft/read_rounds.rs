@@ -37,8 +37,8 @@ impl ReadRounds {
 
     /// Waits for the success of a round that starts after this call.
     pub(crate) async fn wait_for_next(&self) {
-        let (running, mut last_success) =
-            (self.started.load(Ordering::SeqCst), self.last_success.subscribe());
+        let running = self.started.load(Ordering::SeqCst);
+        let mut last_success = self.last_success.subscribe();
         self.requested.notify_one();
 
         // This cannot fail, because `self` owns the sender.

@@ -112,26 +112,32 @@ impl ReceiptTracker {
     fn deliver(&self, mut receipts: &[u8]) -> Result<(), DecodeError> {
         while !receipts.is_empty() {
             let sender = u64::from_le_bytes(receipts.take_array()?);
-            let (sequence, response) = (receipts.take_varint()?, receipts.take_bytes()?);
-            let waiter =
-                (sender == self.sender).then(|| self.state.lock().waiting.remove(&sequence));
-            if let Some((_, waiter)) = waiter.flatten() {
-                let _ = waiter.send(match response {
-                    [] => LoggedOutcome::Unknown(
-                        "the write was applied, but its response was too large to recover",
-                    ),
-                    _ => LoggedOutcome::Applied(Bytes::copy_from_slice(response)),
-                });
+            let sequence = receipts.take_varint()?;
+            let response = receipts.take_bytes()?;
+            if sender != self.sender {
+                continue;
             }
+
+            // There is no waiter if the request was canceled or already has an outcome.
+            let Some((_, waiter)) = self.state.lock().waiting.remove(&sequence) else { continue };
+            let outcome = if response.is_empty() {
+                LoggedOutcome::Unknown(
+                    "the write was applied, but its response was too large to recover",
+                )
+            } else {
+                LoggedOutcome::Applied(Bytes::copy_from_slice(response))
+            };
+            let _ = waiter.send(outcome);
         }
         Ok(())
     }
 
+    /// Sends `outcome` to each waiting request whose sequence number and term satisfy `matches`.
     fn resolve(&self, outcome: &LoggedOutcome, matches: impl Fn(u64, u64) -> bool) {
-        let waiting = &mut self.state.lock().waiting;
-        for (_, (_, waiter)) in
-            waiting.extract_if(.., |sequence, (term, _)| matches(*sequence, *term))
-        {
+        let mut state = self.state.lock();
+        let resolved =
+            state.waiting.extract_if(.., |sequence, (term, _)| matches(*sequence, *term));
+        for (_, (_, waiter)) in resolved {
             let _ = waiter.send(outcome.clone());
         }
     }

@@ -115,7 +115,9 @@ impl ReplicationReceiver {
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<AppendResult<Types>, String> {
-        let (vote, previous) = (request.vote, request.prev_log_id);
+        let vote = request.vote;
+        let previous = request.prev_log_id;
+
         let is_confirmed_early = async {
             loop {
                 sleep(EARLY_REPLY_DELAY).await;
@@ -144,7 +146,9 @@ impl ReplicationReceiver {
     }
 
     async fn until_no_backlog(&self) {
-        let (mut progress, mut applied) = (self.log.progress(), self.applied.clone());
+        let mut progress = self.log.progress();
+        let mut applied = self.applied.clone();
+
         while self.log.backlog(*applied.borrow_and_update()).is_some() {
             tokio::select! {
                 Ok(()) = progress.changed() => {}

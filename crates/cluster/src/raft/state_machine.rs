@@ -14,7 +14,7 @@ use kvstore_embedded::{
     ChangeFeed,
     replication::{CommitRecord, LogOffset, Replica, mutant},
 };
-use kvstore_storage::{EngineError, Position};
+use kvstore_storage::{EngineError, Position, RecordId};
 use kvstore_types::{Timestamp, encoding::Reader as _};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
@@ -29,7 +29,9 @@ use super::{
         decode_cluster_number, decode_stored_membership, encode_stored_membership,
     },
     proposals::ProposalTracker,
-    raft_types::{LogId, RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id, record_id},
+    raft_types::{
+        LogId, Membership, RaftLogEntry, SnapshotMeta, StoredMembership, Types, entry_id, record_id,
+    },
     receipts::ReceiptTracker,
     term_starts,
 };
@@ -73,14 +75,8 @@ impl StateMachine {
         feed: Arc<ChangeFeed>,
         proposals: Arc<ProposalTracker>,
     ) -> Result<Self, EngineError> {
-        // A data directory from an earlier version may list entries that were skipped because of a
-        // state mismatch. Watchers must not see those entries as changes.
-        let skipped = replica.meta("passed-over")?.unwrap_or_default();
-        let mut indexes = &skipped[..];
-        std::iter::from_fn(|| indexes.take_varint().ok())
-            .last()
-            .into_iter()
-            .for_each(|index| feed.invalidate_until(index + 1));
+        hide_skipped_entries(&*replica, &feed)?;
+
         let sender = getrandom::u64().map_err(|error| EngineError::Read(error.to_string()))?;
         let inner = StateMachineInner {
             receipts: ReceiptTracker::new(sender),
@@ -161,6 +157,18 @@ impl StateMachine {
     }
 }
 
+/// A data directory from an earlier version may list entries that were skipped because of a state
+/// mismatch. Watchers must not see those entries as changes.
+fn hide_skipped_entries(replica: &dyn Replica, feed: &ChangeFeed) -> Result<(), EngineError> {
+    let Some(skipped) = replica.meta("passed-over")? else { return Ok(()) };
+
+    let mut indexes = &skipped[..];
+    if let Some(last) = std::iter::from_fn(|| indexes.take_varint().ok()).last() {
+        feed.invalidate_until(last + 1);
+    }
+    Ok(())
+}
+
 fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
     Ok(replica.next_expiry(replica.position().stamp)?.unwrap_or(NEVER))
 }
@@ -174,12 +182,14 @@ impl StateMachineInner {
         if self.replica.meta(COLLECTIONS_META_KEY)?.is_some() {
             self.enable_collections()?;
         }
-        let membership = self
-            .replica
-            .meta(MEMBERSHIP_META_KEY)?
-            .map(|bytes| decode_stored_membership(&bytes))
-            .transpose()?;
-        *self.membership.lock() = membership.unwrap_or_default();
+
+        // A node that has not joined a cluster has no membership.
+        let membership = match self.replica.meta(MEMBERSHIP_META_KEY)? {
+            Some(bytes) => decode_stored_membership(&bytes)?,
+            None => StoredMembership::default(),
+        };
+        *self.membership.lock() = membership;
+
         *self.next_expiry.lock() = next_expiry(&*self.replica)?;
         self.publish(self.replica.applied().number);
         Ok(())
@@ -197,59 +207,22 @@ impl StateMachineInner {
     }
 
     fn apply(&self, entry: &RaftLogEntry) -> Result<(), EngineError> {
-        let (id, term) = (record_id(&entry.log_id), entry.log_id.leader_id.term);
-        if matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.evaluated_on != self.replica.position())
-            && self.diverged_at.set(entry.log_id.index).is_ok()
-        {
-            metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
-        }
+        self.detect_divergence(entry);
         if self.diverged_at.get().is_some() {
             self.proposals.abandon();
             self.receipts.abandon("this node has diverged");
             return Ok(());
         }
+
+        let term = entry.log_id.leader_id.term;
         self.proposals.reached_term(term);
         self.receipts.reached_term(term);
+
+        let id = record_id(&entry.log_id);
         match &entry.payload {
-            EntryPayload::Normal(proposal) => {
-                if proposal.record.meta.iter().any(|(name, _)| name == COLLECTIONS_META_KEY) {
-                    self.enable_collections()?;
-                }
-                if mutant::is_enabled("leader-misses-a-change")
-                    && self.proposals.is_waiting()
-                    && id.number % 100 == 0
-                {
-                    self.replica.apply_next(
-                        id,
-                        &CommitRecord { keys: Vec::new(), ..(*proposal.record).clone() },
-                    )?;
-                } else {
-                    self.replica.apply_next(id, &proposal.record)?;
-                }
-                self.feed.publish(id, &proposal.record, LogOffset::default());
-                self.receipts.applied(&proposal.record);
-            }
-            payload => {
-                let mut noop = self.replica.noop_record();
-                // The first entry of a term never contains data, so this is the only branch that
-                // needs to record the start of a term.
-                noop.meta.extend(term_starts::meta_update_for(&*self.replica, &entry.log_id)?);
-                if let EntryPayload::Membership(membership) = payload {
-                    let stored = StoredMembership::new(Some(entry.log_id), membership.clone());
-                    noop.meta
-                        .push((MEMBERSHIP_META_KEY.to_owned(), encode_stored_membership(&stored)));
-                    if self.replica.meta(CLUSTER_NUMBER_META_KEY)?.is_none() {
-                        let number = cluster_number(membership.voter_ids());
-                        noop.meta.push((
-                            CLUSTER_NUMBER_META_KEY.to_owned(),
-                            number.to_be_bytes().to_vec(),
-                        ));
-                        self.feed.set_store_id(number);
-                    }
-                    *self.membership.lock() = stored;
-                }
-                self.replica.apply_next(id, &noop)?;
-                self.feed.publish(id, &noop, LogOffset::default());
+            EntryPayload::Normal(proposal) => self.apply_record(id, &proposal.record)?,
+            EntryPayload::Blank | EntryPayload::Membership(_) => {
+                self.apply_raft_entry(id, entry)?
             }
         }
         self.update_next_expiry(entry)?;
@@ -258,6 +231,78 @@ impl StateMachineInner {
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.proposals.applied(term);
         }
+        Ok(())
+    }
+
+    /// Sets `diverged_at` if `entry` is the first that the leader evaluated against another state.
+    fn detect_divergence(&self, entry: &RaftLogEntry) {
+        let EntryPayload::Normal(proposal) = &entry.payload else { return };
+        if proposal.evaluated_on == self.replica.position() {
+            return;
+        }
+
+        let is_first = self.diverged_at.set(entry.log_id.index).is_ok();
+        if is_first {
+            metrics::counter!("kvstore_cluster_misplaced_total").increment(1);
+        }
+    }
+
+    /// Applies the changes of a commit group, and reports them to watchers and waiting requests.
+    fn apply_record(&self, id: RecordId, record: &Arc<CommitRecord>) -> Result<(), EngineError> {
+        if record.meta.iter().any(|(name, _)| name == COLLECTIONS_META_KEY) {
+            self.enable_collections()?;
+        }
+
+        if mutant::is_enabled("leader-misses-a-change")
+            && self.proposals.is_waiting()
+            && id.number.is_multiple_of(100)
+        {
+            let without_keys = CommitRecord { keys: Vec::new(), ..(**record).clone() };
+            self.replica.apply_next(id, &without_keys)?;
+        } else {
+            self.replica.apply_next(id, record)?;
+        }
+
+        self.feed.publish(id, record, LogOffset::default());
+        self.receipts.applied(record);
+        Ok(())
+    }
+
+    /// Applies a blank entry or a membership entry as a record that changes only metadata.
+    fn apply_raft_entry(&self, id: RecordId, entry: &RaftLogEntry) -> Result<(), EngineError> {
+        let mut noop = self.replica.noop_record();
+        // The first entry of a term never contains data, so `apply_record` does not need to record
+        // the start of a term.
+        if let Some(term_starts) = term_starts::meta_update_for(&*self.replica, &entry.log_id)? {
+            noop.meta.push(term_starts);
+        }
+        if let EntryPayload::Membership(membership) = &entry.payload {
+            self.adopt_membership(entry.log_id, membership, &mut noop)?;
+        }
+
+        self.replica.apply_next(id, &noop)?;
+        self.feed.publish(id, &noop, LogOffset::default());
+        Ok(())
+    }
+
+    /// Makes `membership` the current one, and adds it to the metadata of `record`. The first
+    /// membership also determines the cluster number.
+    fn adopt_membership(
+        &self,
+        log_id: LogId,
+        membership: &Membership,
+        record: &mut CommitRecord,
+    ) -> Result<(), EngineError> {
+        let stored = StoredMembership::new(Some(log_id), membership.clone());
+        record.meta.push((MEMBERSHIP_META_KEY.to_owned(), encode_stored_membership(&stored)));
+
+        if self.replica.meta(CLUSTER_NUMBER_META_KEY)?.is_none() {
+            let number = cluster_number(membership.voter_ids());
+            record.meta.push((CLUSTER_NUMBER_META_KEY.to_owned(), number.to_be_bytes().to_vec()));
+            self.feed.set_store_id(number);
+        }
+
+        *self.membership.lock() = stored;
         Ok(())
     }
 
@@ -289,8 +334,11 @@ impl RaftStateMachine<Types> for StateMachine {
             let (entry, responder) = next?;
 
             // Applying an entry may block on the disk.
-            let applied = tokio::task::block_in_place(|| self.0.apply(&entry));
-            applied.inspect_err(|error| self.fail(error.to_string())).map_err(io::Error::other)?;
+            if let Err(error) = tokio::task::block_in_place(|| self.0.apply(&entry)) {
+                self.fail(error.to_string());
+                return Err(io::Error::other(error));
+            }
+
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -326,10 +374,10 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         let meta = self.meta();
-        Ok(meta
-            .last_log_id
-            .is_some()
-            .then(|| RaftSnapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
+        if meta.last_log_id.is_none() {
+            return Ok(None);
+        }
+        Ok(Some(RaftSnapshot { meta, snapshot: SnapshotData::Live(self.0.snapshots.clone()) }))
     }
 }
 

@@ -15,11 +15,20 @@ use super::raft_types::LogId;
 const META_NAME: &str = "term-starts";
 const TERMS_MAX: usize = 1_024;
 
-fn load(replica: &dyn Replica) -> Result<Vec<(u64, u64)>, EngineError> {
+/// The first entry of a term.
+struct TermStart {
+    term: u64,
+    index: u64,
+}
+
+fn load(replica: &dyn Replica) -> Result<Vec<TermStart>, EngineError> {
+    // The list is absent until the first term starts.
     let stored = replica.meta(META_NAME)?.unwrap_or_default();
-    let (mut rest, mut starts) = (&stored[..], Vec::new());
+
+    let mut rest = &stored[..];
+    let mut starts = Vec::new();
     while !rest.is_empty() {
-        starts.push((rest.take_varint()?, rest.take_varint()?));
+        starts.push(TermStart { term: rest.take_varint()?, index: rest.take_varint()? });
     }
     Ok(starts)
 }
@@ -30,25 +39,29 @@ pub(crate) fn meta_update_for(
     replica: &dyn Replica,
     next: &LogId,
 ) -> Result<Option<(String, Vec<u8>)>, EngineError> {
-    let (previous, term) = (replica.applied().incarnation, next.leader_id.term);
-    if previous == term {
+    let previous_term = replica.applied().incarnation;
+    let term = next.leader_id.term;
+    if previous_term == term {
         return Ok(None);
     }
 
     let mut starts = load(replica)?;
-    if starts.last().is_some_and(|(last, _)| *last != previous) {
+    if starts.last().is_some_and(|last| last.term != previous_term) {
         starts.clear();
     }
-    starts.push((term, next.index));
+    starts.push(TermStart { term, index: next.index });
+
     let mut stored = Vec::new();
-    for (term, index) in starts.iter().skip(starts.len().saturating_sub(TERMS_MAX)) {
-        stored.put_varint(*term);
-        stored.put_varint(*index);
+    for start in starts.iter().skip(starts.len().saturating_sub(TERMS_MAX)) {
+        stored.put_varint(start.term);
+        stored.put_varint(start.index);
     }
     Ok(Some((META_NAME.to_owned(), stored)))
 }
 
-/// Returns the term of an applied entry, or `None` if the entry precedes the oldest stored term.
+/// Returns the term of an applied entry, or `None` if the entry precedes the oldest stored term or
+/// the list cannot be read.
 pub(crate) fn term_of(replica: &dyn Replica, index: u64) -> Option<u64> {
-    load(replica).ok()?.into_iter().rfind(|(_, start)| *start <= index).map(|(term, _)| term)
+    let starts = load(replica).ok()?;
+    starts.iter().rfind(|start| start.index <= index).map(|start| start.term)
 }

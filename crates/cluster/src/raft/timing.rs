@@ -48,20 +48,29 @@ impl RaftTiming {
     /// Returns an explanation for failing elections if a measured latency is too high for the
     /// election timeout.
     pub(crate) fn problem(self, round_trip: Duration, sync: Duration) -> Option<String> {
-        let (name, measured, factor) = match round_trip > self.election / 5 {
-            _ if !self.tolerates_sync_delay(sync) => ("the sync time of the log", sync, "twice"),
-            true => ("the round-trip time to another node", round_trip, "five times"),
-            false => return None,
-        };
-        let (measured, election) = (measured.as_millis(), self.election.as_millis());
-        Some(format!(
+        if !self.tolerates_sync_delay(sync) {
+            Some(self.describe_latency("the sync time of the log", sync, "twice"))
+        } else if round_trip > self.election / 5 {
+            Some(self.describe_latency(
+                "the round-trip time to another node",
+                round_trip,
+                "five times",
+            ))
+        } else {
+            None
+        }
+    }
+
+    fn describe_latency(self, name: &str, measured: Duration, factor: &str) -> String {
+        let measured = measured.as_millis();
+        let election = self.election.as_millis();
+        format!(
             "{name} is {measured} ms, so --election-timeout-ms (currently {election}) must be at \
              least {factor} that on all nodes"
-        ))
+        )
     }
 
     pub(crate) fn raft_config(self) -> Result<Arc<Config>, ConfigError> {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = Config {
             cluster_name: "kvstore".into(),
             heartbeat_interval: millis(self.heartbeat()),
@@ -86,4 +95,8 @@ impl RaftTiming {
         };
         config.validate().map(Arc::new)
     }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

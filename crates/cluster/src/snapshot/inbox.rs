@@ -67,20 +67,19 @@ impl SnapshotInbox {
     /// Checks that the disk has space for a snapshot in addition to the data that it replaces.
     /// Blocks.
     pub(crate) fn handle_offer(&self, mut body: &[u8]) -> io::Result<()> {
-        // Like a compaction, a snapshot may use half of the floor. With the whole floor, a node of a
-        // full cluster could not be replaced by one of the same size.
+        // Like a compaction, a snapshot may use half of the floor. With the whole floor, a node of
+        // a full cluster could not be replaced by one of the same size.
         let margin = (self.replica.min_free_bytes() / 2).max(reserve::STARTUP_BYTES);
         let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
 
         drop(self.transfers.lock().end());
         let free = self.replica.free_bytes();
-        let previous = std::mem::replace(
-            &mut *self.rejected_offer.lock(),
-            (free < needed).then(|| (needed, Instant::now())),
-        );
         if free >= needed {
+            *self.rejected_offer.lock() = None;
             return Ok(());
         }
+
+        let previous = self.rejected_offer.lock().replace((needed, Instant::now()));
         if previous.is_none() {
             tracing::error!(
                 needed,
@@ -119,21 +118,19 @@ impl SnapshotInbox {
             }
             drop(transfers.end());
         }
-        transfers
-            .current
-            .get_or_insert_with(|| (SnapshotDir { path: session_dir.clone() }, Instant::now()))
-            .1 = Instant::now();
+
+        let now = Instant::now();
+        match &mut transfers.current {
+            Some((_, last_chunk)) => *last_chunk = now,
+            None => transfers.current = Some((SnapshotDir { path: session_dir.clone() }, now)),
+        }
         transfers.applied = self.replica.applied().number;
-        let written = create_private_dir(&session_dir)
-            .and_then(|()| {
-                OpenOptions::new()
-                    .create(true)
-                    .truncate(false)
-                    .write(true)
-                    .open(session_dir.join(name))
-            })
-            .and_then(|file| file.write_all_at(body, offset));
-        written.inspect_err(|_| drop(transfers.end()))
+
+        let written = write_at(&session_dir, name, offset, body);
+        if written.is_err() {
+            drop(transfers.end());
+        }
+        written
     }
 
     /// Reads the session name from `body`, syncs that transfer's files and removes the snapshot
@@ -142,11 +139,10 @@ impl SnapshotInbox {
         let session_dir = self.session_dir(body)?;
 
         let mut transfers = self.transfers.lock();
-        let snapshot = transfers
-            .is_current(&session_dir)
-            .then(|| transfers.end())
-            .flatten()
-            .ok_or_else(transfer_abandoned)?;
+        if !transfers.is_current(&session_dir) {
+            return Err(transfer_abandoned());
+        }
+        let snapshot = transfers.end().ok_or_else(transfer_abandoned)?;
         drop(transfers);
 
         for file in fs::read_dir(&session_dir)? {
@@ -166,10 +162,8 @@ impl SnapshotInbox {
         } else {
             IDLE_TIMEOUT
         };
-        if transfers
-            .current
-            .as_ref()
-            .is_some_and(|(_, last_chunk)| now - *last_chunk > idle_timeout)
+        if let Some((_, last_chunk)) = &transfers.current
+            && now - *last_chunk > idle_timeout
         {
             drop(transfers.end());
         }
@@ -178,6 +172,13 @@ impl SnapshotInbox {
     fn session_dir(&self, body: &mut &[u8]) -> io::Result<PathBuf> {
         Ok(self.dir.join(format!("received-{}", read_file_name(body)?)))
     }
+}
+
+/// Writes `bytes` to the file `name` in `dir`, and creates both if they do not exist.
+fn write_at(dir: &Path, name: &str, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    create_private_dir(dir)?;
+    let file = OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(name))?;
+    file.write_all_at(bytes, offset)
 }
 
 fn transfer_abandoned() -> io::Error {

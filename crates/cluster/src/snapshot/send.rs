@@ -19,8 +19,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// The minimum speed at which the recipient is expected to sync and verify a snapshot. It
 /// determines the timeout.
 const VERIFIED_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// The initial and maximum delay after a failure. The delay doubles with each failure.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(8));
+/// The delay after the first failure. The delay doubles with each failure, up to `BACKOFF_MAX`.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// Only one in this many consecutive failures is logged.
 const LOG_EVERY: u32 = 8;
 
@@ -38,12 +39,8 @@ impl SnapshotRecipient<'_> {
     /// replies.
     pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
         let limit = CHUNK_TIMEOUT + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
-        tokio::time::timeout(
-            limit,
-            self.peers.call(self.id, self.url, ConnectionPurpose::Bulk, kind, body),
-        )
-        .await?
-        .map_err(io::Error::other)
+        let reply = self.peers.call(self.id, self.url, ConnectionPurpose::Bulk, kind, body);
+        tokio::time::timeout(limit, reply).await?.map_err(io::Error::other)
     }
 
     /// Checks that the node is reachable.
@@ -57,7 +54,9 @@ impl SnapshotRecipient<'_> {
     pub(super) async fn send_files(&self, snapshot: &SnapshotDir) -> io::Result<()> {
         for file in fs::read_dir(&snapshot.path)? {
             let file = file?;
-            let (mut source, mut offset) = (File::open(file.path())?, 0);
+            let mut source = File::open(file.path())?;
+            let mut offset = 0;
+
             loop {
                 let mut chunk = Vec::with_capacity(CHUNK_BYTES + 256);
                 chunk.put_bytes(snapshot.session().as_bytes());
@@ -87,7 +86,9 @@ impl SnapshotRecipient<'_> {
             tracing::warn!(node = self.url, %error, "sending a snapshot to another node failed \
                 and will be retried");
         }
-        let pause = BACKOFF.0.saturating_mul(2_u32.saturating_pow(*self.failures)).min(BACKOFF.1);
+
+        let pause =
+            BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(*self.failures)).min(BACKOFF_MAX);
         *self.failures = self.failures.saturating_add(1);
         tokio::time::sleep(pause).await;
     }

@@ -26,9 +26,12 @@ impl SnapshotDir {
         if mutant::is_enabled("sends-unverified-copies") {
             return Ok(());
         }
-        let (snapshot, replica, cancel) =
-            (Arc::clone(self), Arc::clone(replica), CancellationToken::new());
-        let _cancel = cancel.clone().drop_guard();
+
+        let cancel = CancellationToken::new();
+        let snapshot = Arc::clone(self);
+        let replica = Arc::clone(replica);
+        let _cancel_on_drop = cancel.clone().drop_guard();
+
         let verified =
             tokio::task::spawn_blocking(move || replica.verify(&snapshot.path, origin, &cancel));
         verified.await.map_err(io::Error::other)?.map_err(io::Error::other)

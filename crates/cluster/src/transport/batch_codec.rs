@@ -21,6 +21,13 @@ pub(crate) enum WriteReply<T> {
     Done(Result<T, StoreError>),
 }
 
+impl<T> WriteReply<T> {
+    /// Returns whether the reply leaves open if the write was applied.
+    pub(crate) const fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Done(Err(StoreError::Unknown(_))))
+    }
+}
+
 const NOT_LEADER: u8 = 0;
 const DONE: u8 = 1;
 const FAILED: u8 = 2;
@@ -31,87 +38,39 @@ const FREES_SPACE: u8 = 1;
 const RESERVE: u8 = 1;
 const ESSENTIAL: u8 = 2;
 
+// The tags for the kinds of errors.
+const ERROR_OUTCOME_UNKNOWN: u8 = 0;
+const ERROR_OVERLOADED: u8 = 1;
+const ERROR_UNAVAILABLE: u8 = 2;
+const ERROR_NO_SPACE: u8 = 6;
+const ERROR_DATA_DAMAGED: u8 = 7;
+const ERROR_CORRUPT: u8 = 8;
+const ERROR_READ: u8 = 9;
+const ERROR_TOO_LARGE: u8 = 10;
+
 pub(crate) fn encode_batch(batch: &WriteBatch, class: SpaceClass) -> Bytes {
     let mut out = Vec::with_capacity(batch.weight() + 64);
-    match batch.idempotency() {
-        None => out.push(0),
-        Some((key, hash)) => {
-            out.push(1);
-            out.put_bytes(key.as_str().as_bytes());
-            out.extend_from_slice(&hash.0);
-        }
-    }
+    put_idempotency(&mut out, batch);
+
     out.put_varint(batch.items().len() as u64);
     for Item { key, mutation, condition } in batch.items() {
         out.put_bytes(key.as_bytes());
-        match condition {
-            None => out.push(0),
-            Some(Condition::Revision(revision)) => {
-                out.push(1);
-                out.put_varint(revision.0);
-            }
-            Some(Condition::Present) => out.push(2),
-            Some(Condition::Absent) => out.push(3),
-            Some(Condition::UnmodifiedSince(time)) => {
-                out.push(4);
-                out.put_time(*time);
-            }
-        }
-        match mutation {
-            Mutation::Put { value, ttl } => {
-                out.push(0);
-                out.put_varint(ttl.map_or(0, Ttl::code));
-                put_value(&mut out, value);
-            }
-            Mutation::Update { value } => {
-                out.push(1);
-                put_value(&mut out, value);
-            }
-            Mutation::Delete => out.push(2),
-            Mutation::Check => out.push(3),
-            Mutation::Patch(patch) => {
-                out.push(4);
-                put_patch(&mut out, patch);
-            }
-        }
+        put_condition(&mut out, condition.as_ref());
+        put_mutation(&mut out, mutation);
     }
-    out.extend(match class {
-        SpaceClass::Reserve => [FREES_SPACE, RESERVE],
-        SpaceClass::Essential => [FREES_SPACE, ESSENTIAL],
-        SpaceClass::Removal if !batch.only_deletes() => [FREES_SPACE, 0],
-        _ => [0, 0],
-    });
+
+    put_space_class(&mut out, class, batch);
     out.put_varint(batch.request_count() as u64);
     out.into()
 }
 
 pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass)> {
     let body = &mut BodyReader::new(body);
-    let idempotency = match body.tag()? {
-        0 => None,
-        _ => {
-            let key = IdempotencyKey::new(body.string()?).map_err(|_| DecodeError::OutOfRange)?;
-            Some((key, RequestHash(body.rest.take_array()?)))
-        }
-    };
+    let idempotency = take_idempotency(body)?;
     let items = body.list(|body| {
         let key = body.key()?;
-        let condition = match body.tag()? {
-            0 => None,
-            1 => Some(Condition::Revision(Revision(body.varint()?))),
-            2 => Some(Condition::Present),
-            3 => Some(Condition::Absent),
-            4 => Some(Condition::UnmodifiedSince(body.rest.take_time()?)),
-            _ => return Err(DecodeError::OutOfRange),
-        };
-        let mutation = match body.tag()? {
-            0 => Mutation::Put { ttl: take_ttl(body)?, value: body.value()? },
-            1 => Mutation::Update { value: body.value()? },
-            2 => Mutation::Delete,
-            3 => Mutation::Check,
-            4 => Mutation::Patch(take_patch(body)?),
-            _ => return Err(DecodeError::OutOfRange),
-        };
+        let condition = take_condition(body)?;
+        let mutation = take_mutation(body)?;
         Ok(Item { key, mutation, condition })
     })?;
 
@@ -122,14 +81,9 @@ pub(crate) fn decode_batch(body: &Bytes) -> DecodeResult<(WriteBatch, SpaceClass
         Some((key, hash)) => WriteBatch::new(items, Some(key)).map(|batch| batch.for_request(hash)),
     };
     let batch = batch.map_err(|_| DecodeError::OutOfRange)?;
-    let class = match body.rest {
-        [FREES_SPACE, RESERVE, ..] => SpaceClass::Reserve,
-        [FREES_SPACE, ESSENTIAL, ..] => SpaceClass::Essential,
-        [FREES_SPACE, ..] => SpaceClass::Removal,
-        _ => SpaceClass::of(&batch),
-    };
-    // Earlier versions omit the count, and the zeros before it.
-    body.rest = body.rest.get(2..).unwrap_or_default();
+
+    let class = take_space_class(body, &batch);
+    // Earlier versions omit the count.
     let request_count = if body.rest.is_empty() { 1 } else { body.size()? };
     Ok((batch.with_request_count(request_count), class))
 }
@@ -153,6 +107,110 @@ pub(crate) fn decode_restore(body: &Bytes) -> DecodeResult<RestoreBatch> {
         Ok(RestoreItem { key: body.key()?, header: body.header()?, value: body.value()? })
     })?;
     RestoreBatch::new(expected, items).map_err(|_| DecodeError::OutOfRange)
+}
+
+fn put_idempotency(out: &mut Vec<u8>, batch: &WriteBatch) {
+    match batch.idempotency() {
+        None => out.push(0),
+        Some((key, hash)) => {
+            out.push(1);
+            out.put_bytes(key.as_str().as_bytes());
+            out.extend_from_slice(&hash.0);
+        }
+    }
+}
+
+fn take_idempotency(
+    body: &mut BodyReader<'_>,
+) -> DecodeResult<Option<(IdempotencyKey, RequestHash)>> {
+    if body.tag()? == 0 {
+        return Ok(None);
+    }
+
+    let key = IdempotencyKey::new(body.string()?).map_err(|_| DecodeError::OutOfRange)?;
+    let hash = RequestHash(body.rest.take_array()?);
+    Ok(Some((key, hash)))
+}
+
+fn put_condition(out: &mut Vec<u8>, condition: Option<&Condition>) {
+    match condition {
+        None => out.push(0),
+        Some(Condition::Revision(revision)) => {
+            out.push(1);
+            out.put_varint(revision.0);
+        }
+        Some(Condition::Present) => out.push(2),
+        Some(Condition::Absent) => out.push(3),
+        Some(Condition::UnmodifiedSince(time)) => {
+            out.push(4);
+            out.put_time(*time);
+        }
+    }
+}
+
+fn take_condition(body: &mut BodyReader<'_>) -> DecodeResult<Option<Condition>> {
+    Ok(match body.tag()? {
+        0 => None,
+        1 => Some(Condition::Revision(Revision(body.varint()?))),
+        2 => Some(Condition::Present),
+        3 => Some(Condition::Absent),
+        4 => Some(Condition::UnmodifiedSince(body.rest.take_time()?)),
+        _ => return Err(DecodeError::OutOfRange),
+    })
+}
+
+fn put_mutation(out: &mut Vec<u8>, mutation: &Mutation) {
+    match mutation {
+        Mutation::Put { value, ttl } => {
+            out.push(0);
+            out.put_varint(ttl.map_or(0, Ttl::code));
+            put_value(out, value);
+        }
+        Mutation::Update { value } => {
+            out.push(1);
+            put_value(out, value);
+        }
+        Mutation::Delete => out.push(2),
+        Mutation::Check => out.push(3),
+        Mutation::Patch(patch) => {
+            out.push(4);
+            put_patch(out, patch);
+        }
+    }
+}
+
+fn take_mutation(body: &mut BodyReader<'_>) -> DecodeResult<Mutation> {
+    Ok(match body.tag()? {
+        0 => Mutation::Put { ttl: take_ttl(body)?, value: body.value()? },
+        1 => Mutation::Update { value: body.value()? },
+        2 => Mutation::Delete,
+        3 => Mutation::Check,
+        4 => Mutation::Patch(take_patch(body)?),
+        _ => return Err(DecodeError::OutOfRange),
+    })
+}
+
+/// Appends the two bytes of the class. They are zero if the class follows from the batch.
+fn put_space_class(out: &mut Vec<u8>, class: SpaceClass, batch: &WriteBatch) {
+    out.extend(match class {
+        SpaceClass::Reserve => [FREES_SPACE, RESERVE],
+        SpaceClass::Essential => [FREES_SPACE, ESSENTIAL],
+        SpaceClass::Removal if !batch.only_deletes() => [FREES_SPACE, 0],
+        _ => [0, 0],
+    });
+}
+
+fn take_space_class(body: &mut BodyReader<'_>, batch: &WriteBatch) -> SpaceClass {
+    let class = match body.rest {
+        [FREES_SPACE, RESERVE, ..] => SpaceClass::Reserve,
+        [FREES_SPACE, ESSENTIAL, ..] => SpaceClass::Essential,
+        [FREES_SPACE, ..] => SpaceClass::Removal,
+        _ => SpaceClass::of(batch),
+    };
+
+    // Earlier versions omit the zeros, so the message may end before the second byte.
+    body.rest = body.rest.get(2..).unwrap_or_default();
+    class
 }
 
 fn put_failed(out: &mut Vec<u8>, failed: &[FailedCondition]) {
@@ -215,7 +273,8 @@ impl WireOutcome for Outcome {
     fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self> {
         match body.tag()? {
             tag @ (0 | 1) => {
-                let (revision, stamp) = (Revision(body.varint()?), body.rest.take_time()?);
+                let revision = Revision(body.varint()?);
+                let stamp = body.rest.take_time()?;
                 let items = body.list(|body| {
                     let kind = Kind::from_byte(body.tag()?).ok_or(DecodeError::OutOfRange)?;
                     Ok(ItemOutcome { kind, header: take_optional_header(body)? })
@@ -252,7 +311,9 @@ impl WireOutcome for RestoreOutcome {
             Self::Ahead(indexes) => {
                 out.push(3);
                 out.put_varint(indexes.len() as u64);
-                indexes.iter().for_each(|index| out.put_varint(*index as u64));
+                for index in indexes {
+                    out.put_varint(*index as u64);
+                }
             }
         }
     }
@@ -303,57 +364,82 @@ pub(crate) fn decode_write_reply<T: WireOutcome>(
     Ok((reply, applied))
 }
 
-/// Encodes an error as four fields: a tag for the kind of error, the limit for `TooLarge`
-/// (otherwise 0), a message, and the reason code of a rejection. A node that does not recognize the
-/// reason code can still tell from the tag whether the write may have been applied.
+/// The fields of an error in a reply. A node that does not recognize the reason code can still tell
+/// from the tag whether the write may have been applied.
+#[derive(Default)]
+struct WireError<'a> {
+    /// The kind of error.
+    tag: u8,
+    /// The limit for `TooLarge`, and otherwise 0.
+    limit: u64,
+    message: &'a str,
+    /// The reason code of a rejection.
+    code: &'a str,
+}
+
+impl<'a> WireError<'a> {
+    fn new(error: &'a StoreError) -> Self {
+        match error {
+            StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
+                let tag = match rejection.class {
+                    RejectionClass::OutcomeUnknown => ERROR_OUTCOME_UNKNOWN,
+                    RejectionClass::RateLimited | RejectionClass::Overloaded => ERROR_OVERLOADED,
+                    RejectionClass::Unavailable
+                        if rejection.reason == RejectionReason::DataDamaged =>
+                    {
+                        ERROR_DATA_DAMAGED
+                    }
+                    RejectionClass::Unavailable => ERROR_UNAVAILABLE,
+                    RejectionClass::NoSpace => ERROR_NO_SPACE,
+                };
+                let message = rejection.cause.as_deref().unwrap_or_default();
+                Self { tag, limit: 0, message, code: rejection.reason.code() }
+            }
+            StoreError::Corrupt(message) => Self { tag: ERROR_CORRUPT, message, ..Self::default() },
+            StoreError::Read(message) => Self { tag: ERROR_READ, message, ..Self::default() },
+            StoreError::TooLarge { limit } => {
+                Self { tag: ERROR_TOO_LARGE, limit: *limit, ..Self::default() }
+            }
+            StoreError::Checkpoint(_)
+            | StoreError::Membership(_)
+            | StoreError::Purged
+            | StoreError::NotSupported(_) => Self {
+                tag: ERROR_OUTCOME_UNKNOWN,
+                limit: 0,
+                message: "the leader returned an unexpected error",
+                code: RejectionReason::StoreFailed.code(),
+            },
+        }
+    }
+}
+
 fn put_error(out: &mut Vec<u8>, error: &StoreError) {
-    let (tag, number, text, code) = match error {
-        StoreError::Rejected(rejection) | StoreError::Unknown(rejection) => {
-            let tag = match rejection.class {
-                RejectionClass::OutcomeUnknown => 0,
-                RejectionClass::RateLimited | RejectionClass::Overloaded => 1,
-                RejectionClass::Unavailable if rejection.reason == RejectionReason::DataDamaged => {
-                    7
-                }
-                RejectionClass::Unavailable => 2,
-                RejectionClass::NoSpace => 6,
-            };
-            (tag, 0, rejection.cause.as_deref().unwrap_or_default(), rejection.reason.code())
-        }
-        StoreError::Corrupt(detail) => (8, 0, detail.as_str(), ""),
-        StoreError::Read(reason) => (9, 0, reason.as_str(), ""),
-        StoreError::TooLarge { limit } => (10, *limit, "", ""),
-        StoreError::Checkpoint(_)
-        | StoreError::Membership(_)
-        | StoreError::Purged
-        | StoreError::NotSupported(_) => {
-            (0, 0, "the leader returned an unexpected error", RejectionReason::StoreFailed.code())
-        }
-    };
+    let WireError { tag, limit, message, code } = WireError::new(error);
     out.push(tag);
-    out.put_varint(number);
-    out.put_bytes(text.as_bytes());
+    out.put_varint(limit);
+    out.put_bytes(message.as_bytes());
     out.put_bytes(code.as_bytes());
 }
 
 fn take_error(body: &mut BodyReader<'_>) -> DecodeResult<StoreError> {
-    let (tag, number) = (body.tag()?, body.varint()?);
+    let tag = body.tag()?;
+    let limit = body.varint()?;
     let cause = body.string()?.to_owned();
     let code = body.string()?;
-    let reason = RejectionReason::ALL
-        .iter()
-        .copied()
-        .find(|reason| reason.code() == code)
-        .unwrap_or(RejectionReason::Unspecified);
+
+    // The code is empty unless the error is a rejection, and a newer node may send an unknown one.
+    let known_reason = RejectionReason::ALL.iter().copied().find(|reason| reason.code() == code);
+    let reason = known_reason.unwrap_or(RejectionReason::Unspecified);
+
     Ok(match tag {
-        0 => reason.outcome_unknown(cause),
-        1 | 2 if cause.is_empty() => reason.into(),
-        1 | 2 => reason.caused_by(cause),
-        6 => RejectionReason::DiskFull.caused_by(cause),
-        7 => RejectionReason::DataDamaged.into(),
-        8 => StoreError::Corrupt(cause),
-        9 => StoreError::Read(cause),
-        10 => StoreError::TooLarge { limit: number },
+        ERROR_OUTCOME_UNKNOWN => reason.outcome_unknown(cause),
+        ERROR_OVERLOADED | ERROR_UNAVAILABLE if cause.is_empty() => reason.into(),
+        ERROR_OVERLOADED | ERROR_UNAVAILABLE => reason.caused_by(cause),
+        ERROR_NO_SPACE => RejectionReason::DiskFull.caused_by(cause),
+        ERROR_DATA_DAMAGED => RejectionReason::DataDamaged.into(),
+        ERROR_CORRUPT => StoreError::Corrupt(cause),
+        ERROR_READ => StoreError::Read(cause),
+        ERROR_TOO_LARGE => StoreError::TooLarge { limit },
         _ => return Err(DecodeError::OutOfRange),
     })
 }

@@ -23,6 +23,9 @@ const GREETING: &[u8; 14] = b"kvstore link 1";
 const VERSION_LABEL: &[u8; 7] = b"version";
 /// Nodes up to this message version do not send their version in the handshake.
 const UNSTATED_VERSION: u8 = 3;
+/// The labels of the two proofs. They differ so that one side's proof is not valid for the other.
+const RESPONDER_LABEL: &str = "answers";
+const INITIATOR_LABEL: &str = "calls";
 
 /// The handshake keys. While the secret is being rotated, the initiator also accepts a proof based
 /// on a second key.
@@ -33,11 +36,12 @@ pub(crate) struct HandshakeSecrets {
 
 impl HandshakeSecrets {
     pub(crate) fn new(primary: &str, secondary: Option<&str>) -> Self {
-        let derive = |text: &str| {
-            blake3::derive_key("kvstore 2026 links between the nodes of a cluster", text.as_bytes())
-        };
-        Self { primary: derive(primary), secondary: secondary.map(derive) }
+        Self { primary: derive_key(primary), secondary: secondary.map(derive_key) }
     }
+}
+
+fn derive_key(secret: &str) -> [u8; 32] {
+    blake3::derive_key("kvstore 2026 links between the nodes of a cluster", secret.as_bytes())
 }
 
 fn prove(secret: &[u8; 32], label: &str, transcript: &[u8]) -> [u8; 32] {
@@ -63,10 +67,13 @@ fn parse_hello(hello: &[u8]) -> io::Result<PeerIdentity> {
         [rest @ .., version] if rest.ends_with(VERSION_LABEL) => *version,
         _ => UNSTATED_VERSION,
     };
-    let id = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>());
-    id.map(|id| PeerIdentity { id: u64::from_le_bytes(*id), version }).ok_or_else(|| {
-        handshake_error("the peer is not a cluster node, or runs an incompatible version")
-    })
+
+    let Some(id) = hello.strip_prefix(GREETING).and_then(|rest| rest.first_chunk::<8>()) else {
+        return Err(handshake_error(
+            "the peer is not a cluster node, or runs an incompatible version",
+        ));
+    };
+    Ok(PeerIdentity { id: u64::from_le_bytes(*id), version })
 }
 
 /// Performs the handshake as the initiator.
@@ -78,18 +85,25 @@ pub(crate) async fn initiate(
     let ours = hello(own_id)?;
     stream.write_all(&ours).await?;
     stream.flush().await?;
-    let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
+
+    let mut theirs = vec![0; ours.len()];
     stream.read_exact(&mut theirs).await?;
     let peer = parse_hello(&theirs)?;
+
+    let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
     let transcript = [ours, theirs].concat();
     let mut known = std::iter::once(&secrets.primary).chain(&secrets.secondary);
-    let secret = known.find(|secret| proof.ct_eq(&prove(secret, "answers", &transcript)).into());
+    let secret =
+        known.find(|secret| proof.ct_eq(&prove(secret, RESPONDER_LABEL, &transcript)).into());
+
     // If no secret matches, send zeros. They prove nothing, but let the responder distinguish a
     // wrong secret from an initiator that disconnected.
-    stream.write_all(&secret.map_or([0; 32], |secret| prove(secret, "calls", &transcript))).await?;
+    let own_proof = secret.map_or([0; 32], |secret| prove(secret, INITIATOR_LABEL, &transcript));
+    stream.write_all(&own_proof).await?;
     stream.flush().await?;
-    secret.map(|_| peer).ok_or_else(|| secret_mismatch(peer.id))
+
+    if secret.is_some() { Ok(peer) } else { Err(secret_mismatch(peer.id)) }
 }
 
 /// Performs the handshake as the responder.
@@ -100,16 +114,19 @@ pub(crate) async fn respond(
 ) -> io::Result<PeerIdentity> {
     let secret = &secrets.primary;
     let ours = hello(own_id)?;
-    let (mut theirs, mut proof) = (vec![0; ours.len()], [0; 32]);
+
+    let mut theirs = vec![0; ours.len()];
     stream.read_exact(&mut theirs).await?;
     let peer = parse_hello(&theirs)?;
 
     let transcript = [&theirs[..], &ours].concat();
     stream.write_all(&ours).await?;
-    stream.write_all(&prove(secret, "answers", &transcript)).await?;
+    stream.write_all(&prove(secret, RESPONDER_LABEL, &transcript)).await?;
     stream.flush().await?;
+
+    let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
-    if !bool::from(proof.ct_eq(&prove(secret, "calls", &transcript))) {
+    if !bool::from(proof.ct_eq(&prove(secret, INITIATOR_LABEL, &transcript))) {
         return Err(secret_mismatch(peer.id));
     }
     Ok(peer)

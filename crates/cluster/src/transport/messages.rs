@@ -73,14 +73,18 @@ pub(crate) fn encode_append(
     put_log_id(&mut headers, request.prev_log_id.as_ref());
     put_log_id(&mut headers, request.leader_commit.as_ref());
     headers.put_varint(request.entries.len() as u64);
-    request.entries.iter().for_each(|entry| codec::put_entry(&mut headers, entry));
+    for entry in &request.entries {
+        codec::put_entry(&mut headers, entry);
+    }
     put_log_id(&mut headers, known_end.as_ref());
 
     let values = request.entries.iter().flat_map(codec::values);
-    let mut out =
-        Vec::with_capacity(headers.len() + 8 + values.clone().map(Bytes::len).sum::<usize>());
+    let values_len: usize = values.clone().map(Bytes::len).sum();
+    let mut out = Vec::with_capacity(headers.len() + 8 + values_len);
     out.put_bytes(&headers);
-    values.for_each(|value| out.extend_from_slice(value));
+    for value in values {
+        out.extend_from_slice(value);
+    }
     out.into()
 }
 
@@ -92,30 +96,33 @@ pub(crate) fn decode_append(
     let mut values = body.slice_ref(rest);
 
     let vote = take_required_vote(headers)?;
-    let (prev_log_id, leader_commit) = (take_log_id(headers)?, take_log_id(headers)?);
+    let prev_log_id = take_log_id(headers)?;
+    let leader_commit = take_log_id(headers)?;
+
+    // If no entry precedes them, the entries start the log.
     let first = prev_log_id.map_or(0, |id| id.index + 1);
     let count = headers.take_varint()?;
     let entries = (first..first.saturating_add(count))
-        .map(|index| EncodedEntry::take(headers, index)?.decode(&mut values));
-    Ok((
-        AppendEntriesRequest {
-            vote,
-            prev_log_id,
-            entries: entries.collect::<Result<_, _>>()?,
-            leader_commit,
-        },
-        take_log_id(headers).ok().flatten(),
-    ))
+        .map(|index| EncodedEntry::take(headers, index)?.decode(&mut values))
+        .collect::<Result<_, _>>()?;
+
+    let known_end = take_log_id(headers).ok().flatten();
+    Ok((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, known_end))
 }
 
+// The tags of the reply to an append request. The tag 1 is reserved.
+const ACCEPTED: u8 = 0;
+const CONFLICT: u8 = 2;
+const HIGHER_VOTE: u8 = 3;
+
 /// Encodes the reply to an append request. It has no log IDs, because the leader knows them from
-/// its request. The tag 1 is reserved.
+/// its request.
 pub(crate) fn encode_append_reply(reply: &AppendResult<Types>) -> Bytes {
     encoded(|out| match reply {
-        Ok(_) => out.push(0),
-        Err(AppendError::Conflict { .. }) => out.push(2),
+        Ok(_) => out.push(ACCEPTED),
+        Err(AppendError::Conflict { .. }) => out.push(CONFLICT),
         Err(AppendError::HigherVote(vote)) => {
-            out.push(3);
+            out.push(HIGHER_VOTE);
             put_vote(out, Some(vote));
         }
     })
@@ -126,9 +133,9 @@ pub(crate) fn decode_append_reply(
     request: &AppendEntriesRequest<Types>,
 ) -> Result<AppendResult<Types>, DecodeError> {
     match (body.take_u8()?, request.prev_log_id) {
-        (0, previous) => Ok(Ok(request.entries.last().map(|last| last.log_id).or(previous))),
-        (2, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
-        (3, _) => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
+        (ACCEPTED, previous) => Ok(Ok(request.entries.last().map(|last| last.log_id).or(previous))),
+        (CONFLICT, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+        (HIGHER_VOTE, _) => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -153,13 +160,15 @@ pub(crate) fn decode_vote(
     let vote = take_required_vote(&mut body)?;
     let last_log_id = take_log_id(&mut body)?;
     let is_transfer = body.take_u8()? != 0;
-    let leadership_transfer_from = own_vote.filter(|own| {
-        is_transfer
-            && own.committed
-            && vote.leader_id.term.checked_sub(1) == Some(own.leader_id.term)
-    });
-    let request = VoteRequest { vote, last_log_id, leadership_transfer_from };
-    Ok((request, take_log_id(&mut body).ok().flatten()))
+    let known_end = take_log_id(&mut body).ok().flatten();
+
+    let leadership_transfer_from = if is_transfer {
+        let preceding_term = vote.leader_id.term.checked_sub(1);
+        own_vote.filter(|own| own.committed && Some(own.leader_id.term) == preceding_term)
+    } else {
+        None
+    };
+    Ok((VoteRequest { vote, last_log_id, leadership_transfer_from }, known_end))
 }
 
 pub(crate) fn encode_vote_reply(reply: &VoteResponse<Types>) -> Bytes {
@@ -201,11 +210,21 @@ pub(crate) fn put_forward_id(out: &mut Vec<u8>, id: ForwardId) {
 }
 
 pub(crate) fn decode_forward_id(mut body: &[u8]) -> Result<ForwardId, DecodeError> {
-    let mut next = || body.take_array().map(u64::from_le_bytes);
-    Ok(ForwardId::new(next()?, next()?, next()?))
+    let term = u64::from_le_bytes(body.take_array()?);
+    let sender = u64::from_le_bytes(body.take_array()?);
+    let sequence = u64::from_le_bytes(body.take_array()?);
+    Ok(ForwardId::new(term, sender, sequence))
 }
 
+/// The size of the kind and the `ForwardId` at the end of a `TRACKED` message.
 const TRAILER_BYTES: usize = 1 + 3 * 8;
+
+/// The contents of a `TRACKED` message.
+pub(crate) struct TrackedRequest {
+    pub(crate) kind: u8,
+    pub(crate) body: Bytes,
+    pub(crate) id: ForwardId,
+}
 
 /// The kind and the ID come last, so that a large body is usually not copied.
 pub(crate) fn encode_tracked(kind: u8, body: Bytes, id: ForwardId) -> Bytes {
@@ -216,9 +235,9 @@ pub(crate) fn encode_tracked(kind: u8, body: Bytes, id: ForwardId) -> Bytes {
     out.into()
 }
 
-pub(crate) fn decode_tracked(mut body: Bytes) -> Result<(u8, Bytes, ForwardId), DecodeError> {
+pub(crate) fn decode_tracked(mut body: Bytes) -> Result<TrackedRequest, DecodeError> {
     let &[kind, ref id @ ..] = body.last_chunk::<TRAILER_BYTES>().ok_or(DecodeError::Truncated)?;
     let id = decode_forward_id(id)?;
     body.truncate(body.len() - TRAILER_BYTES);
-    Ok((kind, body, id))
+    Ok(TrackedRequest { kind, body, id })
 }

@@ -75,10 +75,8 @@ impl RaftClient {
     async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         let reply =
             self.network.peers.call(self.id, &self.url, ConnectionPurpose::Control, kind, body);
-        timeout(self.network.timeout, reply)
-            .await
-            .unwrap_or(Err(CallError::Lost))
-            .map_err(to_rpc_error)
+        let reply = timeout(self.network.timeout, reply).await.unwrap_or(Err(CallError::Lost));
+        reply.map_err(to_rpc_error)
     }
 
     async fn request_vote(
@@ -87,7 +85,8 @@ impl RaftClient {
         request: &VoteRequest<Types>,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let body = messages::encode_vote(request, self.network.log_ends.get(self.id));
-        messages::decode_vote_reply(&self.call(kind, body).await?).map_err(invalid_reply)
+        let reply = self.call(kind, body).await?;
+        messages::decode_vote_reply(&reply).map_err(invalid_reply)
     }
 }
 
@@ -101,19 +100,22 @@ impl RaftNetworkV2<Types> for RaftClient {
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let PeerNetwork { peers, log, log_ends, .. } = &self.network;
         let body = messages::encode_append(&request, log_ends.get(self.id));
-        let reply = if request.entries.is_empty()
-            || mutant::is_enabled("appends-within-a-heartbeat")
-        {
+
+        let is_heartbeat = request.entries.is_empty();
+        let reply = if is_heartbeat || mutant::is_enabled("appends-within-a-heartbeat") {
             self.call(APPEND, body).await?
         } else {
             // This call needs no timeout, because the connection closes if the peer goes silent.
             // However, Raft does not purge entries that an in-flight call may need, so the call
             // must be canceled if the leader stops retaining entries for this follower.
-            tokio::select! {
+            let discarded = log.followers().wait_until_discarded(request.prev_log_id);
+            let purpose = ConnectionPurpose::Entries;
+            let reply = tokio::select! {
                 biased;
-                () = log.followers().wait_until_discarded(request.prev_log_id) => return Err(to_rpc_error(CallError::Lost)),
-                reply = peers.call(self.id, &self.url, ConnectionPurpose::Entries, APPEND, body) => reply.map_err(to_rpc_error)?,
-            }
+                () = discarded => Err(CallError::Lost),
+                reply = peers.call(self.id, &self.url, purpose, APPEND, body) => reply,
+            };
+            reply.map_err(to_rpc_error)?
         };
 
         let reply = messages::decode_append_reply(&reply, &request).map_err(invalid_reply)?;
@@ -156,9 +158,10 @@ impl RaftNetworkV2<Types> for RaftClient {
         };
 
         tokio::select! {
-            sent = snapshots.send(vote, snapshot.meta.last_log_id, log, recipient) => {
-                sent.map(SnapshotResponse::new).map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))
-            }
+            sent = snapshots.send(vote, snapshot.meta.last_log_id, log, recipient) => match sent {
+                Ok(vote) => Ok(SnapshotResponse::new(vote)),
+                Err(error) => Err(StreamingError::Unreachable(Unreachable::new(&error))),
+            },
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }

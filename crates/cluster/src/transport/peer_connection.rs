@@ -47,6 +47,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
 pub type BoxStream = Box<dyn PeerStream>;
 
 const FRAME_HEADER_BYTES: usize = 13;
+/// The size of the read buffer and of the write buffer.
+const BUFFER_BYTES: usize = 64 << 10;
 /// This is larger than any commit group.
 const FRAME_BYTES_MAX: usize = 512 << 20;
 /// The maximum number of frames queued for sending.
@@ -159,17 +161,18 @@ impl PeerConnection {
         }
 
         let direction = if purpose.is_some() { 0 } else { REVERSE };
-        let (pending, next_call) = (Mutex::default(), AtomicU64::new(direction + 1));
         let state = Arc::new(PeerConnectionState {
             frames,
-            pending,
-            next_call,
+            pending: Mutex::default(),
+            next_call: AtomicU64::new(direction + 1),
             direction,
             offered_purpose: OnceLock::new(),
             closed: CancellationToken::new(),
         });
-        let (mut task, shared, guard) =
-            (JoinSet::new(), Arc::clone(&state), state.closed.clone().drop_guard());
+
+        let mut task = JoinSet::new();
+        let shared = Arc::clone(&state);
+        let guard = state.closed.clone().drop_guard();
         task.spawn(async move {
             let _close_on_exit = guard;
             tokio::select! {
@@ -200,14 +203,11 @@ impl PeerConnection {
     pub(crate) async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, CallError> {
         // Nothing is awaited between registering and queueing the call, so a canceled caller cannot
         // leave a pending entry for a request that was never sent.
-        let permit = self
-            .state
-            .frames
-            .reserve()
-            .await
-            .map_err(|_| CallError::NotSent("the connection is closed".into()))?;
-        let (call, (sender, reply)) =
-            (self.state.next_call.fetch_add(1, Ordering::Relaxed), oneshot::channel());
+        let Ok(permit) = self.state.frames.reserve().await else {
+            return Err(CallError::NotSent("the connection is closed".into()));
+        };
+        let call = self.state.next_call.fetch_add(1, Ordering::Relaxed);
+        let (sender, reply) = oneshot::channel();
         self.state.pending.lock().insert(call, sender);
         permit.send(PeerFrame { call, kind, body });
 
@@ -235,63 +235,100 @@ impl PeerConnectionState {
         peer: PeerIdentity,
         endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
-        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
         let mut calls = JoinSet::new();
 
         loop {
             let mut header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
-            let (length, call, kind) =
-                (header.get_u32_le() as usize, header.get_u64_le(), header.get_u8());
+            let length = header.get_u32_le() as usize;
+            let call = header.get_u64_le();
+            let kind = header.get_u8();
+
             // The cluster may have enabled collections since the handshake.
             endpoint.admit(peer)?;
             if length > FRAME_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
             }
+
+            let is_reply = call & REVERSE == self.direction;
             if kind == KEEPALIVE {
-                if let Some(purpose) = read_bytes(&mut reader, length).await?.first() {
-                    self.offered_purpose.get_or_init(|| *purpose);
-                }
-            } else if call & REVERSE == self.direction {
                 let body = read_bytes(&mut reader, length).await?;
-                // The caller may have stopped waiting.
-                let _ = self
-                    .pending
-                    .lock()
-                    .remove(&call)
-                    .map(|caller| caller.send(PeerFrame { call, kind, body }));
+                self.record_offer(&body);
+            } else if is_reply {
+                let body = read_bytes(&mut reader, length).await?;
+                self.deliver_reply(PeerFrame { call, kind, body });
             } else {
                 let handler = endpoint.handler.get().and_then(Weak::upgrade);
-                let reservation = if let Some(handler) = &handler {
-                    handler.reserve_memory(kind, length as u64).await
-                } else {
-                    None
+                let reservation = match &handler {
+                    Some(handler) => handler.reserve_memory(kind, length as u64).await,
+                    None => None,
                 };
-                let (body, frames) = (read_bytes(&mut reader, length).await?, self.frames.clone());
-                calls.spawn(async move {
-                    let _reservation = reservation;
-                    let reply = if let Some(handler) = handler {
-                        let is_long = length >= long_work::BYTES_MIN && is_forwarded(kind);
-                        long_work::run(|| is_long, handler.handle(kind, body)).await
-                    } else {
-                        Err("the node is starting".into())
-                    };
-                    let (kind, body) =
-                        reply.map_or_else(|reason| (FAILED, reason.into()), |body| (kind, body));
-                    // The connection may have closed.
-                    let _ = frames.send(PeerFrame { call, kind, body }).await;
-                });
-                while calls.try_join_next().is_some() {}
+                let body = read_bytes(&mut reader, length).await?;
+                self.spawn_handler(
+                    &mut calls,
+                    handler,
+                    reservation,
+                    PeerFrame { call, kind, body },
+                );
             }
         }
+    }
+
+    /// Records the purpose that the body of a keepalive offers. Ordinary keepalives are empty.
+    fn record_offer(&self, body: &[u8]) {
+        if let Some(purpose) = body.first() {
+            self.offered_purpose.get_or_init(|| *purpose);
+        }
+    }
+
+    fn deliver_reply(&self, reply: PeerFrame) {
+        if let Some(caller) = self.pending.lock().remove(&reply.call) {
+            // The caller may have stopped waiting.
+            let _ = caller.send(reply);
+        }
+    }
+
+    /// Adds a task to `calls` that handles a request and queues its reply. The task holds
+    /// `reservation` until then.
+    fn spawn_handler(
+        &self,
+        calls: &mut JoinSet<()>,
+        handler: Option<Arc<dyn PeerRequestHandler>>,
+        reservation: Option<Reservation>,
+        PeerFrame { call, kind, body }: PeerFrame,
+    ) {
+        let frames = self.frames.clone();
+        calls.spawn(async move {
+            let _reservation = reservation;
+            let result = if let Some(handler) = handler {
+                let is_long = body.len() >= long_work::BYTES_MIN && is_forwarded(kind);
+                long_work::run(|| is_long, handler.handle(kind, body)).await
+            } else {
+                Err("the node is starting".into())
+            };
+
+            let reply = match result {
+                Ok(body) => PeerFrame { call, kind, body },
+                Err(reason) => PeerFrame { call, kind: FAILED, body: reason.into() },
+            };
+            // The connection may have closed.
+            let _ = frames.send(reply).await;
+        });
+
+        // A finished task stays in the set until it is joined.
+        while calls.try_join_next().is_some() {}
     }
 }
 
 /// Reads `length` bytes into a dedicated allocation. The Raft log caches slices of a body, and
 /// a slice of a shared buffer would keep that whole buffer in memory.
 async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
-    let (mut reader, mut bytes) = (reader.take(length as u64), Vec::with_capacity(length));
+    let mut reader = reader.take(length as u64);
+    let mut bytes = Vec::with_capacity(length);
+
     while bytes.len() < length {
-        if timeout(READ_TIMEOUT, reader.read_buf(&mut bytes)).await?? == 0 {
+        let read = timeout(READ_TIMEOUT, reader.read_buf(&mut bytes)).await??;
+        if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
@@ -302,20 +339,20 @@ async fn send(
     writer: WriteHalf<BoxStream>,
     mut queue: mpsc::Receiver<PeerFrame>,
 ) -> io::Result<()> {
-    let mut writer = BufWriter::with_capacity(64 << 10, writer);
+    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     loop {
         if queue.is_empty() {
             writer.flush().await?;
         }
-        let keepalive = Some(PeerFrame { call: 0, kind: KEEPALIVE, body: Bytes::new() });
-        let Some(PeerFrame { call, kind, body }) =
-            timeout(KEEPALIVE_INTERVAL, queue.recv()).await.unwrap_or(keepalive)
-        else {
-            return Ok(());
+
+        let PeerFrame { call, kind, body } = match timeout(KEEPALIVE_INTERVAL, queue.recv()).await {
+            Ok(Some(frame)) => frame,
+            Ok(None) => return Ok(()),
+            Err(_) => PeerFrame { call: 0, kind: KEEPALIVE, body: Bytes::new() },
         };
-        writer
-            .write_all(&u32::try_from(body.len()).map_err(io::Error::other)?.to_le_bytes())
-            .await?;
+
+        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+        writer.write_all(&length.to_le_bytes()).await?;
         writer.write_all(&call.to_le_bytes()).await?;
         writer.write_all(&[kind]).await?;
         writer.write_all(&body).await?;

@@ -75,16 +75,15 @@ impl Peers {
         connect_timeout: Duration,
         has_collections: Arc<AtomicBool>,
     ) -> Self {
-        let (outbound, known, last_warning) = Default::default();
         Self {
             id,
             secrets,
             connect,
             connect_timeout,
             endpoint: Arc::new(PeerEndpoint { has_collections, ..PeerEndpoint::default() }),
-            outbound,
-            known,
-            last_warning,
+            outbound: Mutex::default(),
+            known: Mutex::default(),
+            last_warning: Mutex::default(),
         }
     }
 
@@ -103,9 +102,8 @@ impl Peers {
 
     /// Returns the status of whichever node is at `url`.
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeStatus, String> {
-        fetch_status(self.dial(url, ConnectionPurpose::Control).await)
-            .await
-            .map_err(|error| format!("{url}: {error}"))
+        let connection = self.dial(url, ConnectionPurpose::Control).await;
+        fetch_status(connection).await.map_err(|error| format!("{url}: {error}"))
     }
 
     /// Returns the status of a member.
@@ -143,8 +141,9 @@ impl Peers {
         let mut known = self.known.lock();
         let peer = known.entry(id).or_default();
         peer.address = Some(address.to_owned());
-        peer.dial_error = dial_error.map(|error| {
-            if let CallError::NotSent(cause) = error { cause } else { error.to_string() }
+        peer.dial_error = dial_error.map(|error| match error {
+            CallError::NotSent(cause) => cause,
+            other => other.to_string(),
         });
     }
 
@@ -156,48 +155,43 @@ impl Peers {
     /// Opens a connection for each purpose to a member that cannot dial this node.
     pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
         let url = self.address(id, url);
-        join_all(
-            [ConnectionPurpose::Entries, ConnectionPurpose::Bulk, ConnectionPurpose::Writes]
-                .map(|purpose| self.dial(&url, purpose)),
-        )
-        .await;
+        let purposes =
+            [ConnectionPurpose::Entries, ConnectionPurpose::Bulk, ConnectionPurpose::Writes];
+        join_all(purposes.map(|purpose| self.dial(&url, purpose))).await;
     }
 
     /// Serves an inbound connection until it closes.
     pub(crate) async fn accept(self: Arc<Self>, mut stream: BoxStream) {
-        let handshake_result = timeout(
-            self.connect_timeout * 2,
-            handshake::respond(&mut stream, self.id, &self.secrets),
-        )
-        .await;
-        let peer = handshake_result.unwrap_or_else(|elapsed| Err(elapsed.into()));
-        match peer.and_then(|peer| self.endpoint.admit(peer)) {
-            Ok(peer) => {
-                let id = peer.id;
-                let connection =
-                    Arc::new(PeerConnection::start(stream, peer, None, Arc::clone(&self.endpoint)));
-                self.known.lock().entry(id).or_default().inbound.push(Arc::clone(&connection));
-                connection.closed().await;
-                self.known
-                    .lock()
-                    .entry(id)
-                    .or_default()
-                    .inbound
-                    .retain(|connection| !connection.is_closed());
-            }
-            // The peer abandoned the handshake and logs the reason on its side.
-            Err(error) if error.kind() != io::ErrorKind::PermissionDenied => {}
-            // The peer keeps retrying, so the warning is rate-limited.
-            Err(error)
-                if self
-                    .last_warning
-                    .lock()
-                    .is_none_or(|last| last.elapsed() > WARNING_INTERVAL) =>
-            {
-                *self.last_warning.lock() = Some(Instant::now());
-                tracing::warn!(%error, "rejected a connection from another node");
-            }
-            Err(_) => {}
+        let handshake = handshake::respond(&mut stream, self.id, &self.secrets);
+        let peer = timeout(self.connect_timeout * 2, handshake)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let peer = match peer.and_then(|peer| self.endpoint.admit(peer)) {
+            Ok(peer) => peer,
+            Err(error) => return self.warn_if_rejected(&error),
+        };
+
+        let connection =
+            Arc::new(PeerConnection::start(stream, peer, None, Arc::clone(&self.endpoint)));
+        self.known.lock().entry(peer.id).or_default().inbound.push(Arc::clone(&connection));
+
+        connection.closed().await;
+        let mut known = self.known.lock();
+        known.entry(peer.id).or_default().inbound.retain(|connection| !connection.is_closed());
+    }
+
+    /// Logs the error of an inbound connection if this node has rejected the peer.
+    fn warn_if_rejected(&self, error: &io::Error) {
+        // After any other error, the peer abandoned the handshake and logs the reason on its side.
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return;
+        }
+
+        // The peer keeps retrying, so the warning is rate-limited.
+        let is_due = self.last_warning.lock().is_none_or(|last| last.elapsed() > WARNING_INTERVAL);
+        if is_due {
+            *self.last_warning.lock() = Some(Instant::now());
+            tracing::warn!(%error, "rejected a connection from another node");
         }
     }
 
@@ -212,24 +206,35 @@ impl Peers {
         purpose: ConnectionPurpose,
     ) -> Result<Arc<PeerConnection>, CallError> {
         let url = self.address(id, url);
-        let inbound =
-            || self.inbound(id, purpose).or_else(|| self.inbound(id, ConnectionPurpose::Control));
-        match self
-            .open_outbound(&url, purpose)
-            .filter(|connection| connection.peer.id == id)
-            .or_else(|| self.dial_error(id).and_then(|_| inbound()))
+        if let Some(connection) = self.open_outbound(&url, purpose)
+            && connection.peer.id == id
         {
-            Some(connection) => Ok(connection),
-            None => self.dial_node(id, &url, purpose).await.or_else(|error| inbound().ok_or(error)),
+            return Ok(connection);
         }
+
+        if self.dial_error(id).is_some()
+            && let Some(connection) = self.inbound_or_control(id, purpose)
+        {
+            return Ok(connection);
+        }
+
+        let dialed = self.dial_node(id, &url, purpose).await;
+        dialed.or_else(|error| self.inbound_or_control(id, purpose).ok_or(error))
     }
 
+    /// Returns the outbound connection to `url`, unless it is closed or is being dialed.
     fn open_outbound(&self, url: &str, purpose: ConnectionPurpose) -> Option<Arc<PeerConnection>> {
-        self.slot(url, purpose)
-            .try_lock()
-            .ok()?
-            .clone()
-            .filter(|connection| !connection.is_closed())
+        let slot = self.slot(url, purpose);
+        let connection = slot.try_lock().ok()?;
+        connection.clone().filter(|connection| !connection.is_closed())
+    }
+
+    fn inbound_or_control(
+        &self,
+        id: u64,
+        purpose: ConnectionPurpose,
+    ) -> Option<Arc<PeerConnection>> {
+        self.inbound(id, purpose).or_else(|| self.inbound(id, ConnectionPurpose::Control))
     }
 
     fn inbound(&self, id: u64, purpose: ConnectionPurpose) -> Option<Arc<PeerConnection>> {

@@ -7,21 +7,25 @@ use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
 use kvstore_storage::{Reservation, long_work};
 use kvstore_types::{DecodeError, encoding::Writer as _};
-use tokio::time::Instant;
+use openraft::raft::AppendEntriesRequest;
+use tokio::{task::block_in_place, time::Instant};
 
 use super::{
     batch_codec::{decode_batch, decode_restore, encode_write_reply},
     messages::{
         self, APPEND, CHANGE_MEMBERS, FORWARD, HAS_ENTRY, NODE_STATUS, PRE_VOTE, READ_INDEX,
         REQUEST_LEADERSHIP_TRANSFER, RESTORE, REVOKE, SNAPSHOT_CHUNK, SNAPSHOT_END, SNAPSHOT_OFFER,
-        TIMED_WRITE, TRACKED, TRANSFER_LEADER, VOTE, WRITE,
+        TIMED_WRITE, TRACKED, TRANSFER_LEADER, TrackedRequest, VOTE, WRITE,
     },
     peer_connection::PeerRequestHandler,
 };
 use crate::{
     member::LocalMember,
     membership::changes::decode_change,
-    raft::codec::{encoded, put_vote},
+    raft::{
+        codec::{encoded, put_vote},
+        raft_types::{LogId, Types},
+    },
 };
 
 /// How long a forwarded write waits for a memory reservation. After that it is accepted without
@@ -33,7 +37,8 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
         let (kind, body, id) = if kind == TRACKED {
-            let (kind, body, id) = messages::decode_tracked(body).map_err(malformed_request)?;
+            let TrackedRequest { kind, body, id } =
+                messages::decode_tracked(body).map_err(malformed_request)?;
             (kind, body, Some(id))
         } else {
             (kind, body, None)
@@ -46,24 +51,21 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             RESTORE => {
-                let answer = self
-                    .restore_locally(Arc::new(decode_restore(&body).map_err(malformed_request)?))
-                    .await;
+                let batch = decode_restore(&body).map_err(malformed_request)?;
+                let answer = self.restore_locally(Arc::new(batch)).await;
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             FORWARD.. => Ok(self.handle_forwarded_request(kind, body, id).await),
-            REVOKE => Ok(self
-                .revoke(messages::decode_forward_id(&body).map_err(malformed_request)?)
-                .await
-                .map_or_else(Bytes::new, |applied| encoded(|out| out.put_varint(applied)))),
-            READ_INDEX => Ok(self
-                .read_index()
-                .await
-                .map_or_else(Bytes::new, |committed| encoded(|out| out.put_varint(committed)))),
-            CHANGE_MEMBERS | REQUEST_LEADERSHIP_TRANSFER => self
-                .change_members_as_leader(&decode_change(&body).map_err(malformed_request)?)
-                .await
-                .map(|()| Bytes::new()),
+            REVOKE => {
+                let last = messages::decode_forward_id(&body).map_err(malformed_request)?;
+                Ok(encode_entry_count(self.revoke(last).await))
+            }
+            READ_INDEX => Ok(encode_entry_count(self.read_index().await)),
+            CHANGE_MEMBERS | REQUEST_LEADERSHIP_TRANSFER => {
+                let change = decode_change(&body).map_err(malformed_request)?;
+                self.change_members_as_leader(&change).await?;
+                Ok(Bytes::new())
+            }
             HAS_ENTRY => self.handle_entry_check(&body).await.map_err(malformed_request),
             NODE_STATUS => Ok(self.node_status().encode()),
             _ if self.exclusion.has_diverged() => {
@@ -92,50 +94,30 @@ impl<E: Replica> LocalMember<E> {
         let inbox = &self.snapshots.inbox;
         match kind {
             APPEND => {
-                // Raft must not wait for a turn of long work, which clients can use up.
-                let decode = || messages::decode_append(&body).map_err(malformed_request);
-                let is_long = body.len() >= long_work::BYTES_MIN;
-                let (request, known_end) =
-                    if is_long { tokio::task::block_in_place(decode)? } else { decode()? };
+                let (request, known_end) = decode_append(&body).map_err(malformed_request)?;
+
                 self.check_log_end(known_end)?;
                 self.check_leader(request.vote).await?;
                 self.check_entries(&request)?;
-                Ok(messages::encode_append_reply(&self.receiver.append(request).await?))
+
+                let reply = self.receiver.append(request).await?;
+                Ok(messages::encode_append_reply(&reply))
             }
-            VOTE | PRE_VOTE => {
-                let (request, known_end) = messages::decode_vote(&body, self.log.raft_log.vote())
-                    .map_err(malformed_request)?;
-                // Skip the rollback check for a pre-vote while this node is serving. After a fork
-                // (see `divergence.rs`), a node with the old history may return and send a log end
-                // that this node never reached. The check would then raise the divergence alarm
-                // here and stop a working node. Instead, the returning node raises the alarm on
-                // itself.
-                if kind == VOTE || !self.is_ready() {
-                    self.check_log_end(known_end)?;
-                }
-                self.check_candidate(&request)?;
-                let reply = if kind == VOTE {
-                    self.raft.vote(request).await
-                } else {
-                    self.raft.pre_vote(request).await
-                };
-                Ok(messages::encode_vote_reply(&reply.map_err(error_text)?))
-            }
+            VOTE | PRE_VOTE => self.handle_vote(kind, &body).await,
             TRANSFER_LEADER => {
                 let request = messages::decode_transfer(&body).map_err(malformed_request)?;
-                self.raft
-                    .handle_transfer_leader(request)
-                    .await
-                    .map_err(error_text)?
-                    .map(|()| Bytes::new())
-                    .map_err(error_text)
+                let reply = self.raft.handle_transfer_leader(request).await.map_err(error_text)?;
+                reply.map_err(error_text)?;
+                Ok(Bytes::new())
             }
-            SNAPSHOT_OFFER => tokio::task::block_in_place(|| inbox.handle_offer(&body))
-                .map(|()| Bytes::new())
-                .map_err(error_text),
-            SNAPSHOT_CHUNK => tokio::task::block_in_place(|| inbox.write_chunk(&body))
-                .map(|()| Bytes::new())
-                .map_err(error_text),
+            SNAPSHOT_OFFER => {
+                block_in_place(|| inbox.handle_offer(&body)).map_err(error_text)?;
+                Ok(Bytes::new())
+            }
+            SNAPSHOT_CHUNK => {
+                block_in_place(|| inbox.write_chunk(&body)).map_err(error_text)?;
+                Ok(Bytes::new())
+            }
             SNAPSHOT_END => {
                 let (vote, snapshot) = self.snapshots.finish(&body).await.map_err(error_text)?;
                 self.check_leader(vote).await?;
@@ -144,6 +126,49 @@ impl<E: Replica> LocalMember<E> {
             }
             other => Err(format!("this version does not support requests of type {other}")),
         }
+    }
+
+    /// Handles a request of the kind `VOTE` or `PRE_VOTE`.
+    async fn handle_vote(&self, kind: u8, body: &[u8]) -> Result<Bytes, String> {
+        let own_vote = self.log.raft_log.vote();
+        let (request, known_end) =
+            messages::decode_vote(body, own_vote).map_err(malformed_request)?;
+
+        // Skip the rollback check for a pre-vote while this node is serving. After a fork (see
+        // `divergence.rs`), a node with the old history may return and send a log end that this
+        // node never reached. The check would then raise the divergence alarm here and stop a
+        // working node. Instead, the returning node raises the alarm on itself.
+        if kind == VOTE || !self.is_ready() {
+            self.check_log_end(known_end)?;
+        }
+        self.check_candidate(&request)?;
+
+        let reply = if kind == VOTE {
+            self.raft.vote(request).await
+        } else {
+            self.raft.pre_vote(request).await
+        };
+        Ok(messages::encode_vote_reply(&reply.map_err(error_text)?))
+    }
+}
+
+/// Decodes an append request, without blocking other tasks if the request is large.
+fn decode_append(
+    body: &Bytes,
+) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
+    if body.len() >= long_work::BYTES_MIN {
+        // Raft must not wait for a turn of long work, which clients can use up.
+        block_in_place(|| messages::decode_append(body))
+    } else {
+        messages::decode_append(body)
+    }
+}
+
+/// Encodes a reply that is either a number of entries or empty.
+fn encode_entry_count(count: Option<u64>) -> Bytes {
+    match count {
+        Some(count) => encoded(|out| out.put_varint(count)),
+        None => Bytes::new(),
     }
 }
 

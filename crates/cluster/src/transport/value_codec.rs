@@ -65,9 +65,9 @@ impl<'a> BodyReader<'a> {
 }
 
 pub(crate) fn put_value(out: &mut Vec<u8>, value: &Value) {
-    let (bytes, media_type) = (&value.bytes, &value.media_type);
-    out.put_bytes(media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
-    out.put_bytes(bytes);
+    // An empty name means that the value has no media type.
+    out.put_bytes(value.media_type.as_ref().map_or("", MediaType::as_str).as_bytes());
+    out.put_bytes(&value.bytes);
 }
 
 pub(crate) fn put_optional_header(out: &mut Vec<u8>, header: Option<&Header>) {
@@ -83,8 +83,10 @@ pub(crate) fn take_optional_header(body: &mut BodyReader<'_>) -> DecodeResult<Op
 
 /// Reads an optional TTL. Zero means no TTL.
 pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> DecodeResult<Option<Ttl>> {
-    let ttl = Some(body.varint()?).filter(|ttl| *ttl > 0).map(Ttl::from_code).transpose();
-    ttl.map_err(|_| DecodeError::OutOfRange)
+    match body.varint()? {
+        0 => Ok(None),
+        code => Ttl::from_code(code).map(Some).map_err(|_| DecodeError::OutOfRange),
+    }
 }
 
 pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max }: &Patch) {
@@ -151,7 +153,9 @@ pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: PatchError) {
 }
 
 pub(crate) fn take_patch_conflict(body: &mut BodyReader<'_>) -> DecodeResult<PatchError> {
-    let (tag, bytes) = (body.tag()?, body.size()?);
+    let tag = body.tag()?;
+    let bytes = body.size()?;
+
     Ok(match tag {
         0 => PatchError::Absent,
         1 => PatchError::NotJson,

@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use crate::{member::LocalMember, transport::batch_codec::WriteReply};
 
-/// A write waits this much longer for a quorum than in the queue. If it is still queued, it therefore
-/// times out there first, and its client learns that it was not applied.
+/// A write waits this much longer for a quorum than in the queue. If it is still queued, it
+/// therefore times out there first, and its client learns that it was not applied.
 const QUORUM_WAIT_MARGIN: Duration = Duration::from_millis(50);
 const UNCONFIRMED: &str = "the write was proposed but not confirmed";
 
@@ -31,7 +31,11 @@ impl<E: Replica> LocalMember<E> {
     /// Rejects the sender's requests up to `last` from now on. Returns a number of entries that
     /// contain all of their receipts, or `None` if this node is not the leader of their term.
     pub(crate) async fn revoke(&self, last: ForwardId) -> Option<u64> {
-        let writer = self.local_writer().filter(|_| self.log.leader_term() == last.term)?;
+        let writer = self.local_writer()?;
+        if self.log.leader_term() != last.term {
+            return None;
+        }
+
         self.log.revoke(last);
 
         // The committer may still be working on a group that it evaluated before the revocation.
@@ -46,6 +50,7 @@ impl<E: Replica> LocalMember<E> {
             .await
     }
 
+    /// Runs `write` with this node's writer, and stops waiting for it if the quorum is lost.
     async fn with_writer<T, F>(
         &self,
         class: SpaceClass,
@@ -60,16 +65,7 @@ impl<E: Replica> LocalMember<E> {
         {
             return WriteReply::Done(Err(shortage.into()));
         }
-        // If a writer rejects a write because it is stopping, the write was not applied and can be
-        // sent to the next leader.
-        let is_stopping = |reason| {
-            matches!(
-                reason,
-                RejectionReason::NoLeader
-                    | RejectionReason::StoreFailed
-                    | RejectionReason::ShuttingDown
-            )
-        };
+
         let quorum_lost = async {
             sleep(self.engine.time_limits().queue_wait + QUORUM_WAIT_MARGIN).await;
             self.quorum_lost().await;
@@ -107,4 +103,13 @@ impl<E: Replica> LocalMember<E> {
             _ => error,
         }
     }
+}
+
+/// Returns whether a writer gives this reason because it is stopping. The write was then not
+/// applied and can be sent to the next leader.
+const fn is_stopping(reason: RejectionReason) -> bool {
+    matches!(
+        reason,
+        RejectionReason::NoLeader | RejectionReason::StoreFailed | RejectionReason::ShuttingDown
+    )
 }

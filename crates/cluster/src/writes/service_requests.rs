@@ -41,8 +41,8 @@ const HANDLED: u8 = 1;
 /// The service tier dropped the request or did not respond in time, so the outcome is unknown.
 const UNANSWERED: u8 = 2;
 
-/// How long the leader waits for its service tier to respond. A transaction may wait for 10 seconds,
-/// run for 5 seconds, and then wait for 5 seconds in the committer's queue.
+/// How long the leader waits for its service tier to respond. A transaction may wait for 10
+/// seconds, run for 5 seconds, and then wait for 5 seconds in the committer's queue.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(25_000 + COMMIT_WAIT_MS_MAX);
 
 impl SubmissionResult for Option<Bytes> {
@@ -81,10 +81,11 @@ impl<E: Replica> LocalMember<E> {
             is_idempotent: false,
             is_abandoned,
         };
-        let local = || async {
+
+        let result = self.submit(request, || async {
             if self.is_leader() { WriteReply::Done(Ok(None)) } else { WriteReply::NotLeader }
-        };
-        match self.submit(request, local).await {
+        });
+        match result.await {
             Err(error) if matches!(error.rejection_reason(), Some(LeaderOutdated | MemoryFull)) => {
                 Ok(None)
             }
@@ -111,12 +112,15 @@ impl<E: Replica> LocalMember<E> {
             );
             calls.push(timeout(self.timing.connect(), call));
         }
+
+        // Calls that timed out or failed are left out.
         let replies = join_all(calls).await.into_iter().flatten().flatten();
-        let response = |reply| match SubmissionResult::from_reply(&reply) {
-            Ok((WriteReply::Done(Ok(Some(response))), _)) => Some(self.charge(response)),
-            _ => None,
-        };
-        replies.filter_map(response).collect()
+        replies
+            .filter_map(|reply| match SubmissionResult::from_reply(&reply) {
+                Ok((WriteReply::Done(Ok(Some(response))), _)) => Some(self.charge(response)),
+                _ => None,
+            })
+            .collect()
     }
 
     /// See [`kvstore_storage::ClusterNode::forwarded_requests`].
@@ -137,25 +141,38 @@ impl<E: Replica> LocalMember<E> {
         body: Bytes,
         id: Option<ForwardId>,
     ) -> Bytes {
-        let is_leader = || {
-            self.local_writer().is_some() && id.is_none_or(|id| id.term == self.log.leader_term())
-        };
-        let declined = || Bytes::from(vec![DECLINED, (!is_leader()).into()]);
         let (request, response) = ForwardedRequest::new(body, id);
-        let is_queued = (kind == BROADCAST || is_leader())
-            && (self.forward_queues.lock().get(&kind))
-                .is_some_and(|queue| queue.try_send(request).is_ok());
-        if !is_queued {
-            return declined();
+        if kind != BROADCAST && !self.is_leader_for(id) {
+            return self.declined_reply(id);
         }
+
+        let is_queued = self
+            .forward_queues
+            .lock()
+            .get(&kind)
+            .is_some_and(|queue| queue.try_send(request).is_ok());
+        if !is_queued {
+            return self.declined_reply(id);
+        }
+
         match timeout(RESPONSE_WAIT_MAX, response).await {
             Ok(Ok(Some(response))) => {
                 let applied = self.engine.applied().number.to_le_bytes();
                 self.charge([&[HANDLED][..], &applied, &response].concat().into())
             }
-            Ok(Ok(None)) => declined(),
+            Ok(Ok(None)) => self.declined_reply(id),
             Ok(Err(_)) | Err(_) => Bytes::from_static(&[UNANSWERED]),
         }
+    }
+
+    /// Returns whether this node serves as the leader, in the request's term if it has an ID.
+    fn is_leader_for(&self, id: Option<ForwardId>) -> bool {
+        self.local_writer().is_some() && id.is_none_or(|id| id.term == self.log.leader_term())
+    }
+
+    fn declined_reply(&self, id: Option<ForwardId>) -> Bytes {
+        let is_not_leader = !self.is_leader_for(id);
+        Bytes::from(vec![DECLINED, is_not_leader.into()])
     }
 
     /// Counts a response against the memory budget if it fits. The response is delivered in

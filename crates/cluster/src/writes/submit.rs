@@ -3,7 +3,7 @@
 //! provides the outcome (`receipts.rs`).
 
 use std::{
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -18,7 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     member::LocalMember,
-    raft::{codec::encoded, leader::KnownLeader, receipts::LoggedOutcome, timing::RETRY_PAUSE},
+    raft::{
+        codec::encoded,
+        leader::KnownLeader,
+        receipts::{LoggedOutcome, PendingReceipt},
+        timing::RETRY_PAUSE,
+    },
     transport::{
         batch_codec::{WireOutcome, WriteReply, decode_write_reply, encode_batch, encode_restore},
         messages::{
@@ -45,6 +50,25 @@ pub(super) struct Submission<'a> {
     pub(super) is_abandoned: &'a (dyn Fn() -> bool + Sync),
 }
 
+impl Submission<'_> {
+    /// Returns the kind of connection for the request. The leader reads nothing more from a
+    /// connection while a request waits for memory.
+    const fn purpose(&self) -> ConnectionPurpose {
+        if self.bytes < BULK_REQUEST_BYTES_MIN {
+            ConnectionPurpose::Writes
+        } else {
+            ConnectionPurpose::Bulk
+        }
+    }
+
+    /// Returns whether `leader` can log a receipt for the request.
+    fn supports_receipt(&self, leader: &PeerConnection) -> bool {
+        self.kind != RESTORE
+            && leader.peer.version >= RECEIPTS_VERSION
+            && !mutant::is_enabled("retries-blindly")
+    }
+}
+
 /// The result of a submission.
 pub(super) trait SubmissionResult: Sized {
     /// Decodes the leader's reply, and the number of entries that the leader had applied.
@@ -60,6 +84,14 @@ impl<T: WireOutcome> SubmissionResult for T {
     fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
         Self::decode(&mut BodyReader::new(&response))
     }
+}
+
+/// Another node that is the leader of `term`.
+#[derive(Clone, Copy)]
+struct RemoteLeader<'a> {
+    id: u64,
+    url: &'a str,
+    term: u64,
 }
 
 impl<E: Replica> LocalMember<E> {
@@ -112,7 +144,8 @@ impl<E: Replica> LocalMember<E> {
 
         let leader = self.leader.borrow().clone();
         if let KnownLeader::Remote { id, url, term } = leader {
-            let _ = timeout(self.timing.request(), self.revoke_requests((id, &url, term))).await;
+            let leader = RemoteLeader { id, url: &url, term };
+            let _ = timeout(self.timing.request(), self.revoke_requests(leader)).await;
         }
     }
 
@@ -123,27 +156,30 @@ impl<E: Replica> LocalMember<E> {
         request: Submission<'_>,
         local: impl Fn() -> F,
     ) -> Result<T, StoreError> {
-        let (started, mut first_failure, mut uncertain) = (Instant::now(), None, None);
+        let started = Instant::now();
+        let mut first_failure = None;
+        // The error of the last attempt that may have been applied. It takes precedence over the
+        // errors that follow, which would tell the client that the request was not applied.
+        let mut uncertain = None;
+
         loop {
-            if let Some(reason) = self.unavailable_reason() {
+            if let Some(reason) = self.write_rejection_reason() {
                 return Err(uncertain.unwrap_or_else(|| reason.into()));
-            }
-            if self.rejects_writes.load(Ordering::Relaxed) {
-                return Err(uncertain.unwrap_or_else(|| RejectionReason::ShuttingDown.into()));
             }
 
             let leader = self.leader.borrow().clone();
             let reply = match leader {
                 KnownLeader::Remote { id, url, term } => {
-                    self.forward((id, &url, term), &request).await
+                    self.forward(RemoteLeader { id, url: &url, term }, &request).await
                 }
                 _ => local().await,
             };
 
             match reply {
                 WriteReply::Done(Err(error @ StoreError::Unknown(_))) if request.is_idempotent => {
+                    uncertain = Some(error);
                     // The attempt has already waited for its outcome.
-                    (uncertain, first_failure) = (Some(error), Some(started));
+                    first_failure = Some(started);
                 }
                 // Even if the retry was not applied, the first attempt may have been.
                 WriteReply::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
@@ -152,18 +188,25 @@ impl<E: Replica> LocalMember<E> {
             }
 
             sleep(RETRY_PAUSE).await;
-            if self.is_overdue(*first_failure.get_or_insert_with(Instant::now))
-                || (request.is_abandoned)()
-            {
+            let waiting_since = *first_failure.get_or_insert_with(Instant::now);
+            if self.is_overdue(waiting_since) || (request.is_abandoned)() {
                 return Err(uncertain.unwrap_or_else(|| self.leader_timeout_error()));
             }
         }
     }
 
+    /// Returns the reason why this node must not send or repeat a write, if there is one.
+    fn write_rejection_reason(&self) -> Option<RejectionReason> {
+        if let Some(reason) = self.unavailable_reason() {
+            return Some(reason);
+        }
+        self.rejects_writes.load(Ordering::Relaxed).then_some(RejectionReason::ShuttingDown)
+    }
+
     /// Makes one attempt, and waits until the leader or the log reveals its outcome.
     async fn forward<T: SubmissionResult>(
         &self,
-        leader @ (id, url, term): (u64, &str, u64),
+        leader: RemoteLeader<'_>,
         request: &Submission<'_>,
     ) -> WriteReply<T> {
         // The largest writes already hold most of the budget, including memory for a second copy.
@@ -171,54 +214,59 @@ impl<E: Replica> LocalMember<E> {
         let Some(_reservation) = self.budget.reserve(bytes) else {
             return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
         };
-        // The leader reads nothing more from a connection while a request waits for memory.
-        let purpose = if request.bytes < BULK_REQUEST_BYTES_MIN {
-            ConnectionPurpose::Writes
-        } else {
-            ConnectionPurpose::Bulk
-        };
-        let Ok(connection) = self.peers.route(id, url, purpose).await else {
+
+        let Ok(connection) = self.peers.route(leader.id, leader.url, request.purpose()).await
+        else {
             return WriteReply::NotLeader;
         };
-        let (kind, body) = (request.kind, (request.encode)());
-        if kind == RESTORE
-            || connection.peer.version < RECEIPTS_VERSION
-            || mutant::is_enabled("retries-blindly")
-        {
-            return self.call(&connection, url, kind, body).await;
+
+        let body = (request.encode)();
+        if !request.supports_receipt(&connection) {
+            return self.call(&connection, leader.url, request.kind, body).await;
         }
-        let Some(mut receipt) = self.state.receipts().register(term) else {
+
+        let Some(mut receipt) = self.state.receipts().register(leader.term) else {
             return WriteReply::NotLeader;
         };
-        let body = encode_tracked(kind, body, receipt.id);
-        let mut reply = pin!(self.call(&connection, url, TRACKED, body));
-        let logged = tokio::select! {
+
+        let body = encode_tracked(request.kind, body, receipt.id);
+        let reply = pin!(self.call(&connection, leader.url, TRACKED, body));
+        self.wait_for_outcome(leader, &mut receipt, reply).await
+    }
+
+    /// Waits for the log and for the leader's reply, and returns the first outcome that is known.
+    /// If one of the two does not know the outcome, this waits for the other.
+    async fn wait_for_outcome<T: SubmissionResult>(
+        &self,
+        leader: RemoteLeader<'_>,
+        receipt: &mut PendingReceipt<'_>,
+        mut reply: Pin<&mut impl Future<Output = WriteReply<T>>>,
+    ) -> WriteReply<T> {
+        tokio::select! {
             biased;
-            logged = receipt.outcome() => match logged {
-                LoggedOutcome::Unknown(_) => match reply.await {
-                    WriteReply::Done(Err(StoreError::Unknown(_))) => logged,
-                    reply => return reply,
-                },
-                _ => logged,
-            },
-            reply = &mut reply => match reply {
-                WriteReply::Done(Err(StoreError::Unknown(_))) => tokio::select! {
-                    biased;
-                    logged = receipt.outcome() => logged,
-                    () = Box::pin(self.keep_revoking(leader)) => return reply,
-                },
-                reply => return reply,
-            },
-        };
-        match logged {
-            LoggedOutcome::Applied(response) => {
-                WriteReply::Done(T::from_receipt(response).map_err(unknown))
+            logged = receipt.outcome() => {
+                if matches!(logged, LoggedOutcome::Unknown(_)) {
+                    let reply = reply.await;
+                    if !reply.is_outcome_unknown() {
+                        return reply;
+                    }
+                }
+                reply_from_log(logged)
             }
-            LoggedOutcome::Discarded => WriteReply::NotLeader,
-            LoggedOutcome::Unknown(cause) => WriteReply::Done(Err(unknown(cause))),
+            reply = &mut reply => {
+                if !reply.is_outcome_unknown() {
+                    return reply;
+                }
+                tokio::select! {
+                    biased;
+                    logged = receipt.outcome() => reply_from_log(logged),
+                    () = Box::pin(self.keep_revoking(leader)) => reply,
+                }
+            }
         }
     }
 
+    /// Sends a request to the leader once, and converts every failure into a reply.
     async fn call<T: SubmissionResult>(
         &self,
         leader: &PeerConnection,
@@ -248,7 +296,7 @@ impl<E: Replica> LocalMember<E> {
 
     /// Asks the leader to revoke this node's requests, until the wait is overdue. If only the
     /// connection has failed, no later term will prove that they were not applied.
-    async fn keep_revoking(&self, leader: (u64, &str, u64)) {
+    async fn keep_revoking(&self, leader: RemoteLeader<'_>) {
         let revoke = async {
             // One revocation covers all requests that are waiting.
             let _turn = self.revoking.lock().await;
@@ -265,12 +313,14 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Asks the leader once. If it agrees, each request that was sent so far has a known outcome.
-    async fn revoke_requests(&self, (id, url, term): (u64, &str, u64)) {
+    async fn revoke_requests(&self, RemoteLeader { id, url, term }: RemoteLeader<'_>) {
         let last = self.state.receipts().last_id(term);
         let body = encoded(|out| put_forward_id(out, last));
         let reply = self.peers.call(id, url, ConnectionPurpose::Control, REVOKE, body).await;
 
-        if let Ok(count) = (&mut &reply.unwrap_or_default()[..]).take_varint() {
+        // A failed call is treated like the empty reply of a leader whose term has ended.
+        let reply = reply.unwrap_or_default();
+        if let Ok(count) = (&mut &reply[..]).take_varint() {
             self.wait_until_applied(count).await;
             self.state.receipts().revoked(last);
         }
@@ -284,4 +334,14 @@ impl<E: Replica> LocalMember<E> {
 
 pub(super) fn unknown(cause: impl ToString) -> StoreError {
     RejectionReason::LeaderUnreachable.outcome_unknown(cause)
+}
+
+fn reply_from_log<T: SubmissionResult>(logged: LoggedOutcome) -> WriteReply<T> {
+    match logged {
+        LoggedOutcome::Applied(response) => {
+            WriteReply::Done(T::from_receipt(response).map_err(unknown))
+        }
+        LoggedOutcome::Discarded => WriteReply::NotLeader,
+        LoggedOutcome::Unknown(cause) => WriteReply::Done(Err(unknown(cause))),
+    }
 }

@@ -56,7 +56,8 @@ impl RaftLog {
         while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX
             && !mutant::is_enabled("gathers-unsynced-entries")
         {
-            if self.term() > term || self.failure().is_some() || progress.changed().await.is_err() {
+            let has_ended = self.term() > term || self.failure().is_some();
+            if has_ended || progress.changed().await.is_err() {
                 return false;
             }
         }

@@ -12,9 +12,9 @@ use kvstore_embedded::replication::{ClosedSegment, LogOffset};
 use openraft::{EntryPayload, LogIdOptionExt as _, storage::IOFlushed};
 
 use super::{
-    files::LogFiles,
+    files::{LogFiles, StoredUpdate},
     sync_times::SyncTimes,
-    update::{LogUpdate, RecordLocation},
+    update::{LogUpdate, RecordLocation, RecordSpan},
 };
 use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
@@ -71,8 +71,11 @@ pub(super) struct LogContents {
 }
 
 fn entry_bytes(entry: &RaftLogEntry) -> u64 {
-    size_of_val(entry) as u64
-        + if let EntryPayload::Normal(proposal) = &entry.payload { proposal.bytes() } else { 0 }
+    let payload_bytes = match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.bytes(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    size_of_val(entry) as u64 + payload_bytes
 }
 
 impl LogContents {
@@ -84,20 +87,10 @@ impl LogContents {
     ) -> io::Result<Self> {
         let mut contents = Self { recent_bytes_max, ..Self::default() };
         files.read_all(applied.copied().next_index(), &mut |location, record| {
-            (contents.vote, contents.committed) = (record.vote, record.committed);
+            contents.vote = record.vote;
+            contents.committed = record.committed;
             for update in record.updates {
-                if contents.last.is_none() {
-                    (contents.purged, contents.last) = (update.previous, update.previous);
-                }
-                contents.continue_after(update.previous);
-                if let Some(first) = update.ids.first() {
-                    contents.index_record(first.index, location);
-                    contents.last = update.ids.last().copied();
-                }
-                update.entries.into_iter().for_each(|entry| contents.push_recent(entry));
-                while contents.recent_bytes > recent_bytes_max {
-                    contents.drop_oldest();
-                }
+                contents.replay(update, location);
             }
         })?;
 
@@ -105,24 +98,47 @@ impl LogContents {
         Ok(contents)
     }
 
+    /// Applies an update that was read from the record at `location`.
+    fn replay(&mut self, update: StoredUpdate, location: RecordLocation) {
+        if self.last.is_none() {
+            self.purged = update.previous;
+            self.last = update.previous;
+        }
+        self.continue_after(update.previous);
+
+        // The update of a vote or a truncation has no entries.
+        if let Some(first) = update.ids.first() {
+            self.index_record(first.index, location);
+            self.last = update.ids.last().copied();
+        }
+
+        for entry in update.entries {
+            self.push_recent(entry);
+        }
+        while self.recent_bytes > self.recent_bytes_max
+            && let Some(oldest) = self.recent.pop_front()
+        {
+            self.recent_bytes -= entry_bytes(&oldest);
+        }
+    }
+
     fn push_recent(&mut self, entry: RaftLogEntry) {
         self.recent_bytes += entry_bytes(&entry);
         self.recent.push_back(entry);
     }
 
-    fn drop_oldest(&mut self) {
-        self.recent_bytes -= self.recent.pop_front().as_ref().map_or(0, entry_bytes);
-    }
-
+    /// Adds a record to the sparse index, unless it is close to the last indexed record. `first` is
+    /// the index of the record's first entry.
     fn index_record(&mut self, first: u64, location: RecordLocation) {
-        let is_near = |(_, last): (&u64, &RecordLocation)| {
-            last.start.segment == location.start.segment
-                && location.start.offset < last.start.offset + INDEX_INTERVAL_BYTES
-        };
         if self.locations.is_empty() {
             self.deletable = self.deletable.max(location.number.saturating_sub(1));
         }
-        if !self.locations.last_key_value().is_some_and(is_near) {
+
+        let is_near_last = self.locations.last_key_value().is_some_and(|(_, last)| {
+            last.start.segment == location.start.segment
+                && location.start.offset < last.start.offset + INDEX_INTERVAL_BYTES
+        });
+        if !is_near_last {
             self.locations.insert(first, location);
         }
     }
@@ -170,12 +186,11 @@ impl LogContents {
     /// Returns whether this exact entry is in memory, as opposed to a different entry with the same
     /// index.
     fn has_recent(&self, id: &LogId) -> bool {
-        let first = self.recent.front().map_or(u64::MAX, |entry| entry.log_id.index);
-        let position =
-            id.index.checked_sub(first).and_then(|position| usize::try_from(position).ok());
-        position
-            .and_then(|position| self.recent.get(position))
-            .is_some_and(|entry| entry.log_id == *id)
+        let Some(oldest) = self.recent.front() else { return false };
+        let Some(position) = id.index.checked_sub(oldest.log_id.index) else { return false };
+
+        let entry = usize::try_from(position).ok().and_then(|position| self.recent.get(position));
+        entry.is_some_and(|entry| entry.log_id == *id)
     }
 
     /// Returns whether the entry at `index` is in memory or beyond the end of the log.
@@ -189,17 +204,23 @@ impl LogContents {
 
         for update in updates {
             self.unsynced_bytes -= update.entries.iter().map(entry_bytes).sum::<u64>();
-            if let Some((first, last)) = update.entries.first().zip(update.entries.last())
+
+            // An update may have no entries, or they may have been removed during the write.
+            if let Some(first) = update.entries.first()
+                && let Some(last) = update.entries.last()
                 && self.has_recent(&last.log_id)
             {
                 self.index_record(first.log_id.index, RecordLocation { start: offset, number });
                 self.written = last.log_id.index + 1;
             }
         }
+
+        // Entries that are not on disk yet can only be read from memory, so they must stay.
         while self.recent_bytes > self.recent_bytes_max
-            && self.recent.front().is_some_and(|entry| entry.log_id.index < self.written)
+            && let Some(oldest) =
+                self.recent.pop_front_if(|entry| entry.log_id.index < self.written)
         {
-            self.drop_oldest();
+            self.recent_bytes -= entry_bytes(&oldest);
         }
     }
 
@@ -208,17 +229,14 @@ impl LogContents {
         self.purged = self.purged.max(Some(upto));
 
         // Keep the record that may contain the first remaining entry.
-        if let Some((first, location)) = self
-            .locations
-            .range(..=upto.index + 1)
-            .next_back()
-            .map(|(first, location)| (*first, *location))
-        {
+        if let Some((&first, &location)) = self.locations.range(..=upto.index + 1).next_back() {
             self.deletable = self.deletable.max(location.number.saturating_sub(1));
             self.locations = self.locations.split_off(&first);
         }
-        while self.recent.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
-            self.drop_oldest();
+
+        while let Some(oldest) = self.recent.pop_front_if(|entry| entry.log_id.index <= upto.index)
+        {
+            self.recent_bytes -= entry_bytes(&oldest);
         }
 
         let is_empty = self.last.next_index() <= self.purged.next_index();
@@ -246,42 +264,48 @@ impl LogContents {
     /// Returns the index of the first entry. If nothing was purged, this is the index of the first
     /// entry that was appended, which need not be 0.
     pub(super) fn first(&self) -> u64 {
-        let found = self
-            .locations
-            .first_key_value()
-            .map(|(first, _)| *first)
-            .into_iter()
-            .chain(self.recent.front().map(|entry| entry.log_id.index));
-        if self.purged.is_some() { self.purged.next_index() } else { found.min().unwrap_or(0) }
+        if self.purged.is_some() {
+            return self.purged.next_index();
+        }
+
+        // A new log has no entries in either place, and starts at 0.
+        let first_in_files = self.locations.first_key_value().map(|(first, _)| *first);
+        let first_in_memory = self.recent.front().map(|entry| entry.log_id.index);
+        first_in_files.into_iter().chain(first_in_memory).min().unwrap_or(0)
     }
 
     /// Splits `range` into the subrange that is only in the files and the entries that are in
     /// memory. `range` must start within the log.
     pub(super) fn read_recent(&self, range: &Range<u64>) -> (Range<u64>, Vec<RaftLogEntry>) {
         let range = range.start..range.end.min(self.last.next_index());
-        let first = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
-        let recent = self
-            .recent
-            .iter()
-            .skip(usize::try_from(range.start.saturating_sub(first)).unwrap_or(usize::MAX));
-        let recent = recent.take_while(|entry| entry.log_id.index < range.end).cloned().collect();
-        (range.start..first.min(range.end), recent)
+        let first_in_memory = self.recent.front().map_or(range.end, |entry| entry.log_id.index);
+        let in_files = range.start..first_in_memory.min(range.end);
+
+        let skipped =
+            usize::try_from(range.start.saturating_sub(first_in_memory)).unwrap_or(usize::MAX);
+        let from_start = self.recent.iter().skip(skipped);
+        let recent =
+            from_start.take_while(|entry| entry.log_id.index < range.end).cloned().collect();
+        (in_files, recent)
     }
 
-    /// Returns where to find the entries of `range`: the offset of the first record to read, and
-    /// the number of the record at which to stop, if any.
-    pub(super) fn locate(&self, range: &Range<u64>) -> Option<(LogOffset, Option<u64>)> {
-        let from =
-            self.locations.range(..=range.start).next_back().map(|(_, location)| location.start)?;
-        Some((from, self.locations.range(range.end..).next().map(|(_, location)| location.number)))
+    /// Returns the records that contain the entries of `range`, or `None` if the sparse index
+    /// starts after the range does.
+    pub(super) fn locate(&self, range: &Range<u64>) -> Option<RecordSpan> {
+        let (_, first) = self.locations.range(..=range.start).next_back()?;
+        let before = self.locations.range(range.end..).next().map(|(_, location)| location.number);
+        Some(RecordSpan { start: first.start, before })
     }
 
     /// Returns the closed files, oldest first. A file is omitted if no later file contains entries,
     /// because its `end` is taken from the first entry in a later file.
     pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
         let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
-        let (mut locations, mut bytes) = (self.locations.iter().peekable(), 0);
+        let mut locations = self.locations.iter().peekable();
+        let mut bytes = 0;
+
         self.closed.iter().map_while(move |file| {
+            // Advance to the first indexed record in a later file.
             while locations.next_if(|(_, location)| location.number <= file.last).is_some() {}
 
             let earlier_bytes = bytes;
@@ -295,35 +319,43 @@ impl LogContents {
         })
     }
 
-    /// Returns the end of the chunk that starts at entry `from`. Reading in chunks avoids loading
-    /// the whole log into memory.
+    /// Returns the end of the chunk that starts at entry `from`, or `u64::MAX` if the chunk extends
+    /// to the end of the log. Reading in chunks avoids loading the whole log into memory.
     pub(super) fn chunk_end(&self, from: u64) -> u64 {
-        if self.is_recent(from) {
-            let mut bytes = 0;
-            let mut later = self
-                .recent
-                .iter()
-                .skip(self.recent.partition_point(|entry| entry.log_id.index < from));
-            let last = later.find(|entry| {
-                bytes += entry_bytes(entry);
-                bytes >= CHUNK_BYTES
-            });
-            return last.map_or(u64::MAX, |entry| entry.log_id.index + 1);
-        }
-        let start = self.locations.range(..=from).next_back().map(|(_, start)| start.start);
-        let is_far = |offset: LogOffset| {
-            start.is_none_or(|start| {
-                offset.segment != start.segment || offset.offset >= start.offset + CHUNK_BYTES
-            })
+        let end = if self.is_recent(from) {
+            self.chunk_end_in_memory(from)
+        } else {
+            self.chunk_end_in_files(from)
         };
-        let far = self
-            .locations
-            .range(from + 1..)
-            .find(|(_, later)| is_far(later.start))
-            .map(|(index, _)| *index);
-        far.into_iter()
-            .chain(self.recent.front().map(|entry| entry.log_id.index))
-            .min()
-            .unwrap_or(u64::MAX)
+        end.unwrap_or(u64::MAX)
+    }
+
+    fn chunk_end_in_memory(&self, from: u64) -> Option<u64> {
+        let skipped = self.recent.partition_point(|entry| entry.log_id.index < from);
+
+        let mut bytes = 0;
+        for entry in self.recent.iter().skip(skipped) {
+            bytes += entry_bytes(entry);
+            if bytes >= CHUNK_BYTES {
+                return Some(entry.log_id.index + 1);
+            }
+        }
+        None
+    }
+
+    /// A chunk in the files ends at the first indexed record that is far enough away or in another
+    /// file, or where the entries in memory begin.
+    fn chunk_end_in_files(&self, from: u64) -> Option<u64> {
+        let start = self.locations.range(..=from).next_back().map(|(_, location)| location.start);
+        let far_record = self.locations.range(from + 1..).find(|(_, later)| {
+            start.is_none_or(|start| {
+                later.start.segment != start.segment
+                    || later.start.offset >= start.offset + CHUNK_BYTES
+            })
+        });
+
+        let first_far = far_record.map(|(index, _)| *index);
+        let first_in_memory = self.recent.front().map(|entry| entry.log_id.index);
+        first_far.into_iter().chain(first_in_memory).min()
     }
 }

@@ -2,11 +2,12 @@
 
 use std::{io, ops::Range};
 
+use bytes::Bytes;
 use kvstore_embedded::replication::{LogOffset, LogReader, RawWalRecord};
 use kvstore_types::{DecodeError, encoding::Reader as _};
 use openraft::LogIdOptionExt as _;
 
-use super::update::{FORMAT, RecordLocation};
+use super::update::{FORMAT, RecordLocation, RecordSpan};
 use crate::raft::{
     codec::{self, EncodedEntry, take_values},
     raft_types::{LogId, RaftLogEntry, RaftVote},
@@ -45,39 +46,42 @@ impl LogFiles {
         from: u64,
         visit: &mut dyn FnMut(RecordLocation, RaftLogRecord),
     ) -> io::Result<()> {
-        let (mut records, mut offset, range) =
-            (self.0.records(), LogOffset::default(), from..u64::MAX);
+        let mut records = self.0.records();
+        let mut offset = LogOffset::default();
+        let range = from..u64::MAX;
+
         while let Some((record, next)) =
             records.read(offset, &mut |record| has_values_of(record, &range))?
         {
-            let number = record.id.number;
-            visit(
-                RecordLocation { start: offset, number },
-                decode(&record, &range).map_err(corrupt)?,
-            );
+            let location = RecordLocation { start: offset, number: record.id.number };
+            let decoded = decode(&record, &range).map_err(corrupt)?;
+            visit(location, decoded);
             offset = next;
         }
         Ok(())
     }
 
-    /// Reads the entries of `range` from the records between `offset` and record number `before`.
-    /// If an index was written more than once because the log was truncated, the last entry wins.
+    /// Reads the entries of `range` from the records of `span`. If an index was written more than
+    /// once because the log was truncated, the last entry wins.
     pub(super) fn read(
         &self,
         range: &Range<u64>,
-        (mut offset, before): (LogOffset, Option<u64>),
+        span: RecordSpan,
     ) -> io::Result<Vec<RaftLogEntry>> {
-        let (mut records, mut found) = (self.0.records(), Vec::new());
+        let mut records = self.0.records();
+        let mut offset = span.start;
+        let mut found = Vec::new();
+
         while let Some((record, next)) =
             records.read(offset, &mut |record| has_values_of(record, range))?
         {
-            if before.is_some_and(|before| record.id.number >= before) {
+            if span.before.is_some_and(|before| record.id.number >= before) {
                 break;
             }
 
             for update in decode(&record, range).map_err(corrupt)?.updates {
-                let next = update.previous.next_index();
-                found.retain(|entry: &RaftLogEntry| entry.log_id.index < next);
+                let first_replaced = update.previous.next_index();
+                found.retain(|entry: &RaftLogEntry| entry.log_id.index < first_replaced);
                 found.extend(update.entries);
             }
             offset = next;
@@ -94,33 +98,46 @@ fn has_values_of(record: &RawWalRecord, range: &Range<u64>) -> bool {
 }
 
 fn decode(record: &RawWalRecord, range: &Range<u64>) -> Result<RaftLogRecord, DecodeError> {
-    let (headers, mut values) = (&mut &record.entry_headers[..], record.values.clone());
-    match headers.take_u8()? {
-        FORMAT => {}
-        other => return Err(DecodeError::UnknownFormat(other)),
+    let headers = &mut &record.entry_headers[..];
+    let format = headers.take_u8()?;
+    if format != FORMAT {
+        return Err(DecodeError::UnknownFormat(format));
     }
-    let mut decoded = RaftLogRecord {
-        vote: codec::take_vote(headers)?,
-        committed: codec::take_log_id(headers)?,
-        updates: Vec::new(),
-    };
+
+    let vote = codec::take_vote(headers)?;
+    let committed = codec::take_log_id(headers)?;
+
+    let mut values = record.values.clone();
+    let mut updates = Vec::new();
     while !headers.is_empty() {
-        let mut update = StoredUpdate {
-            previous: codec::take_log_id(headers)?,
-            ids: Vec::new(),
-            entries: Vec::new(),
-        };
-        let (count, first) = (headers.take_varint()?, headers.take_varint()?);
-        for index in first..first.saturating_add(count) {
-            let entry = EncodedEntry::take(headers, index)?;
-            update.ids.push(entry.id);
-            if range.contains(&index) {
-                update.entries.push(entry.decode(&mut values)?);
-            } else if !record.values.is_empty() {
-                take_values(&mut values, entry.values_len())?;
-            }
-        }
-        decoded.updates.push(update);
+        updates.push(take_update(record, headers, &mut values, range)?);
     }
-    Ok(decoded)
+    Ok(RaftLogRecord { vote, committed, updates })
+}
+
+/// Reads the next update from `headers` and `values`, which are the unread parts of `record`. Only
+/// the entries in `range` are decoded in full.
+fn take_update(
+    record: &RawWalRecord,
+    headers: &mut &[u8],
+    values: &mut Bytes,
+    range: &Range<u64>,
+) -> Result<StoredUpdate, DecodeError> {
+    let previous = codec::take_log_id(headers)?;
+    let count = headers.take_varint()?;
+    let first = headers.take_varint()?;
+
+    let mut update = StoredUpdate { previous, ids: Vec::new(), entries: Vec::new() };
+    for index in first..first.saturating_add(count) {
+        let entry = EncodedEntry::take(headers, index)?;
+        update.ids.push(entry.id);
+
+        if range.contains(&index) {
+            update.entries.push(entry.decode(values)?);
+        } else if !record.values.is_empty() {
+            // There are only values to skip if they were loaded (see `has_values_of`).
+            take_values(values, entry.values_len())?;
+        }
+    }
+    Ok(update)
 }

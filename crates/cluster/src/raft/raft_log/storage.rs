@@ -69,24 +69,33 @@ impl RaftLog {
         if in_files.is_empty() {
             return Ok(recent);
         }
-        let location = contents.locate(&in_files);
+
+        let span = contents.locate(&in_files);
         drop(contents);
-        let mut entries = location
-            .map(|location| self.0.files.read(&in_files, location))
-            .transpose()?
-            .unwrap_or_default();
+        let Some(span) = span else { return Err(self.missing_entries_error(range, &in_files)) };
+
+        let mut entries = self.0.files.read(&in_files, span)?;
         if entries.len() as u64 != in_files.end - in_files.start {
-            // A file may have been deleted while the lock was released.
-            check_start(&self.contents(), range)?;
-            return Err(io::Error::other(format!(
-                "entries {} to {} are missing from the log files",
-                in_files.start,
-                in_files.end - 1
-            )));
+            return Err(self.missing_entries_error(range, &in_files));
         }
 
         entries.extend(recent);
         Ok(entries)
+    }
+
+    /// Returns the error for a read of `range` that did not find all entries of `in_files`. The
+    /// caller must not hold the lock.
+    fn missing_entries_error(&self, range: &Range<u64>, in_files: &Range<u64>) -> io::Error {
+        // A file may have been deleted while the lock was released.
+        if let Err(purged) = check_start(&self.contents(), range) {
+            return purged;
+        }
+
+        io::Error::other(format!(
+            "entries {} to {} are missing from the log files",
+            in_files.start,
+            in_files.end - 1
+        ))
     }
 
     /// Reads one chunk of entries from the start of `range`.
@@ -125,7 +134,8 @@ impl RaftLogReader<Types> for RaftLog {
         &mut self,
         range: R,
     ) -> io::Result<Vec<RaftLogEntry>> {
-        let (range, first) = (bounds(&range), self.contents().first());
+        let range = bounds(&range);
+        let first = self.contents().first();
         tokio::task::block_in_place(|| self.read(&(range.start.max(first)..range.end)))
     }
 
@@ -138,12 +148,15 @@ impl RaftLogReader<Types> for RaftLog {
         tokio::task::block_in_place(|| self.read_chunk(start..end))
     }
 
-    /// Reads entries for the state machine. Unlike the default method, this never skips purged ones.
+    /// Reads entries for the state machine. Unlike the default method, this never skips purged
+    /// ones.
     async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
     ) -> impl Stream<Item = io::Result<RaftLogEntry>> + OptionalSend {
-        let (log, range) = (self.clone(), bounds(&range));
+        let log = self.clone();
+        let range = bounds(&range);
+
         let chunks = stream::try_unfold(range.start, move |from| {
             let log = log.clone();
             async move {
@@ -152,6 +165,7 @@ impl RaftLogReader<Types> for RaftLog {
                 }
 
                 let chunk = tokio::task::block_in_place(|| log.read_chunk(from..range.end))?;
+                // The chunk is empty if the range extends beyond the log, which ends the stream.
                 let next = chunk.last().map_or(range.end, |entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(Some((stream::iter(chunk.into_iter().map(Ok)), next)))
             }
@@ -227,7 +241,8 @@ impl RaftLogStorage<Types> for RaftLog {
 
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.change(|contents| {
-            if contents.purge(upto) {
+            let is_empty = contents.purge(upto);
+            if is_empty {
                 contents.queue.push(LogUpdate {
                     previous: contents.last,
                     entries: Vec::new(),

@@ -28,15 +28,15 @@ impl SyncTimes {
     /// Returns the age of the sync in progress or the median duration of recent syncs, whichever is
     /// longer.
     pub(super) fn delay(&self, now: Instant) -> Duration {
-        let recent = |sample: Option<(Instant, Duration)>| {
-            sample.filter(|(ended, _)| now - *ended <= SAMPLE_AGE_MAX)
-        };
-        let mut durations = self
-            .samples
-            .map(|sample| recent(sample).map_or(Duration::ZERO, |(_, duration)| duration));
+        let mut durations = self.samples.map(|sample| match sample {
+            Some((ended, duration)) if now - ended <= SAMPLE_AGE_MAX => duration,
+            _ => Duration::ZERO,
+        });
         durations.sort_unstable();
-        durations[SAMPLES / 2]
-            .max(self.running_since.map_or(Duration::ZERO, |started| now - started))
+        let median = durations[SAMPLES / 2];
+
+        let running = self.running_since.map_or(Duration::ZERO, |started| now - started);
+        median.max(running)
     }
 }
 

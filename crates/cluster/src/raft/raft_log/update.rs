@@ -21,3 +21,12 @@ pub(super) struct RecordLocation {
     pub(super) start: LogOffset,
     pub(super) number: u64,
 }
+
+/// A sequence of consecutive write-ahead log records.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RecordSpan {
+    /// The offset of the first record.
+    pub(super) start: LogOffset,
+    /// The number of the record at which to stop, or `None` to continue to the end of the log.
+    pub(super) before: Option<u64>,
+}

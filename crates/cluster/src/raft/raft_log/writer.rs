@@ -11,7 +11,7 @@ use std::{
 
 use kvstore_embedded::{
     ChangeRetention,
-    replication::{AppendError, AppliedPosition, HighWaterMark, WriteAheadLog, mutant},
+    replication::{AppendError, AppliedPosition, HighWaterMark, LogOffset, WriteAheadLog, mutant},
 };
 use kvstore_storage::RecordId;
 use kvstore_types::encoding::Writer as _;
@@ -49,8 +49,11 @@ impl RaftLogWriter {
     /// Runs until the log is closed or a write fails.
     pub(super) fn run(mut self) {
         while let Some(updates) = self.next_updates() {
-            if !updates.is_empty() && !self.write(updates) {
-                return;
+            if !updates.is_empty() {
+                let is_written = self.write(updates);
+                if !is_written {
+                    return;
+                }
             }
             self.delete_files();
         }
@@ -65,7 +68,9 @@ impl RaftLogWriter {
             }
             self.state.changed.wait(&mut contents);
         }
-        let (updates, headers) = (std::mem::take(&mut contents.queue), &mut self.headers);
+
+        let updates = std::mem::take(&mut contents.queue);
+        let headers = &mut self.headers;
         headers.clear();
         headers.push(FORMAT);
         codec::put_vote(headers, contents.vote.as_ref());
@@ -73,10 +78,7 @@ impl RaftLogWriter {
         drop(contents);
 
         for update in &updates {
-            codec::put_log_id(headers, update.previous.as_ref());
-            headers.put_varint(update.entries.len() as u64);
-            headers.put_varint(update.entries.first().map_or(0, |entry| entry.log_id.index));
-            update.entries.iter().for_each(|entry| codec::put_entry(headers, entry));
+            put_update(headers, update);
         }
         Some(updates)
     }
@@ -85,44 +87,43 @@ impl RaftLogWriter {
     fn write(&mut self, mut updates: Vec<LogUpdate>) -> bool {
         let start = self.wal.end();
         if mutant::is_enabled("acknowledges-before-sync") {
-            updates
-                .iter_mut()
-                .filter_map(|update| update.flushed.take())
-                .for_each(|flushed| flushed.io_completed(Ok(())));
-            std::thread::park_timeout(Duration::from_millis(20));
+            acknowledge_before_sync(&mut updates);
         }
 
         let appended = self.append(&updates);
         match &appended {
-            Ok(id) => {
-                self.high_water_mark
-                    .advance(AppliedPosition { record: id.number, ..AppliedPosition::default() });
-                let mut contents = self.state.contents.lock();
-                contents.mark_written(&updates, start, id.number);
-                contents.open_bytes = self.wal.end().offset;
-                if self.wal.end().segment != start.segment {
-                    contents.closed = self.wal.closed_segments();
-                }
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot write to the Raft log; check the disk (dmesg), \
-                    and then restart the node");
-                // This thread is about to exit, so no update may keep waiting for it. Queued
-                // updates fail together with this batch, and later updates fail immediately.
-                let mut contents = self.state.contents.lock();
-                contents.failure = Some(format!("cannot write to the Raft log: {error}"));
-                updates.append(&mut contents.queue);
-            }
+            Ok(id) => self.record_success(&updates, start, id.number),
+            Err(error) => self.record_failure(&mut updates, error),
         }
 
         self.state.progress.send_replace(());
-        let outcome =
-            || appended.as_ref().map(drop).map_err(|error| io::Error::other(error.to_string()));
-        updates
-            .into_iter()
-            .filter_map(|update| update.flushed)
-            .for_each(|flushed| flushed.io_completed(outcome()));
+        notify_waiters(updates, &appended);
         appended.is_ok()
+    }
+
+    /// Records that `updates` are on disk, in the record `number`, which begins at `start`.
+    fn record_success(&mut self, updates: &[LogUpdate], start: LogOffset, number: u64) {
+        self.high_water_mark
+            .advance(AppliedPosition { record: number, ..AppliedPosition::default() });
+
+        let mut contents = self.state.contents.lock();
+        contents.mark_written(updates, start, number);
+        contents.open_bytes = self.wal.end().offset;
+        if self.wal.end().segment != start.segment {
+            contents.closed = self.wal.closed_segments();
+        }
+    }
+
+    /// Marks the log as unwritable, and moves the queued updates to `failed`.
+    fn record_failure(&self, failed: &mut Vec<LogUpdate>, error: &AppendError) {
+        tracing::error!(%error, "cannot write to the Raft log; check the disk (dmesg), \
+            and then restart the node");
+
+        // This thread is about to exit, so no update may keep waiting for it. Queued updates fail
+        // together with this batch, and later updates fail immediately.
+        let mut contents = self.state.contents.lock();
+        contents.failure = Some(format!("cannot write to the Raft log: {error}"));
+        failed.append(&mut contents.queue);
     }
 
     fn append(&mut self, updates: &[LogUpdate]) -> Result<RecordId, AppendError> {
@@ -161,14 +162,18 @@ impl RaftLogWriter {
     /// Pauses before retrying an append on a full disk. Returns `false` if the log was closed.
     fn wait_for_space(&self, error: &io::Error) -> bool {
         let mut contents = self.state.contents.lock();
-        if !contents.is_stopping && !std::mem::replace(&mut contents.is_full, true) {
+        if contents.is_stopping {
+            return false;
+        }
+
+        if !contents.is_full {
+            contents.is_full = true;
             tracing::error!(%error, "no disk space for the Raft log; this node accepts no entries \
                 until space is freed");
             self.state.progress.send_replace(());
         }
-        if !contents.is_stopping {
-            self.state.changed.wait_for(&mut contents, FULL_DISK_RETRY_DELAY);
-        }
+
+        self.state.changed.wait_for(&mut contents, FULL_DISK_RETRY_DELAY);
         !contents.is_stopping
     }
 
@@ -186,4 +191,37 @@ impl RaftLogWriter {
             self.state.contents.lock().closed = self.wal.closed_segments();
         }
     }
+}
+
+/// Appends an update, without its values, to the headers of a record.
+fn put_update(headers: &mut Vec<u8>, update: &LogUpdate) {
+    // The index is never used if the update has no entries.
+    let first_index = update.entries.first().map_or(0, |entry| entry.log_id.index);
+    codec::put_log_id(headers, update.previous.as_ref());
+    headers.put_varint(update.entries.len() as u64);
+    headers.put_varint(first_index);
+
+    for entry in &update.entries {
+        codec::put_entry(headers, entry);
+    }
+}
+
+/// Reports the result of an append to everyone who waits for one of its updates.
+fn notify_waiters(updates: Vec<LogUpdate>, appended: &Result<RecordId, AppendError>) {
+    for flushed in updates.into_iter().filter_map(|update| update.flushed) {
+        flushed.io_completed(match appended {
+            Ok(_) => Ok(()),
+            Err(error) => Err(io::Error::other(error.to_string())),
+        });
+    }
+}
+
+/// The deliberate bug of the mutant `acknowledges-before-sync`.
+fn acknowledge_before_sync(updates: &mut [LogUpdate]) {
+    for update in updates {
+        if let Some(flushed) = update.flushed.take() {
+            flushed.io_completed(Ok(()));
+        }
+    }
+    std::thread::park_timeout(Duration::from_millis(20));
 }

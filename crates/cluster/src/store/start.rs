@@ -1,0 +1,177 @@
+//! Starts a cluster node: its state machine, its Raft instance and its background tasks.
+
+use std::{io, sync::Arc, time::Duration};
+
+use kvstore_embedded::{
+    EmbeddedConfig,
+    replication::{EngineReader, Replica},
+};
+use kvstore_storage::Clock;
+use tokio::{
+    runtime::{Handle, Runtime},
+    sync::watch,
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{ClusterStore, MembershipSettings, PeerAcceptor};
+use crate::{
+    bootstrap::catch_up,
+    clock::ClusterClock,
+    health::monitor::describe_metrics,
+    member::LocalMember,
+    membership::{exclusion::ExclusionState, log_ends::LogEnds},
+    raft::{
+        leader::KnownLeader,
+        quorum_log::QuorumLog,
+        replication_receiver::ReplicationReceiver,
+        state_machine::{Raft, StateMachine},
+        timing::RaftTiming,
+    },
+    snapshot::SnapshotManager,
+    transport::{handshake::HandshakeSecrets, network::PeerNetwork, peers::Peers},
+};
+
+impl<E: Replica> ClusterStore<E> {
+    /// Starts Raft and the node's background tasks.
+    pub(crate) fn start(
+        id: u64,
+        engine: Arc<E>,
+        log: Arc<QuorumLog>,
+        config: &EmbeddedConfig,
+        membership: MembershipSettings,
+        clock: Arc<dyn Clock>,
+        timing: RaftTiming,
+    ) -> io::Result<(Arc<Self>, PeerAcceptor)> {
+        let log_ends = Arc::new(LogEnds::open(&config.data_dir));
+        let runtime = build_runtime()?;
+        let state = restore_state_machine(&engine, &log)?;
+
+        let peers = Arc::new(Peers::new(
+            id,
+            HandshakeSecrets::new(&membership.secret, membership.secondary_secret.as_deref()),
+            membership.connect,
+            timing.connect(),
+            Arc::clone(state.has_collections()),
+        ));
+        let snapshots = SnapshotManager::new(Arc::clone(&engine) as _);
+        let network = PeerNetwork {
+            peers: Arc::clone(&peers),
+            snapshots: snapshots.clone(),
+            log: log.raft_log.clone(),
+            log_ends: Arc::clone(&log_ends),
+            timeout: timing.election,
+        };
+
+        let raft = start_raft(&runtime, id, timing, network, state.clone())?;
+        log.connect(raft.clone(), runtime.handle().clone());
+
+        let member = Arc::new(LocalMember {
+            id,
+            reads: EngineReader::start(Arc::clone(&engine))?,
+            receiver: ReplicationReceiver::new(raft.clone(), log.raft_log.clone(), state.applied()),
+            engine,
+            raft,
+            log,
+            state,
+            peers,
+            snapshots,
+            contacts: Default::default(),
+            exclusion: ExclusionState::open(&config.data_dir, id),
+            log_ends,
+            read_rounds: Default::default(),
+            timing,
+            bootstrap_blocker: Default::default(),
+            checked_leader: Default::default(),
+            changing_voters: Default::default(),
+            quorum_shortage: Default::default(),
+            clock: ClusterClock::new(clock),
+            budget: config.budget.clone(),
+            change_retention: config.change_retention,
+            leader: watch::Sender::new(KnownLeader::None),
+            writer: watch::Sender::new(None),
+            forward_queues: Default::default(),
+            write_gate: Default::default(),
+            merge_queue: Default::default(),
+            rejects_writes: Default::default(),
+            revoking: Default::default(),
+            started: Instant::now(),
+            term_started: Instant::now().into(),
+            has_resigned: Default::default(),
+            stopping: CancellationToken::new(),
+            configured_urls: membership.nodes,
+            listener_problem: membership.listener_problem,
+        });
+        member.peers.endpoint.handler.get_or_init(|| Arc::downgrade(&member) as _);
+
+        describe_metrics();
+        spawn_tasks(&runtime, &member, config.reclaim_interval, membership.bootstrap_blocker);
+
+        let accept = peer_acceptor(Arc::clone(&member.peers), runtime.handle().clone());
+        Ok((Arc::new(Self { member, runtime: Some(runtime) }), accept))
+    }
+}
+
+fn build_runtime() -> io::Result<Runtime> {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .thread_name("raft")
+        .enable_all()
+        .build()
+}
+
+/// Creates the state machine and brings it up to the last entry that is known to be committed.
+fn restore_state_machine<E: Replica>(engine: &Arc<E>, log: &QuorumLog) -> io::Result<StateMachine> {
+    let replica = Arc::clone(engine);
+    let state = StateMachine::new(replica, Arc::clone(&log.feed), Arc::clone(&log.proposals))
+        .map_err(io::Error::other)?;
+
+    // Apply the committed entries here, because openraft would read 64 entries at a time
+    // regardless of their size.
+    let committed_end = log.raft_log.committed_end();
+    catch_up(&**engine, &log.raft_log, &state, committed_end).map_err(io::Error::other)?;
+    Ok(state)
+}
+
+fn start_raft(
+    runtime: &Runtime,
+    id: u64,
+    timing: RaftTiming,
+    network: PeerNetwork,
+    state: StateMachine,
+) -> io::Result<Raft> {
+    let config = timing.raft_config().map_err(io::Error::other)?;
+    let raft_log = network.log.clone();
+    let create_raft = Raft::new(id, config, network, raft_log, state);
+
+    // Use a separate thread, because the current thread may belong to another runtime, where
+    // `block_on` is not allowed.
+    let created = std::thread::scope(|scope| scope.spawn(|| runtime.block_on(create_raft)).join());
+    created.map_err(|_| io::Error::other("Raft panicked"))?.map_err(io::Error::other)
+}
+
+fn spawn_tasks<E: Replica>(
+    runtime: &Runtime,
+    member: &Arc<LocalMember<E>>,
+    reclaim_every: Option<Duration>,
+    bootstrap_blocker: Option<String>,
+) {
+    let _enter = runtime.enter();
+
+    // This task is not canceled at shutdown, because it has to stop its writer first.
+    tokio::spawn(Arc::clone(member).run_writer_while_leader(reclaim_every));
+
+    member.spawn(LocalMember::track_leader);
+    member.spawn(LocalMember::run_election_timer);
+    member.spawn(LocalMember::transfer_when_impaired);
+    member.spawn(|member| member.form_cluster(bootstrap_blocker));
+    member.spawn(LocalMember::add_configured_nodes);
+    member.spawn(LocalMember::watch_members);
+    member.spawn(LocalMember::maintain_connections);
+    member.spawn(LocalMember::run_maintenance);
+    member.spawn(LocalMember::run_read_rounds);
+}
+
+fn peer_acceptor(peers: Arc<Peers>, runtime: Handle) -> PeerAcceptor {
+    Arc::new(move |stream| drop(runtime.spawn(Arc::clone(&peers).accept(stream))))
+}
