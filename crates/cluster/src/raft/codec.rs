@@ -13,6 +13,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -182,6 +183,12 @@ pub(crate) fn values(entry: &RaftLogEntry) -> impl Iterator<Item = &Bytes> + Clo
         None
     };
     record.into_iter().flat_map(|record| record.values())
+}
+
+/// Returns the indexes of `count` consecutive entries. Fails if they exceed the range of an index.
+pub(crate) fn entry_indexes(first: u64, count: u64) -> Result<Range<u64>, DecodeError> {
+    let end = first.checked_add(count).ok_or(DecodeError::OutOfRange)?;
+    Ok(first..end)
 }
 
 /// A log entry whose data has not been decoded yet.

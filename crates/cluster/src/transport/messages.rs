@@ -18,7 +18,10 @@ use openraft::raft::{
 };
 
 use crate::raft::{
-    codec::{self, EncodedEntry, encoded, put_log_id, put_vote, take_log_id, take_required_vote},
+    codec::{
+        self, EncodedEntry, encoded, entry_indexes, put_log_id, put_vote, take_log_id,
+        take_required_vote,
+    },
     raft_types::{LogId, RaftVote, Types},
 };
 
@@ -102,12 +105,18 @@ pub(crate) fn decode_append(
     // If no entry precedes them, the entries start the log.
     let first = prev_log_id.map_or(0, |id| id.index + 1);
     let count = headers.take_varint()?;
-    let entries = (first..first.saturating_add(count))
+    let entries = entry_indexes(first, count)?
         .map(|index| EncodedEntry::take(headers, index)?.decode(&mut values))
         .collect::<Result<_, _>>()?;
 
-    let known_end = take_log_id(headers).ok().flatten();
+    let known_end = take_known_end(headers)?;
     Ok((AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }, known_end))
+}
+
+/// Reads the `known_end` of an append or vote request. Version 2 ends its requests before this
+/// field, and all later versions send the whole field.
+fn take_known_end(rest: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
+    if rest.is_empty() { Ok(None) } else { take_log_id(rest) }
 }
 
 // The tags of the reply to an append request. The tag 1 is reserved.
@@ -160,7 +169,7 @@ pub(crate) fn decode_vote(
     let vote = take_required_vote(&mut body)?;
     let last_log_id = take_log_id(&mut body)?;
     let is_transfer = body.take_u8()? != 0;
-    let known_end = take_log_id(&mut body).ok().flatten();
+    let known_end = take_known_end(&mut body)?;
 
     let leadership_transfer_from = if is_transfer {
         let preceding_term = vote.leader_id.term.checked_sub(1);

@@ -9,7 +9,7 @@ use openraft::LogIdOptionExt as _;
 
 use super::update::{FORMAT, RecordLocation, RecordSpan};
 use crate::raft::{
-    codec::{self, EncodedEntry, take_values},
+    codec::{self, EncodedEntry, entry_indexes, take_values},
     raft_types::{LogId, RaftLogEntry, RaftVote},
 };
 
@@ -128,7 +128,7 @@ fn take_update(
     let first = headers.take_varint()?;
 
     let mut update = StoredUpdate { previous, ids: Vec::new(), entries: Vec::new() };
-    for index in first..first.saturating_add(count) {
+    for index in entry_indexes(first, count)? {
         let entry = EncodedEntry::take(headers, index)?;
         update.ids.push(entry.id);
 
@@ -140,4 +140,35 @@ fn take_update(
         }
     }
     Ok(update)
+}
+
+#[cfg(test)]
+mod tests {
+    use kvstore_storage::RecordId;
+    use kvstore_types::encoding::Writer as _;
+
+    use super::*;
+
+    #[test]
+    fn update_whose_indexes_overflow_is_corrupt() {
+        let entry_headers = codec::encoded(|out| {
+            out.push(FORMAT);
+            codec::put_vote(out, None);
+            codec::put_log_id(out, None);
+
+            // The update claims to have one entry, at the largest index.
+            codec::put_log_id(out, None);
+            out.put_varint(1);
+            out.put_varint(u64::MAX);
+        });
+        let record = RawWalRecord {
+            id: RecordId { number: 1, incarnation: 1 },
+            predecessor_incarnation: 0,
+            entry_headers,
+            values: Bytes::new(),
+            values_len: 0,
+        };
+
+        assert_eq!(decode(&record, &(0..u64::MAX)).err(), Some(DecodeError::OutOfRange));
+    }
 }

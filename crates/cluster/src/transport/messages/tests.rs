@@ -48,3 +48,34 @@ fn transfer_is_attributed_only_to_the_leader_of_the_preceding_term() {
         assert_eq!(request.leadership_transfer_from, None, "{own_vote}");
     }
 }
+
+#[test]
+fn known_end_may_be_absent_or_followed_by_more_fields_but_not_truncated() {
+    let vote_of_version_2 = [1, 5, 2, 10, 4, 0];
+    let heartbeat_of_version_2 = [2, 5, 2, 10, 4, 0, 0, 0];
+    for (suffix, expected) in [
+        (&[][..], Ok(None)),
+        (&[8, 3], Ok(Some(log_id(3, 7)))),
+        (&[8, 3, 0xff], Ok(Some(log_id(3, 7)))),
+        (&[8], Err(DecodeError::Truncated)),
+    ] {
+        let vote = [&vote_of_version_2[..], suffix].concat();
+        assert_eq!(decode_vote(&vote, None).map(|(_, known_end)| known_end), expected);
+
+        let headers = [&heartbeat_of_version_2[..], suffix].concat();
+        let append = encoded(|out| out.put_bytes(&headers));
+        assert_eq!(decode_append(&append).map(|(_, known_end)| known_end), expected);
+    }
+}
+
+#[test]
+fn append_whose_indexes_overflow_is_rejected() {
+    let mut headers = Vec::new();
+    put_vote(&mut headers, Some(&RaftVote::new_committed(2, 7)));
+    put_log_id(&mut headers, Some(&log_id(1, u64::MAX - 1)));
+    put_log_id(&mut headers, None);
+    headers.put_varint(1);
+
+    let append = encoded(|out| out.put_bytes(&headers));
+    assert_eq!(decode_append(&append).err(), Some(DecodeError::OutOfRange));
+}
