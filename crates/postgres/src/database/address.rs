@@ -53,6 +53,7 @@ impl ConnectionString {
         let Some(query_start) = text.split_at(host).1.find('?') else {
             return Self { rest: text.to_owned(), ..Self::default() };
         };
+
         let (before, query) = text.split_at(host + query_start);
         let mut address = Self { rest: before.to_owned(), ..Self::default() };
         let mut separator = '?';
@@ -69,12 +70,14 @@ impl ConnectionString {
                 separator = '&';
             }
         }
+
         address
     }
 
     fn parse_key_values(text: &str) -> Self {
         let mut address = Self::default();
         let mut remaining = text;
+
         while let Some((name, after)) = remaining.split_once('=') {
             let after = after.trim_start();
             let (raw, value) = parse_value(after);
@@ -83,6 +86,7 @@ impl ConnectionString {
                 address.rest.push_str(&format!("{name}={raw} "));
             }
         }
+
         address.rest.push_str(remaining);
         address
     }
@@ -93,6 +97,7 @@ impl ConnectionString {
 fn parse_value(text: &str) -> (&str, String) {
     let is_quoted = text.starts_with('\'');
     let mut value = String::new();
+
     let mut characters = text.char_indices().skip(usize::from(is_quoted));
     while let Some((at, character)) = characters.next() {
         match character {

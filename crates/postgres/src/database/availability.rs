@@ -45,6 +45,7 @@ impl DatabaseAvailability {
         if self.is_read_only.swap(!accepts_writes, Ordering::AcqRel) != accepts_writes {
             return;
         }
+
         if accepts_writes {
             tracing::info!("the database accepts writes again");
         } else {

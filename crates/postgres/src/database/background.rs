@@ -35,9 +35,11 @@ impl BackgroundTask {
         Self::spawn(async move {
             let mut ticks = interval(every);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
             loop {
                 ticks.tick().await;
                 let result = job.run_round().await;
+
                 // An outage is already reported with its cause.
                 if result.is_ok() || shared.pool.availability().state() == StoreState::Ready {
                     job_health::record(Job::NAME, &result);

@@ -42,11 +42,13 @@ impl Drop for CancelOnDrop<'_> {
 /// task outlives the lock timeout, the statement is canceled.
 pub(super) fn cancel_if_stalled(token: CancelToken, task: AbortHandle, target: ConnectTarget) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
+
     runtime.spawn(async move {
         let deadline = Instant::now() + Duration::from_millis(DATABASE_LOCK_MS_MAX);
         while !task.is_finished() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
         }
+
         if !task.is_finished() {
             cancel_and_close(token, task, target);
         }
@@ -56,6 +58,7 @@ pub(super) fn cancel_if_stalled(token: CancelToken, task: AbortHandle, target: C
 /// Cancels the connection's current statement and closes the connection.
 pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: ConnectTarget) {
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return task.abort() };
+
     runtime.spawn(async move {
         let limit = Duration::from_millis(DATABASE_CONNECT_MS_MAX);
         // If the cancel request fails, the statement timeout ends the statement. Keep the

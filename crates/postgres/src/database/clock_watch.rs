@@ -31,6 +31,7 @@ impl ClockMonitor {
                  catches up with the time that it had reached"
             );
         }
+
         if let Some(jump) = self.jump(Instant::now(), database_micros) {
             tracing::error!(
                 jump_seconds = jump / 1_000_000,
@@ -53,6 +54,7 @@ impl ClockMonitor {
         let (before_at, previous) = self.previous.replace((at, database_micros))?;
         let elapsed =
             i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
+
         let jump = database_micros.saturating_sub(previous).saturating_sub(elapsed);
         (jump.unsigned_abs() > CLOCK_JUMP_SECONDS_MAX * 1_000_000).then_some(jump)
     }

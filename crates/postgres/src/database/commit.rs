@@ -267,6 +267,7 @@ impl PostgresState {
             roll_back(pooled).await;
             return Err(conflict());
         }
+
         commit_transaction(pooled).await
     }
 
@@ -281,10 +282,12 @@ impl PostgresState {
         let count = bigint(rows.keys.len() as u64);
         let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
         parameters.push(&count);
+
         pooled.mark_in_transaction();
         pooled.mark_committing();
         let warnings = pooled.warnings();
         let query = pooled.query_one(&pooled.statements.upsert_autocommit, &parameters);
+
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
             // The statement failed and had no effect. That is not certain after a warning, which
             // may mean that a Citus worker committed anyway.
@@ -296,6 +299,7 @@ impl PostgresState {
             {
                 pooled.inspect_error(&error);
                 pooled.mark_finished();
+
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
                     self.record_contention();
                     return Err(conflict());

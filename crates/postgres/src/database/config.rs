@@ -106,6 +106,7 @@ impl PostgresConfig {
         if let Some(password) = &parts.password {
             database.password(password);
         }
+
         Self::new(database, None, parts.sslmode.as_deref(), parts.sslrootcert.as_deref())
     }
 
@@ -144,6 +145,7 @@ impl PostgresConfig {
         if database.get_application_name().is_none() {
             database.application_name("kvstore");
         }
+
         let ports = ports.unwrap_or_else(|| database.get_ports().to_vec());
         Ok(Self {
             target: ConnectTarget::new(database, ports, mode, sslrootcert)

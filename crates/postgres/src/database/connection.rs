@@ -116,6 +116,7 @@ impl DatabaseConnection {
             statements,
             self.client.batch_execute(end)
         );
+
         let result = begun.and(result)?;
         ended.map(|()| result)
     }

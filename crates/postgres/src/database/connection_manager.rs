@@ -79,6 +79,7 @@ impl ConnectionManager {
         let EstablishedConnection { client, driver, is_read_only } = self.target.connect().await?;
         let warnings = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
+
         let mut cancel_guard = CancelOnDrop {
             session: Some((client.cancel_token(), task.clone())),
             target: &self.target,
@@ -87,6 +88,7 @@ impl ConnectionManager {
         cancel_guard.session = None;
         let PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows } =
             prepared?;
+
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
         let (pooling, opened_at) = (self.pooling, Instant::now());
@@ -109,6 +111,7 @@ impl ConnectionManager {
     async fn prepare(&self, client: &Client) -> Result<PreparedSession, ConnectError> {
         let shared_statements = self.shared_statements.lock().clone();
         let schema = shared_statements.map(|shared| shared.schema.clone()).unwrap_or_default();
+
         // This comes first, because a hidden schema version would lead to new, empty tables.
         let is_unrestricted = self.check_row_access(client, &schema).await?;
         if !self.is_migrated.load(Ordering::Acquire) {
@@ -124,12 +127,14 @@ impl ConnectionManager {
             self.is_migrated.store(true, Ordering::Release);
         }
         let server = self.configure_session(client, &schema, is_unrestricted).await?;
+
         let (is_distributed, is_feed_on) =
             tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
         self.is_feed_on.store(is_feed_on, Ordering::Release);
         if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
             tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
         }
+
         // Citus would evaluate a guard on its workers, which lack most of the tables.
         let notices_hidden_rows =
             is_unrestricted && (self.pooling == PoolingMode::Session || !is_distributed);
@@ -140,6 +145,7 @@ impl ConnectionManager {
             let setting = client.query_typed_one("SHOW synchronous_commit", &[]).await?;
             begin.extend_to_workers(setting.try_get(0)?);
         }
+
         Ok(PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows })
     }
 
@@ -150,6 +156,7 @@ impl ConnectionManager {
         schema: &SchemaQualifier,
     ) -> Result<bool, ConnectError> {
         let access = RowAccess::check(client, schema).await?;
+
         self.availability.record_hidden_rows(matches!(access, RowAccess::Hidden(_)));
         match access {
             RowAccess::Hidden(causes) => {
@@ -169,6 +176,7 @@ impl ConnectionManager {
         if self.pooling == PoolingMode::Session {
             return Statements::prepare(client).await.map(Arc::new);
         }
+
         let shared_statements = self.shared_statements.lock().clone();
         let statements = match shared_statements {
             Some(shared) if shared.has_guards == has_guards => return Ok(shared),
@@ -188,6 +196,7 @@ impl ConnectionManager {
         if servers.contains(&server) {
             return None;
         }
+
         servers.push(server);
         (servers.len() > 1).then(|| self.generation.fetch_add(1, Ordering::AcqRel) + 1)
     }
@@ -221,6 +230,7 @@ impl ConnectionManager {
                     .await?
             }
         };
+
         self.time.observe_saved(row.try_get("store_time")?);
         if row.try_get::<_, &str>("fsync")? == "off" {
             report_fsync_off("the database");
@@ -283,6 +293,7 @@ impl managed::Manager for ConnectionManager {
         {
             return Err(RecycleError::message("the connection is closed or has expired"));
         }
+
         if let Some(checked_at) = &mut connection.policies_checked_at
             && checked_at.elapsed() > Duration::from_millis(DATABASE_POLICY_RECHECK_MS)
         {
@@ -295,6 +306,7 @@ impl managed::Manager for ConnectionManager {
             };
             access?;
         }
+
         Ok(())
     }
 }

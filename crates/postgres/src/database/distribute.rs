@@ -92,6 +92,7 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
                 .into(),
         ));
     }
+
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let migrations_run =
         schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(schema_failed)?;

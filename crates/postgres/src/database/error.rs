@@ -94,6 +94,7 @@ pub(super) fn describe_error(error: &Error) -> String {
     if is_row_security_error(error) {
         return HIDDEN_ROWS.to_owned();
     }
+
     if let Some(db) = error.as_db_error() {
         if is_pooler_symptom(db.code()) {
             return format!(
@@ -104,6 +105,7 @@ pub(super) fn describe_error(error: &Error) -> String {
         }
         return format!("{} ({})", db.message(), db.code().code());
     }
+
     if let Some(certificate_error) = describe_tls_failure(error) {
         return certificate_error;
     }
@@ -178,6 +180,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
     let Some(code) = error.code() else {
         return RejectionReason::DatabaseUnavailable.caused_by(describe_error(error));
     };
+
     let unavailable = [
         SqlState::QUERY_CANCELED,
         SqlState::DISK_FULL,
@@ -187,6 +190,7 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::INSUFFICIENT_PRIVILEGE,
         SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
     ];
+
     if is_read_only(error) {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {

@@ -102,6 +102,7 @@ pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, Op
         driver_task.abort();
         Ok::<_, ConnectError>(facts?)
     });
+
     let result = query.await.map_err(|_| {
         OpenError::Database(format!("the database did not respond within {} s", limit.as_secs()))
     })?;
@@ -112,9 +113,11 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
     // Warm up the connection, because the first query is slower and would distort the measured
     // clock difference.
     client.query_typed("SELECT 1", &[]).await?;
+
     let start = Instant::now();
     let row = client.query_typed_one(include_str!("sql/examine.sql"), &[]).await?;
     let received = Instant::now();
+
     let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
     let snapshot = client.query_typed_one(include_str!("sql/oldest_snapshot.sql"), &[]).await?;
 

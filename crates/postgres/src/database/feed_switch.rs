@@ -20,8 +20,10 @@ pub(crate) async fn switch_feed(config: PostgresConfig, is_on: bool) -> Result<(
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
     let driver_task = tokio::spawn(driver);
+
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let switched = change_schema(&client, wait, || switch(&client, is_on)).await;
+
     driver_task.abort();
     switched.map_err(|error| OpenError::Database(error.to_string()))
 }
@@ -43,11 +45,13 @@ async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
                 .into(),
         ));
     }
+
     // Drop the triggers and empty the log. The log must also be emptied when the feed is turned on,
     // because a node may have logged a few changes before it noticed that the feed was off.
     client.batch_execute(DISABLE_CHANGE_FEED).await.map_err(failed)?;
     if is_on {
         client.batch_execute(include_str!("sql/feed_triggers.sql")).await.map_err(failed)?;
     }
+
     Ok(())
 }

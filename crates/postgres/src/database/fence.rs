@@ -31,6 +31,7 @@ impl PostgresState {
                 retried!(self, pooled => pooled.query_one(&pooled.statements.fence_read, &[]))?;
             return self.parse_fence(&row, &[]);
         }
+
         let mut pooled = self.pool.get().await?;
         let warnings = pooled.warnings();
         pooled.mark_in_transaction();
@@ -56,6 +57,7 @@ impl PostgresState {
             return Err(RejectionReason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
         }
+
         pooled.mark_finished();
         self.parse_fence(&fence, &nodes)
     }
@@ -125,6 +127,7 @@ async fn apply_operation(
             connection.execute(&statements.fence_leave, &[&node]).await?;
         }
     }
+
     Ok(())
 }
 

@@ -99,6 +99,7 @@ impl PageBuilder {
         let statements = &pooled.statements;
         let statement =
             if self.reverse { &statements.page_descending } else { &statements.page_ascending };
+
         let value_max = match values {
             InlineValues::None => -1,
             InlineValues::UpTo(bytes) => rows::bigint(bytes),
@@ -124,10 +125,12 @@ impl PageBuilder {
         if let Some(now) = self.now {
             return Ok(now);
         }
+
         let mut latest_micros = 0;
         for row in rows {
             latest_micros = latest_micros.max(rows::column(row, AFTER_HEADER)?);
         }
+
         if latest_micros == 0 {
             return Ok(time.at(0));
         }
@@ -153,10 +156,12 @@ impl PageBuilder {
     ) -> Result<NeedsMoreRows, StoreError> {
         let now = self.now(&rows, time)?;
         let is_end = rows.len() < requested;
+
         let mut has_tombstone = false;
         for row in rows {
             let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
             has_tombstone |= stored.is_tombstone;
+
             let is_selected =
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
             let visibility =
@@ -191,6 +196,7 @@ impl PageBuilder {
             }
             self.last = Some(key);
         }
+
         if has_tombstone && !is_end {
             self.next.clone_from(&self.last);
         }
@@ -206,6 +212,7 @@ impl PageBuilder {
         let names: Vec<_> = self.entries.iter().map(|entry| entry.key.as_str()).collect();
         let revisions: Vec<_> =
             self.entries.iter().map(|entry| rows::bigint(entry.header.revision.0)).collect();
+
         let result = with_response_timeout(async {
             let values = async {
                 match (needs_values, pooled.is_distributed) {
@@ -246,6 +253,7 @@ impl PageBuilder {
         for row in rows {
             values.insert(rows::column::<&str>(row, 0)?, row);
         }
+
         for entry in &mut self.entries {
             match values.get(entry.key.as_str()) {
                 Some(row) => rows::add_value(entry, row)?,
@@ -270,6 +278,7 @@ impl PageBuilder {
         if self.projection == Projection::Header {
             return Ok(());
         }
+
         let bytes_max = self.reservation.values_max();
         let (mut kept, mut bytes, mut last_examined) =
             (Vec::with_capacity(self.entries.len()), 0, None);
@@ -283,6 +292,7 @@ impl PageBuilder {
                 }
                 None => shared.read(&key, Projection::Full).await?,
             };
+
             bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
             if last_examined.is_some() && bytes > bytes_max {
                 self.next = last_examined;
@@ -291,6 +301,7 @@ impl PageBuilder {
             kept.extend(entry);
             last_examined = Some(key);
         }
+
         self.entries = kept;
         Ok(())
     }
@@ -303,11 +314,13 @@ impl PageBuilder {
         else {
             return false;
         };
+
         let is_before = |key: &Key| if self.reverse { key > end } else { key < end };
         // The page may already end before that key.
         if self.next.as_ref().is_some_and(is_before) {
             return true;
         }
+
         self.entries.retain(|entry| is_before(&entry.key));
         self.next.clone_from(before);
         self.next.is_some()

@@ -59,6 +59,7 @@ impl<'a> RowArrays<'a> {
     /// Returns the columns of one row after another.
     pub(super) fn parameters_by_row(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+
         let rows = self.keys.iter().zip(&self.values).zip(&self.expires).zip(&self.media_types);
         for (row, (((key, value), expires), media_type)) in rows.enumerate() {
             parameters.extend([(key as _, Type::TEXT), (value as _, Type::BYTEA)]);
@@ -66,6 +67,7 @@ impl<'a> RowArrays<'a> {
             parameters.extend(numbers.map(|number| (number as _, Type::INT8)));
             parameters.extend([(expires as _, Type::INT8), (media_type as _, Type::TEXT)]);
         }
+
         parameters
     }
 

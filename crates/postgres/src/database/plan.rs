@@ -139,6 +139,7 @@ impl<'a> CommitPlan<'a> {
             deadline: None,
             highest_revision: None,
         };
+
         for (batch, revision) in batches.zip(&snapshot.revisions) {
             let outcome = plan.add(batch, *revision, snapshot);
             plan.outcomes.push(outcome);
@@ -154,6 +155,7 @@ impl<'a> CommitPlan<'a> {
     ) -> Option<Outcome> {
         let mut stamp = self.now.at;
         let mut current = Vec::with_capacity(batch.items().len());
+
         for item in batch.items() {
             let state = self
                 .states
@@ -240,6 +242,7 @@ impl<'a> CommitPlan<'a> {
         if states().any(|state| state.is_changed) && states().any(|state| !state.is_changed) {
             return false;
         }
+
         for item in batch.items() {
             let stored = self
                 .states
@@ -259,18 +262,21 @@ impl<'a> CommitPlan<'a> {
     /// key has no row yet.
     fn mark_for_write(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
+
         if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
             && let Some(at) = header.expires_at
             && self.now.at < at
         {
             self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
         }
+
         state.must_write = true;
         if state.current.is_some_and(|header| !header.is_live(self.now.at)) {
             // An expired entry becomes a tombstone with the same revision, as it does when it is
             // reclaimed.
             state.current = None;
         }
+
         if state.revision == Revision(0) {
             (state.revision, state.stamp) = (revision, stamp);
         }
@@ -297,9 +303,11 @@ impl<'a> CommitPlan<'a> {
             header: *header,
             prior: Revision(0),
         });
+
         let deleted = self.states.iter().filter(|(_, state)| {
             state.is_changed && state.stored.is_none() && state.current.is_none()
         });
+
         let rows = overwritten.chain(deleted.map(|(key, state)| self.final_row(key, state)));
         rows.filter(|row| !row.key.as_str().starts_with(kvstore_storage::PART_PREFIX)).collect()
     }

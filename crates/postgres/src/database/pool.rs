@@ -45,6 +45,7 @@ impl ConnectionPool {
         let connections_max = config.connections;
         let time_limits = config.time_limits;
         let manager = ConnectionManager::new(config, time);
+
         let built = managed::Pool::builder(manager)
             .max_size(connections_max)
             // Reuse the most recently used connection first, so that surplus connections stay idle
@@ -54,6 +55,7 @@ impl ConnectionPool {
             .wait_timeout(Some(time_limits.queue_wait))
             .create_timeout(Some(connect))
             .build();
+
         let connections = built.map_err(|error| error.to_string())?;
         Ok(Self { connections, limiter: ConnectionLimiter::new(connections_max), time_limits })
     }
@@ -71,6 +73,7 @@ impl ConnectionPool {
         let until = Instant::now() + self.time_limits.queue_wait;
         let mut permit = self.wait_for_permit(until).await?;
         let mut retries_until = None;
+
         loop {
             let started = Instant::now();
             let error = match self.connections.get().await {
@@ -233,6 +236,7 @@ impl PooledConnection {
         if !is_broken && error.code().is_some() {
             self.pool.availability().record_response();
         }
+
         // A read-only error is expected if this connection was opened recently and found only a
         // read-only primary at that time.
         let is_expected = self.is_read_only
@@ -258,11 +262,13 @@ impl Drop for PooledConnection {
         if !self.must_close {
             return;
         }
+
         let Some(object) = self.object.take() else { return };
         let connection = Object::take(object);
         if self.is_committing {
             return connection.task.abort();
         }
+
         let token = connection.client.cancel_token();
         let target = self.pool.connections.manager().target.clone();
         match connection.pooling {

@@ -89,10 +89,12 @@ impl BeginStatements {
             "{}; SET LOCAL idle_in_transaction_session_timeout = {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}",
             statement_limits().join("; ")
         );
+
         // Only write transactions run this SELECT, because a SELECT, unlike a SET, would make a
         // REPEATABLE READ transaction take its snapshot at this point.
         let enable_synchronous_commit = "SELECT set_config('synchronous_commit', 'on', true) \
             WHERE current_setting('synchronous_commit') = 'off'";
+
         Self {
             snapshot: format!("{snapshot}; {limits}"),
             write: vec![format!(

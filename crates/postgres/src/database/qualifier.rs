@@ -33,6 +33,7 @@ impl SchemaQualifier {
             }
             qualified += token;
         }
+
         qualified.into()
     }
 }

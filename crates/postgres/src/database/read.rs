@@ -70,6 +70,7 @@ impl PostgresState {
             }
         }?;
         let Some(row) = row else { return Ok(None) };
+
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
             RowVisibility::Live
@@ -149,6 +150,7 @@ impl PostgresState {
             }
             reserved = Some(reservation);
         }
+
         Err(RejectionReason::Contention.into())
     }
 
@@ -162,6 +164,7 @@ impl PostgresState {
         let Some(pooled) = snapshot else {
             return retried!(self, pooled => pooled.query(statement(&pooled.statements), parameters));
         };
+
         let result =
             with_response_timeout(pooled.query(statement(&pooled.statements), parameters)).await;
         pooled.check_result(result).map_err(QueryError::into_store_error)
@@ -180,6 +183,7 @@ impl PostgresState {
         if names.is_empty() {
             return Ok(true);
         }
+
         let rows = self
             .query_in(
                 snapshot,
@@ -187,6 +191,7 @@ impl PostgresState {
                 &[&names, &revisions],
             )
             .await?;
+
         for row in &rows {
             if let Some(entry) = found.get_mut(&rows::key(row)?) {
                 rows::add_value(entry, row)?;
@@ -204,6 +209,7 @@ impl PostgresState {
         if just_expired.keys.is_empty() {
             return Ok(None);
         }
+
         match self.confirm_in_chunks(just_expired).await {
             // The database is read-only, so no new write can change the rows (see `read`).
             Err(error) if error.rejection_reason() == Some(RejectionReason::DatabaseReadOnly) => {
@@ -225,11 +231,13 @@ impl PostgresState {
                 // timeout.
                 return Ok(Some(confirmed));
             }
+
             let changed = if confirmed == 0 {
                 self.retry_lock_timeouts(|| self.find_changed(keys)).await
             } else {
                 self.find_changed(keys).await
             };
+
             let changed = match changed {
                 // Another transaction holds a lock on a row in this chunk. Report the chunk's first
                 // key as possibly changed instead of failing, so that a listing can end its page
@@ -241,11 +249,13 @@ impl PostgresState {
                 }
                 changed => changed?,
             };
+
             if let Some(index) = changed {
                 return Ok(Some(confirmed + index));
             }
             confirmed += keys.len();
         }
+
         Ok(None)
     }
 
@@ -258,10 +268,12 @@ impl PostgresState {
         } else {
             retried!(self, pooled => pooled.without_commit(pooled.query(&pooled.statements.confirm, &[&names])))?
         };
+
         let mut revisions = HashMap::with_capacity(rows.len());
         for row in &rows {
             revisions.insert(rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
         }
+
         // A reclaimed entry keeps its revision, and its row may be deleted later. Neither counts as
         // a change.
         let is_changed = |(key, revision): &(Key, Revision)| {
@@ -287,6 +299,7 @@ impl PostgresState {
         });
         let result = result.await;
         let rows = pooled.check_result(result)?;
+
         roll_back(pooled).await;
         Ok(rows)
     }

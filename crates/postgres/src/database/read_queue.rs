@@ -41,6 +41,7 @@ impl ReadQueue {
             return Err(RejectionReason::ReadQueueFull.into());
         }
         state.waiting.push(waiter);
+
         let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_KEYS_MAX / 4);
         let needs_task =
             state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);

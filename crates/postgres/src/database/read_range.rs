@@ -50,6 +50,7 @@ impl PostgresState {
                 Err(error) => return Err(error.into_store_error()),
             }
         }
+
         Err(RejectionReason::Contention.into())
     }
 
@@ -67,6 +68,7 @@ impl PostgresState {
         if builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
             builder.next = builder.last.clone();
         }
+
         match self.confirm_expired(&builder.just_expired).await? {
             None => Ok(builder.into_page(Revision(0))),
             Some(_) => Err(StoreError::from(RejectionReason::Contention).into()),
@@ -82,6 +84,7 @@ impl PostgresState {
     ) -> Result<Option<ReservedRead<Page>>, QueryError> {
         let applied = self.applied();
         let bounds = ScanBounds::new(scan);
+
         // A single query can transfer too many values. With sharding, each shard would return
         // enough values for a whole page. With a filter, many values would only be discarded,
         // because the filter is applied in this process.
@@ -96,6 +99,7 @@ impl PostgresState {
             Some(builder) => builder,
             None => self.build_in_steps(scan, bounds).await?,
         };
+
         let makes_progress = match self.confirm_expired(&builder.just_expired).await? {
             Some(changed) => builder.end_before(changed),
             None => true,
@@ -117,12 +121,14 @@ impl PostgresState {
             }
             Projection::Header => InlineValues::None,
         };
+
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
         let result = with_response_timeout(builder.query(&pooled, bounds, requested, values)).await;
         pooled.mark_finished();
         let rows = pooled.check_result(result)?;
         drop(pooled);
+
         let is_complete = builder.add(rows, requested, &self.time).await? == NeedsMoreRows::No;
         Ok((is_complete && builder.has_values()).then_some(builder))
     }
@@ -134,6 +140,7 @@ impl PostgresState {
     ) -> Result<PageBuilder, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
         let mut requested = builder.limit + 1;
+
         let mut pooled = self.pool.get().await?;
         let is_distributed = pooled.is_distributed;
         pooled.mark_in_transaction();
@@ -152,11 +159,13 @@ impl PostgresState {
         });
         let result = result.await;
         let mut rows = pooled.check_result(result)?;
+
         while builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
             if builder.examined >= ROWS_BEFORE_TIME_LIMIT && builder.is_over_time() {
                 builder.next = builder.last.clone();
                 break;
             }
+
             // Matching keys may follow a long run of keys that the filter skips.
             requested = if builder.filter.is_some() {
                 (requested * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
@@ -173,6 +182,7 @@ impl PostgresState {
             .await;
             rows = pooled.check_result(result)?;
         }
+
         builder.read_values_and_commit(pooled).await?;
         if is_distributed {
             builder.reread_changed(self).await?;

@@ -60,6 +60,7 @@ impl PostgresState {
                 result = self.try_restore(batch, until, guard).await;
             }
         }
+
         match result {
             Ok(outcome) => Ok(outcome),
             Err(
@@ -163,6 +164,7 @@ async fn write_rows(
     if rows.is_empty() {
         return Ok(());
     }
+
     let result = with_response_timeout(async {
         let mut written = 0;
         for chunk in RowArrays::in_chunks(rows, latest_arrival) {

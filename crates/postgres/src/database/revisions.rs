@@ -71,6 +71,7 @@ impl PostgresState {
                  restarted, restored or copied"
             );
         }
+
         let source = RevisionSource::from_row(&clock)?;
         let mut sources = self.sources.lock();
         if !sources.contains(&source) {

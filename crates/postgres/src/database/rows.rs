@@ -115,6 +115,7 @@ pub(super) fn value(row: &Row, index: usize, header: &Header) -> Result<Bytes, S
             header.value_len
         )));
     }
+
     Ok(Bytes::copy_from_slice(value))
 }
 

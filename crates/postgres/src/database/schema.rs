@@ -81,12 +81,14 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(|error| to_open_error(&error))?;
     let driver_task = tokio::spawn(driver);
+
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let ran = match RowAccess::check(&client, &SchemaQualifier::default()).await {
         Ok(RowAccess::Hidden(causes)) => Err(SchemaError::HiddenRows(causes)),
         Ok(_) => ensure(&client, MigrationPolicy::Run, wait).await,
         Err(error) => Err(schema_error(&error)),
     };
+
     driver_task.abort();
     ran.map_err(|error| to_open_error(&error))
 }
@@ -100,6 +102,7 @@ pub(super) async fn ensure(
 ) -> Result<usize, SchemaError> {
     let runner = runner()?;
     let supported = newest(&runner);
+
     match current_version(client).await? {
         same if same == supported && has_functions(client).await? => return Ok(0),
         same if same == supported && migrate == MigrationPolicy::Check => {
@@ -111,6 +114,7 @@ pub(super) async fn ensure(
         }
         _ => {}
     }
+
     check_server_version(client).await?;
     change_schema(client, wait, || run_migrations(client, &runner)).await
 }
@@ -121,6 +125,7 @@ async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
     if version.map_err(|error| schema_error(&error))? >= SERVER_VERSION_MIN {
         return Ok(());
     }
+
     Err(SchemaError::Failed(
         "this version of kvstore needs PostgreSQL 13 or later; upgrade the database first".into(),
     ))
@@ -135,6 +140,7 @@ pub(super) async fn change_schema<T, F: Future<Output = Result<T, SchemaError>>>
 ) -> Result<T, SchemaError> {
     let deadline = Instant::now() + wait;
     begin_with_schema_lock(client, deadline).await?;
+
     let changed = retry_while_locked(client, deadline, change).await;
     let end = if changed.is_ok() { "COMMIT" } else { "ROLLBACK" };
     let end_result = client.batch_execute(end).await.map_err(|error| schema_error(&error));
@@ -161,6 +167,7 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
             Err(SchemaError::Locked(error)) if Instant::now() < deadline => error,
             result => return result,
         };
+
         tracing::debug!(error, "the tables are in use, so the migration will be retried");
         client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await.map_err(failed)?;
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_PAUSE_MS)).await;
@@ -188,10 +195,12 @@ async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, Schem
         },
         _ => SchemaError::Failed(error.to_string()),
     })?;
+
     let ran = report.applied_migrations().len();
     if has_functions(client).await? {
         return Ok(ran);
     }
+
     // A dump of selected tables omits the functions and therefore loses the triggers. Repeat the
     // parts of the migrations that create them.
     let start = CHANGE_FEED.find("CREATE FUNCTION kv_advance").unwrap_or_default();
@@ -238,6 +247,7 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
             .iter()
             .filter_map(|(name, sql)| Migration::unapplied(name, sql).ok())
             .collect();
+
         let mut applied = Vec::with_capacity(rows.len());
         for row in rows {
             let (version, name, checksum): (i32, &str, &str) =
@@ -251,6 +261,7 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
                 || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
             applied.extend(matching_migration.cloned().or_else(unknown_migration));
         }
+
         Ok(applied)
     }
 }

@@ -110,6 +110,7 @@ impl PostgresState {
         statement: impl Fn() -> F,
     ) -> Result<T, StoreError> {
         let until = tokio::time::Instant::now() + Duration::from_millis(DATABASE_LOCK_RETRY_MS_MAX);
+
         let mut result = statement().await;
         while result.as_ref().is_err_and(is_contention) && tokio::time::Instant::now() < until {
             sleep(LOCK_RETRY_DELAY).await;
@@ -131,6 +132,7 @@ impl PostgresState {
         if at <= self.time.saved() {
             return Ok(());
         }
+
         self.time.requested.fetch_max(at.as_micros(), Ordering::AcqRel);
         let save = async {
             let _guard = self.time.saving.lock().await;
@@ -144,6 +146,7 @@ impl PostgresState {
             }
             Ok(())
         };
+
         let saved = timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), save).await;
         saved.unwrap_or_else(|_| Err(response_timeout_error()))
     }

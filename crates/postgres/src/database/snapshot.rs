@@ -36,15 +36,18 @@ impl PostgresSnapshot {
         if shared.pool.is_distributed() {
             return Ok(None);
         }
+
         let wait = shared.pool.time_limits.queue_wait;
         let Ok(Ok(permit)) = timeout(wait, Arc::clone(permits).acquire_owned()).await else {
             return Err(RejectionReason::ReadQueueFull.into());
         };
+
         let mut pooled = shared.pool.get().await?;
         pooled.mark_in_transaction();
         let result =
             with_response_timeout(pooled.begin_transaction(TransactionKind::Snapshot)).await;
         pooled.check_result(result).map_err(QueryError::into_store_error)?;
+
         Ok(Some(Arc::new(Self {
             shared: Arc::clone(shared),
             connection: Mutex::new(Some(pooled)),

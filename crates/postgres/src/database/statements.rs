@@ -73,6 +73,7 @@ impl Statements {
         client.batch_execute("BEGIN").await?;
         let prepared = Self::prepare(client).await?;
         let unprepared = prepared.to_unprepared(SchemaQualifier::find(client).await?, has_guards);
+
         // Dropping the statements closes them before the transaction ends.
         drop(prepared);
         client.batch_execute("COMMIT").await?;

@@ -15,6 +15,7 @@ impl PeriodicJob for StatisticsSampler {
         let Self(shared) = self;
         shared.sample_last_revision().await?;
         shared.check_standby().await?;
+
         // The coordinator of a distributed table does not know its size.
         if !shared.pool.is_distributed() {
             let row =
@@ -32,6 +33,7 @@ impl PostgresState {
         };
         // A hardened database may hide its statistics views, which must not fail the health check.
         let Ok::<_, StoreError>(row) = read.await else { return Ok(()) };
+
         self.pool.availability().record_standby(rows::column(&row, 0)?);
         Ok(())
     }
@@ -42,6 +44,7 @@ impl PostgresState {
         let row =
             retried!(self, pooled => pooled.query_one(&pooled.statements.last_revision, &[]))?;
         let revision = rows::number(&row, 0)?;
+
         self.last_allocated.store(revision, Ordering::Release);
         metrics::publish(vec![("applied_revision", revision as f64)]);
         Ok(revision)

@@ -167,6 +167,7 @@ impl PostgresStore {
             }
             restored
         });
+
         restoring.await.map_err(|error| RejectionReason::StoreFailed.outcome_unknown(error))?
     }
 }
@@ -344,6 +345,7 @@ impl Store for PostgresStore {
         } else {
             self.shared.pool.availability().state()
         };
+
         let problem = match state {
             _ if self.shared.pool.availability().hides_rows() => Some(HIDDEN_ROWS.to_owned()),
             StoreState::ReadOnly => Some(READ_ONLY.to_owned()),
@@ -370,6 +372,7 @@ impl Store for PostgresStore {
         let start = Instant::now();
         self.shared.read_clock().await?;
         let latency = start.elapsed();
+
         self.shared.sample_last_revision().await?;
         self.shared.check_standby().await?;
         Ok(latency)

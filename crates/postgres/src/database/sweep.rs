@@ -109,11 +109,13 @@ impl Sweeper {
         let first_due = first_due.filter(|at| *at <= now.at);
         let first = first_due.unwrap_or(now.at).as_micros();
         self.search_from = first.saturating_sub(SEARCH_OVERLAP_MICROS);
+
         let lag = Duration::from_micros(now.at.as_micros().abs_diff(first));
         metrics::publish(vec![("reclaim_lag_seconds", lag.as_secs_f64())]);
         if self.shared.pool.availability().is_read_only() {
             return Ok(false);
         }
+
         let has_more_rows =
             first_due.is_some() && self.shared.reclaim_rows(first, now.at, lag).await?;
         Ok(self.prune_idempotency_records(now.at).await? || has_more_rows)
@@ -126,6 +128,7 @@ impl Sweeper {
         if self.rounds_until_size_check == 0 {
             // Reset the counter first, so that a failing query is not repeated in every round.
             self.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
+
             let size_limit = bigint(self.idempotency_bytes);
             let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&size_limit]))?;
             self.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
@@ -166,6 +169,7 @@ impl PostgresState {
         if !has_more || self.pool.is_distributed() {
             return Ok(has_more);
         }
+
         // The sweeper competes with the writers for the database's CPU, so it uses one connection
         // for each second of its lag.
         let connections_max = RECLAIM_CONNECTIONS_MAX.min(self.pool.capacity() / 2).max(1);
@@ -186,6 +190,7 @@ impl PostgresState {
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let (limit, until) = (bigint(RECLAIM_ITEMS_MAX as u64), tombstone_expiry(now));
         let parameters: [&(dyn ToSql + Sync); 4] = [&now.as_micros(), &limit, &until, &first];
+
         let row = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Write,
             pooled.query_one(&pooled.statements.reclaim, &parameters),
@@ -208,18 +213,22 @@ impl PostgresState {
                 expired.push(key_and_revision)
             }
         }
+
         // Use the same lock order as writers.
         expired.sort_unstable();
         tombstones.sort_unstable();
+
         if !expired.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = expired.iter().copied().unzip();
             let until = tombstone_expiry(now);
             retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.write_tombstones, &[&keys, &revisions, &until])))?;
         }
+
         if !tombstones.is_empty() {
             let (keys, revisions): (Vec<_>, Vec<_>) = tombstones.into_iter().unzip();
             retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove, &[&keys, &revisions, &now.as_micros()])))?;
         }
+
         Ok(Reclaimed { rows: due.len(), entries: expired.len() })
     }
 }

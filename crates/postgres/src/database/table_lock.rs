@@ -40,6 +40,7 @@ pub(super) async fn begin_with_schema_lock(
                 "timed out waiting for another node to migrate the tables".into(),
             ));
         }
+
         // No lock is held and no transaction is open during this pause.
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
     }

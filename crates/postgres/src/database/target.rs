@@ -113,6 +113,7 @@ impl ConnectTarget {
         {
             mode = SslMode::Disable;
         }
+
         Ok(Self { tls: connector(mode, roots)?, config, ports, mode, preference: Arc::default() })
     }
 
@@ -151,6 +152,7 @@ impl ConnectTarget {
                 Err(error) => failure = Some(error),
             }
         }
+
         read_only.ok_or_else(|| {
             failure.unwrap_or_else(|| ConnectError::Host("no host is specified".into()))
         })
@@ -164,6 +166,7 @@ impl ConnectTarget {
             preference.last_successful.map(|(host, _)| host).filter(|_| !is_random);
         let start =
             if is_random { getrandom::u32().unwrap_or_default() as usize } else { preference.next };
+
         let others = (0..hosts)
             .map(|offset| start.wrapping_add(offset) % hosts)
             .filter(|host| Some(*host) != last_successful);
@@ -251,6 +254,7 @@ impl ConnectTarget {
             }
             (connected, _) => connected?,
         };
+
         let query = client.simple_query(QUERY_SERVER_ROLE);
         let messages = tokio::select! {
             biased;
@@ -260,6 +264,7 @@ impl ConnectTarget {
                 return Err(ConnectError::Host(format!("{} closed the connection", self.name(host))));
             }
         };
+
         let row = messages.iter().find_map(|message| {
             if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }
         });
@@ -281,9 +286,11 @@ impl ConnectTarget {
             Some(Host::Unix(socket_dir)) => address_config.host_path(socket_dir),
             None => &mut address_config,
         };
+
         if let Some(address) = address {
             address_config.hostaddr(address);
         }
+
         macro_rules! copy {
             ($($get:ident: $set:ident),+ $(,)?) => { $(if let Some(value) = shared_config.$get() { address_config.$set(value); })+ };
         }
@@ -291,6 +298,7 @@ impl ConnectTarget {
             get_user: user, get_password: password, get_dbname: dbname, get_options: options, get_application_name: application_name,
             get_keepalives_interval: keepalives_interval, get_keepalives_retries: keepalives_retries,
         );
+
         if let Some(limit) = shared_config.get_tcp_user_timeout() {
             // The driver has read the number as seconds, but libpq defines it in milliseconds.
             address_config.tcp_user_timeout(*limit / 1_000);

@@ -86,6 +86,7 @@ pub(super) fn connector(
         SslMode::VerifyCa => tls::any_name_verifier(ca_verifier(roots, &provider)?),
         SslMode::VerifyFull => ca_verifier(roots, &provider)?,
     };
+
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("cannot set up TLS: {error}"))?;
@@ -106,6 +107,7 @@ fn ca_verifier(
         Some(path) => tls::load_roots_from_file(Path::new(path)),
     }
     .map_err(|reason| format!("{reason} (sslrootcert)"))?;
+
     let verifier =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     verifier.map_err(|error| format!("cannot use the certificates in sslrootcert: {error}"))
@@ -118,6 +120,7 @@ pub(super) fn describe_tls_failure(error: &tokio_postgres::Error) -> Option<Stri
     if let Some(tls_error) = tls::tls_error(cause) {
         return Some(tls::explain_error(tls_error, "the database", "sslrootcert"));
     }
+
     // `tokio_postgres` has no error kinds for these cases, so match on the messages.
     match cause.to_string().as_str() {
         "server does not support TLS" => Some(

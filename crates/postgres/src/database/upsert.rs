@@ -17,10 +17,12 @@ impl DatabaseConnection {
             let row = self.query_one(&self.statements.upsert, &rows.parameters()).await?;
             return Ok(row.try_get::<_, i64>(0)?.unsigned_abs());
         }
+
         let parameters = rows.parameters_by_row();
         let names: Vec<_> = (1..=parameters.len()).map(|number| format!("${number}")).collect();
         let tuples = names.chunks(names.len() / rows.keys.len()).map(|row| row.join(","));
         let values = format!("VALUES ({})", tuples.collect::<Vec<_>>().join("),("));
+
         let sql = self.statements.schema.qualify(UPSERT_VALUES).replace("VALUES ()", &values);
         self.client.execute_typed(&sql, &parameters).await
     }

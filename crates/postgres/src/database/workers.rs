@@ -91,6 +91,7 @@ pub(super) async fn examine_workers(client: &Client) -> Result<Vec<CitusWorker>,
          SET LOCAL citus.node_connection_timeout = {WORKER_CONNECT_MS_MAX}"
     );
     client.batch_execute(&begin).await?;
+
     let query = include_str!("sql/examine_workers.sql");
     let rows = client.query_typed(query, &[(&EXAMINE_WORKER, Type::TEXT)]).await;
     client.batch_execute("ROLLBACK").await?;

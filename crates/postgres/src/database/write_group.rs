@@ -68,12 +68,14 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
     let is_single = group.len() == 1;
     let attempts =
         if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
+
     let mut last_error = None;
     for attempt_number in 0..attempts {
         group = still_writable(shared, group);
         if group.is_empty() {
             return group;
         }
+
         match attempt(shared, &group, lock_mode(&group, attempt_number)).await {
             Ok(outcomes) => return deliver_outcomes(group, outcomes),
             Err(AttemptFailure::Retryable(error)) => last_error = Some(error),
@@ -92,6 +94,7 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
             }
         }
     }
+
     if !is_single {
         for pending in group {
             Box::pin(write(shared, vec![pending])).await;
@@ -112,12 +115,14 @@ fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<Group
         .partition(|pending| !pending.is_abandoned() && pending.is_guard_valid(server));
     let (late, with_invalid_guard): (Vec<_>, Vec<_>) =
         late.into_iter().partition(GroupedBatch::is_abandoned);
+
     fail_all(late, &too_late());
     fail_all(
         with_invalid_guard,
         &RejectionReason::DatabaseUnavailable
             .caused_by("the database was restarted or failed over before the write was performed"),
     );
+
     still_writable
 }
 
@@ -172,12 +177,14 @@ async fn attempt(
         batches.iter().map(|batch| batch.items().len()).sum::<usize>() >= long_work::ITEMS_MIN;
     let plan =
         long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
+
     if !plan.is_empty() {
         group.iter().filter_map(|pending| pending.guard.as_ref()).for_each(|guard| guard.begin());
         shared.commit(pooled, &plan, &snapshot).await?;
     } else if pooled.in_transaction() {
         roll_back(pooled).await;
     }
+
     if let Some(applied) = plan.highest_revision {
         shared.record_applied(applied);
     }

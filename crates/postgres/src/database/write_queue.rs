@@ -76,6 +76,7 @@ impl WriteQueue {
         let (stop, stopped) = oneshot::channel();
         let metrics = CommitterMetrics::default();
         let queue_wait = shared.pool.time_limits.queue_wait;
+
         let worker = WriteQueueWorker {
             scheduler: WriteScheduler::new(shared.pool.capacity()),
             shared,
@@ -86,6 +87,7 @@ impl WriteQueue {
             postponed: Vec::new(),
             metrics: metrics.clone(),
         };
+
         Self {
             jobs,
             permits: Arc::new(Semaphore::new(QUEUE_BATCHES_MAX)),
@@ -108,9 +110,11 @@ impl WriteQueue {
         if self.is_stopping() {
             return Err(RejectionReason::ShuttingDown.into());
         }
+
         let permit = Arc::clone(&self.permits)
             .try_acquire_owned()
             .map_err(|_| RejectionReason::WriteQueueFull)?;
+
         let claim = Arc::new(WriteClaim::default());
         let (reply, receiver) = oneshot::channel();
         let pending = QueuedBatch {
@@ -123,8 +127,10 @@ impl WriteQueue {
             claim: Arc::clone(&claim),
             _permit: permit,
         };
+
         self.jobs.send(pending).map_err(|_| RejectionReason::ShuttingDown)?;
         self.metrics.adjust_queue_len(1.0);
+
         let withdraw = WithdrawOnDrop { claim, metrics: &self.metrics };
         wait(receiver, &withdraw.claim, self.queue_wait, &self.rejecting).await
     }
@@ -147,6 +153,7 @@ impl WriteQueue {
     pub(super) async fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         drop(self.stop.lock().take());
+
         let Some(worker) = self.worker.lock().await.take() else { return };
         let abort = worker.abort_handle();
         match timeout(Duration::from_millis(DATABASE_CLOSE_MS_MAX), worker).await {
@@ -212,6 +219,7 @@ impl WriteQueueWorker {
         let mut is_stopped = false;
         let mut sweep_timer = interval(WITHDRAWN_SWEEP_INTERVAL);
         sweep_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             self.start_groups();
             if is_stopped
@@ -222,6 +230,7 @@ impl WriteQueueWorker {
             {
                 return;
             }
+
             tokio::select! {
                 Some(finished) = self.running.join_next_with_id() => {
                     let id = match finished {
@@ -270,6 +279,7 @@ impl WriteQueueWorker {
         if self.holds.is_empty() {
             self.postponed.drain(..).for_each(|queued| self.scheduler.push(queued));
         }
+
         while let Some((running, group)) = self.scheduler.next_group() {
             self.metrics.record_group(group.len());
             let released = group.iter().any(|queued| queued.batch().has_successor()).then(|| {

@@ -85,6 +85,7 @@ impl<W: QueuedWrite> WriteScheduler<W> {
             self.busy_keys.add(batch);
         }
         self.running.push(size);
+
         Some((RunningGroup { size, batches }, group))
     }
 
@@ -92,6 +93,7 @@ impl<W: QueuedWrite> WriteScheduler<W> {
         for batch in &group.batches {
             self.busy_keys.remove(batch);
         }
+
         if let Some(index) = self.running.iter().position(|size| *size == group.size) {
             self.running.swap_remove(index);
         }
@@ -118,6 +120,7 @@ impl<W: QueuedWrite> WriteScheduler<W> {
             if group.len() >= GROUP_BATCHES_MAX || skipped.len() >= DATABASE_QUEUE_SCAN_MAX {
                 break;
             }
+
             let Some(next) = self.waiting.pop_front() else { break };
             let (batch, is_large) = (next.write.batch(), next.size == WriteSize::Large);
             if next.write.claim().is_withdrawn() {

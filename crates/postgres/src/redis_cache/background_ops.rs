@@ -101,6 +101,7 @@ impl BackgroundOps {
             finished.push((keys, marker));
         }
         drop(finished);
+
         // If the channel is full, the worker is busy and picks up the markers with its next batch.
         let _ = self.sender.try_send(CacheTask::Unmark);
     }

@@ -85,6 +85,7 @@ impl CacheConnection {
             .set_response_timeout(Some(reply_timeout))
             .set_pipeline_buffer_size(PIPELINE_BUFFER_SIZE);
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+
         let (seconds, micros): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await?;
         let clock = (seconds * 1_000 + micros / 1_000, BootInstant::now());
         let opened = Self {
@@ -100,13 +101,16 @@ impl CacheConnection {
     /// Identifies the instance and loads the scripts.
     async fn attach(self, fresh_id: &str) -> Result<Self, ConnectionError> {
         let run_id = self.check_server().await?;
+
         let mut connection = self.connection.clone();
         for script in scripts::preloaded() {
             script.load_async(&mut connection).await?;
         }
+
         let mut attach = scripts::ATTACH.key(INSTANCE_KEY);
         let instance: String =
             attach.arg(run_id).arg(fresh_id).invoke_async(&mut connection).await?;
+
         let attached = Self { instance: instance.into(), ..self };
         attached.self_test(fresh_id).await?;
         Ok(attached)
@@ -135,6 +139,7 @@ impl CacheConnection {
         ));
         let [value, ..] = scripts::redis_keys(empty_key);
         commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
+
         // Ignore out-of-memory errors, because Redis then still accepts markers, which is
         // sufficient.
         let failure = self
@@ -188,6 +193,7 @@ impl CacheConnection {
     pub(super) async fn get(&self, key: &Key) -> RedisResult<Option<Bytes>> {
         let mut get = redis::cmd("GET");
         get.arg(value_key(key));
+
         match self.connection.clone().send_packed_command(&get).await? {
             Value::BulkString(bytes) => Ok(Some(bytes.into())),
             Value::ServerError(error) if error.code() == "WRONGTYPE" => Ok(Some(Bytes::new())),

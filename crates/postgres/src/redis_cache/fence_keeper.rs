@@ -28,11 +28,13 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
         reopen_backoff: Duration::ZERO,
         has_warned: false,
     };
+
     loop {
         let reconnected = Arc::clone(&keeper.coordinator.reconnector);
         let reconnected = reconnected.reconnected.notified();
         keeper.step().await;
         keeper.coordinator.metrics.set_state(keeper.coordinator.state());
+
         // Wake up early after a reconnect, because the new connection may lead to a different
         // instance.
         let _ = tokio::time::timeout(Duration::from_millis(CACHE_FENCE_POLL_MS), reconnected).await;
@@ -63,12 +65,14 @@ impl FenceKeeper {
         let is_heartbeat_due = coordinator
             .since_heartbeat()
             .is_none_or(|age| age > coordinator.times.heartbeat_age_max / 4);
+
         if !coordinator.reconnector.has_redis() {
             if is_heartbeat_due {
                 self.keep_closed().await;
             }
             return;
         }
+
         let connection = coordinator.reconnector.current();
         let needs_heartbeat = is_heartbeat_due || (closed && connection.is_some());
         let operation = if needs_heartbeat {
@@ -76,8 +80,10 @@ impl FenceKeeper {
         } else {
             FenceOperation::Read
         };
+
         let Ok(fence) = coordinator.run_fence_operation(operation).await else { return };
         let Some(connection) = connection else { return };
+
         if fence.open {
             self.observe_open();
             if *fence.instance == *connection.instance {
@@ -108,6 +114,7 @@ impl FenceKeeper {
                  runs without it; set REDIS_URL on this node to the same value"
             );
         }
+
         self.close().await;
     }
 
@@ -140,6 +147,7 @@ impl FenceKeeper {
         if fence.open || fence.epoch != agreement.epoch {
             return;
         }
+
         let pending_nodes: Vec<_> =
             fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
         if pending_nodes.is_empty() {
@@ -165,6 +173,7 @@ impl FenceKeeper {
                 return;
             }
         }
+
         self.coordinator.fencing.record_marked_again(unresolved, &connection.instance);
     }
 
@@ -212,6 +221,7 @@ impl FenceKeeper {
                 Duration::ZERO
             };
         }
+
         let since = self.closed_since.get_or_insert_with(BootInstant::now).elapsed();
         if !self.has_warned && since > self.reopen_backoff + Duration::from_millis(CACHE_STUCK_MS) {
             self.has_warned = true;
@@ -220,6 +230,7 @@ impl FenceKeeper {
                  has a different one, or has crashed"
             );
         }
+
         since >= self.reopen_backoff
     }
 }

@@ -103,6 +103,7 @@ impl FenceTracker {
         if state.server != Some(fence.server) {
             return None;
         }
+
         let is_effective = if fence.open {
             *fence.instance == **instance
         } else {
@@ -162,6 +163,7 @@ impl FenceTracker {
     ) -> (WriteId, BootInstant) {
         let mut state = self.state.lock();
         state.agreed = None;
+
         // If the fence was closed earlier and this node has not agreed since, it has been closed
         // the whole time.
         let (_, since) = *state.closed.get_or_insert((epoch, at));
@@ -217,6 +219,7 @@ impl FenceTracker {
         let mut state = self.state.lock();
         state.prune_expired(now);
         let Some(protection) = state.in_flight.remove(&write.number) else { return };
+
         let has_capacity = state.unresolved.len() < CACHE_UNRESOLVED_WRITES_MAX;
         if has_capacity && state.unresolved_keys + keys.len() <= CACHE_UNRESOLVED_KEYS_MAX {
             state.unresolved_keys += keys.len();
@@ -238,10 +241,12 @@ impl FenceTracker {
         {
             return AgreementResult::AgreedToOtherInstance;
         }
+
         state.prune_expired(now);
         if !state.in_flight.values().all(is_in_instance) || state.untracked_until.is_some() {
             return AgreementResult::NotYet;
         }
+
         let elsewhere: Vec<_> = state
             .unresolved
             .iter()
@@ -251,6 +256,7 @@ impl FenceTracker {
         if !elsewhere.is_empty() {
             return AgreementResult::MarkFirst(elsewhere);
         }
+
         state.closed = None;
         state.agreed = Some(agreement.clone());
         AgreementResult::Yes
@@ -288,6 +294,7 @@ impl FencingState {
             pruned_keys += if may_take_effect { 0 } else { write.keys.len() };
             may_take_effect
         });
+
         self.unresolved_keys -= pruned_keys;
         self.untracked_until = self.untracked_until.filter(|until| *until > now);
     }

@@ -56,6 +56,7 @@ pub(super) fn encode(
     out.extend_from_slice(&[FORMAT, 0, 0, 0, 0, kind]);
     out.extend_from_slice(&store.to_le_bytes());
     out.extend_from_slice(&epoch.to_le_bytes());
+
     if let Some((Entry { header, media_type, .. }, value)) = entry {
         header.encode(&mut out);
         if let Some(media_type) = media_type {
@@ -83,10 +84,12 @@ impl CachePayload {
         if *format != FORMAT {
             return Err(PayloadError::UnknownFormat);
         }
+
         let (sum, rest) = rest.split_first_chunk::<4>().ok_or(PayloadError::Corrupt)?;
         if u32::from_le_bytes(*sum) != checksum(key, rest) {
             return Err(PayloadError::Corrupt);
         }
+
         let (kind, rest) = rest.split_first().ok_or(PayloadError::Corrupt)?;
         let (store, rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
         let (epoch, mut rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;

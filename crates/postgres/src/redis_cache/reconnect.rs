@@ -151,6 +151,7 @@ impl Reconnector {
     pub(super) async fn run(self: Arc<Self>) {
         let Some(client) = &self.client else { return };
         let mut wait = Duration::from_millis(CACHE_RETRY_MS_MIN);
+
         loop {
             let Some(connection) = self.current() else {
                 match self.connect(client).await {
@@ -184,6 +185,7 @@ impl Reconnector {
         let connection = tokio::time::timeout(self.reply_timeout * 4, opening)
             .await
             .map_err(|_| ConnectionError::Timeout)??;
+
         self.current.store(Some(Arc::new(connection)));
         self.reconnected.notify_waiters();
         Ok(())
@@ -196,6 +198,7 @@ impl Reconnector {
             Ok(_) => connection.check_instance().await,
             Err(error) => Err(error),
         };
+
         match result {
             Ok(()) => self.latency_micros.store(
                 u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX).max(1),

@@ -42,6 +42,7 @@ async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: CachePay
     else {
         return;
     };
+
     coordinator.metrics.audited_hits.increment(1);
     if stored == payload.entry {
         return;
@@ -54,6 +55,7 @@ async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: CachePay
     {
         return;
     }
+
     coordinator.metrics.mismatches.increment(1);
     tracing::error!(
         key = ?key,

@@ -51,6 +51,7 @@ impl CachedStore {
             if config.url.is_some() { CacheMetrics::default() } else { CacheMetrics::none() };
         let ids =
             Arc::new(IdGenerator::new().map_err(|error| OpenError::Cache(error.to_string()))?);
+
         let reconnector = Arc::new(Reconnector::new(config, Arc::clone(&ids), metrics.clone())?);
         let (background_ops, worker) =
             BackgroundOps::new(Arc::clone(&reconnector), metrics.clone());
@@ -62,12 +63,14 @@ impl CachedStore {
             ids,
             metrics,
         ));
+
         // The worker exits on its own after it has finished all queued tasks.
         tokio::spawn(worker.run());
         let tasks = [
             tokio::spawn(reconnector.run()).abort_handle(),
             tokio::spawn(fence_keeper::maintain_fence(Arc::clone(&coordinator))).abort_handle(),
         ];
+
         Ok(Self {
             audit: SampledAudit::new(config.times.audit_one_in),
             coordinator,
@@ -86,6 +89,7 @@ impl CachedStore {
         let Some(bytes) = self.coordinator.reconnector.check_reply(connection, reply)? else {
             return Some(CacheLookup::Miss);
         };
+
         match CachePayload::decode(key, &bytes) {
             // If the memory budget is exhausted, treat this as a miss and let the backing store
             // report the error.
@@ -124,18 +128,22 @@ impl CachedStore {
             self.audit.sample(&self.coordinator, key, &payload);
             return Ok(project(payload.entry, projection));
         }
+
         metrics.misses.increment(1);
+
         // Read the epoch before requesting the token, and request the token before reading the
         // entry. This ensures that a fill never claims a later epoch than the one in which its data
         // was read.
         let (Some(fill_lease), Projection::Full) = (lease.get(), projection) else {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         };
+
         let token = self.token(connection, key).await;
         let entry = self.backing_store().read(key, projection, Consistency::Linearizable).await?;
         if let Some(token) = token {
             self.fill(key, &fill_lease, entry.as_ref(), token);
         }
+
         Ok(entry)
     }
 
@@ -145,6 +153,7 @@ impl CachedStore {
             self.coordinator.metrics.fills_rejected.increment(1);
             return None;
         }
+
         let token = self.coordinator.ids.next();
         let reply = connection.token(key, &token).await;
         match self.coordinator.reconnector.check_reply(connection, reply)? {
@@ -175,6 +184,7 @@ impl CachedStore {
         if ttl < Duration::from_millis(1) {
             return;
         }
+
         let payload = payload::encode(key, lease.fence.store, lease.fence.epoch, found);
         self.coordinator.background_ops.enqueue(CacheTask::Fill {
             key: key.clone(),

@@ -96,6 +96,7 @@ impl CacheCoordinator {
         if is_other_server {
             *self.last_heartbeat.lock() = None;
         }
+
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
             // This heartbeat carried the node's agreement to reopen the fence. If it reached a new
@@ -113,6 +114,7 @@ impl CacheCoordinator {
             }
             *self.last_heartbeat.lock() = Some(requested_at);
         }
+
         self.fencing.observe_fence(&fence, BootInstant::now());
         self.metrics.set_epoch(fence.epoch);
         self.lease.update(&fence, requested_at, has_joined);
@@ -164,6 +166,7 @@ impl CacheCoordinator {
                 .await?;
             }
         }
+
         Err(RejectionReason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
@@ -188,6 +191,7 @@ impl CacheCoordinator {
         keys: Arc<[Key]>,
     ) -> Result<PendingCacheWrite, StoreError> {
         let lease = self.ensure_joined().await?;
+
         let Some(connection) = self.reconnector.current() else {
             return self.prepare_without_markers(keys).await;
         };
@@ -196,6 +200,7 @@ impl CacheCoordinator {
         else {
             return self.prepare_without_markers(keys).await;
         };
+
         let mark: Arc<str> = self.ids.next().into();
         let mut pending_write = self.pending_write(write, keys, Some(Arc::clone(&mark)));
         if self.mark(&connection, &pending_write.keys, &mark).await {
@@ -244,10 +249,12 @@ impl CacheCoordinator {
         if let Some(registered) = self.fencing.register_unprotected(write) {
             return Ok(registered);
         }
+
         let _lock = self.lock_fence().await?;
         if let Some(registered) = self.fencing.register_unprotected(write) {
             return Ok(registered);
         }
+
         // A node that has not joined cannot rely on another node having closed the fence.
         let joined_lease =
             self.lease.get().filter(|lease| lease.has_joined && self.since_heartbeat().is_some());
@@ -256,6 +263,7 @@ impl CacheCoordinator {
         }) {
             return Ok(registered);
         }
+
         let closed = self.run_fence_operation(FenceOperation::Close).await?;
         self.metrics.closings.increment(1);
         Ok(self.fencing.record_closed(write, closed.epoch, BootInstant::now()))
@@ -295,6 +303,7 @@ impl CacheCoordinator {
                 None => return false,
             }
         }
+
         true
     }
 }
@@ -345,6 +354,7 @@ impl Drop for PendingCacheWrite {
             );
             return;
         }
+
         fencing.record_finished(self.write);
         if let Some(mark) = self.mark.take() {
             background_ops.unmark(Arc::clone(&self.keys), mark);

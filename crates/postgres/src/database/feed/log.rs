@@ -101,6 +101,7 @@ impl PostgresState {
         // such a prefix with SQL NULL, which matches no key.
         let prefix = Some(&*query.prefix).filter(|prefix| !prefix.contains('\0'));
         let limit = bigint(query.limit as u64);
+
         let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
         let filter: [&(dyn ToSql + Sync); 6] =
             [&after, &until, &prefix, &revision, &limit, &value_prefixes];
@@ -110,6 +111,7 @@ impl PostgresState {
             let (commits, changes) = tokio::join!(biased; commits, changes);
             Ok((commits?, changes?))
         }))?;
+
         let is_long = change_rows.len() >= long_work::ITEMS_MIN;
         long_work::run(|| is_long, async {
             let mut segment = empty_segment(&commit_rows, record)?;
@@ -151,6 +153,7 @@ impl PostgresState {
             TransactionKind::Snapshot,
             pooled.query(&pooled.statements.feed_values, &parameters),
         ))?;
+
         let mut entries: HashMap<_, _> =
             ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();
         for row in rows {
@@ -159,6 +162,7 @@ impl PostgresState {
                 rows::add_value(entry, &row)?;
             }
         }
+
         // A missing row was trimmed or lost after its header had been read.
         if entries.is_empty() { Ok(()) } else { Err(StoreError::Purged) }
     }
@@ -175,6 +179,7 @@ fn empty_segment(rows: &[Row], start: u64) -> Result<Segment, StoreError> {
         let id = commit_id(row, 0)?;
         if id.position - offset == start { Ok(id) } else { Err(StoreError::Purged) }
     });
+
     let start = ids.next().ok_or(StoreError::Purged)??;
     let commits = ids.map(|id| id.map(|id| Commit { id, changes: Vec::new() }));
     Ok(Segment { start, commits: commits.collect::<Result<_, _>>()? })
@@ -191,6 +196,7 @@ fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
         };
         return Ok(LoggedChange { event, is_type_unverified: false });
     }
+
     let header = rows::stored(row)?.header;
     let value = rows::value_if_read(row, VALUE, &header)?;
     let is_type_unverified = value.is_none() && rows::needs_value(row, &header)?;

@@ -45,15 +45,18 @@ impl<'a> FeedPageBuilder<'a> {
                         && change.event.key().as_str().starts_with(prefix)
                 });
                 let Some(first) = matching.clone().next() else { continue };
+
                 if self.is_full() || !self.reserve(matching.clone()) {
                     if self.changes.is_empty() {
                         return Err(RejectionReason::MemoryFull.into());
                     }
                     return Ok(false);
                 }
+
                 self.next = commit.id.within(&self.next, first.revision());
                 self.changes.extend(matching.map(|change| (commit.id, change.clone())));
             }
+
             self.next = commit.id.end();
         }
         Ok(true)
@@ -81,6 +84,7 @@ impl<'a> FeedPageBuilder<'a> {
             }
             event => event,
         });
+
         let value = FeedPage { events: events.collect(), next: self.next };
         ReservedRead { value, reservation: self.reservation }
     }

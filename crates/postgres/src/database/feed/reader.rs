@@ -47,6 +47,7 @@ impl ChangeFeed {
             let (tail, shared) = (Arc::clone(&tail), Arc::clone(shared));
             async move { tail.run(&shared).await }
         });
+
         Self {
             shared: Arc::clone(shared),
             tail,
@@ -81,23 +82,27 @@ impl ChangeFeed {
         // If numbering fails, the commits that were numbered before can still be served.
         let mut numbered =
             if wait.is_zero() { Some(self.tail.end(call).await.map(drop)) } else { None };
+
         let mut recent = self.tail.recent.subscribe();
         loop {
             let is_stopped = recent.borrow_and_update().is_stopped;
             let PageRead { page, has_more } = self.read_page(&query).await?;
             query.after = page.value.next;
+
             // A reader that is far behind gets an empty page that advances its cursor.
             let is_search_over =
                 has_more && started_at.elapsed() > Duration::from_millis(FEED_SEARCH_MS_MAX);
             if !page.value.events.is_empty() || is_stopped || is_search_over {
                 return Ok(page);
             }
+
             if has_more {
                 continue;
             }
             if let Some(numbered) = numbered {
                 return numbered.map(|()| page);
             }
+
             let deadline = started_at + wait;
             if Instant::now() >= deadline || timeout_at(deadline, recent.changed()).await.is_err() {
                 // If `wait` was very short, the call of `kv_advance()` may not have finished yet.
@@ -114,11 +119,13 @@ impl ChangeFeed {
             Some(page) => (page, false),
             None => Box::pin(self.select_from_tables(query)).await?,
         };
+
         let missing = page.missing_values();
         if !missing.is_empty() {
             let _permit = self.query_permit().await?;
             Box::pin(self.shared.read_logged_values(missing)).await?;
         }
+
         Ok(PageRead { page: page.finish(), has_more })
     }
 
@@ -137,6 +144,7 @@ impl ChangeFeed {
             };
             segments.range(first..).cloned().collect()
         };
+
         let mut page = FeedPageBuilder::new(query, &self.budget);
         for recent in &segments {
             let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
@@ -146,6 +154,7 @@ impl ChangeFeed {
                 break;
             }
         }
+
         Ok(Some(page))
     }
 
@@ -158,6 +167,7 @@ impl ChangeFeed {
         let _permit = self.query_permit().await?;
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
         let segment = self.shared.read_segment(query, until, &[]).await?;
+
         let mut page = FeedPageBuilder::new(query, &self.budget);
         page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
         Ok((page, segment.end().position == until))

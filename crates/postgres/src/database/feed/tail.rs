@@ -55,6 +55,7 @@ impl RecentSegment {
         let bytes = changes.clone().map(size).sum();
         let mut sorted_keys: Vec<_> = changes.map(|change| change.event.key().clone()).collect();
         sorted_keys.sort_unstable();
+
         Self { segment, sorted_keys, bytes }
     }
 
@@ -147,6 +148,7 @@ impl RecentChanges {
         if self.next_call() <= call {
             self.call_requested.notify_one();
         }
+
         let mut last_call = self.last_call.subscribe();
         let finished = last_call.wait_for(|(number, _)| *number >= call);
         match timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), finished).await {
@@ -159,10 +161,12 @@ impl RecentChanges {
         // PostgreSQL rejects strings with a NUL character, and no key has one.
         let wants_values = query.projection == Projection::Full && !query.prefix.contains('\0');
         let prefix = wants_values.then(|| query.prefix.clone());
+
         let mut waiting_readers = self.waiting_readers.lock();
         if waiting_readers.is_empty() {
             self.call_requested.notify_one();
         }
+
         waiting_readers.entry(prefix.clone()).or_default().count += 1;
         WaitingReaderGuard(&self.waiting_readers, prefix)
     }
@@ -193,12 +197,14 @@ impl RecentChanges {
         // The end of the last segment in memory, if there is one.
         let mut loaded = None;
         let mut extended_timeout = None;
+
         self.call_requested.notified().await;
         loop {
             let started_at = Instant::now();
             let call = CallNumber(self.started_calls.fetch_add(1, Ordering::SeqCst) + 1);
             let result = shared.advance_log(extended_timeout).await;
             extended_timeout = next_timeout(extended_timeout, started_at.elapsed(), &result);
+
             let is_polling = self.has_readers();
             match result {
                 Ok(end) if is_polling => {
@@ -270,6 +276,7 @@ fn next_timeout<T>(
         // The call may have failed because another node is working on the same backlog.
         return extended;
     }
+
     tracing::warn!(%error, "the database did not process the change log in time, so the change \
         feed is delayed; trying again with a longer timeout");
     Some((limit * 2).min(Duration::from_secs(FEED_ADVANCE_SECONDS_MAX)))

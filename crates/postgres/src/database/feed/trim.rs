@@ -52,11 +52,13 @@ impl FeedTrimmer {
             (bigint(FEED_STATEMENT_COMMITS_MAX), bigint(FEED_TRIM_BYTES_MAX));
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
+
         let row = retried!(self.shared, pooled => pooled.with_index_scans(
             TransactionKind::Write,
             pooled.query_opt(&pooled.statements.feed_trim, &parameters),
         ))?;
         let Some(row) = row else { return Ok(false) };
+
         self.first_kept = rows::column(&row, 0)?;
         rows::column(&row, 1)
     }
@@ -65,6 +67,7 @@ impl FeedTrimmer {
         let row =
             retried!(self.shared, pooled => pooled.query_opt(&pooled.statements.feed_age, &[]))?;
         let micros: i64 = row.map_or(Ok(0), |row| rows::column(&row, 0))?;
+
         let age = Duration::from_micros(micros.max(0).unsigned_abs());
         metrics::publish(vec![("changes_kept_seconds", age.as_secs_f64())]);
         Ok(())
@@ -79,6 +82,7 @@ impl PeriodicJob for FeedTrimmer {
             Err(StoreError::NotSupported(_)) => return Ok(()),
             end => end?.id.position,
         };
+
         let is_full_check = self.rounds.is_multiple_of(ROUNDS_PER_FULL_CHECK);
         self.rounds = self.rounds.wrapping_add(1);
         if is_full_check {
@@ -95,6 +99,7 @@ impl PeriodicJob for FeedTrimmer {
             while self.trim().await? {}
             self.trimmed_end = end;
         }
+
         Ok(())
     }
 }
