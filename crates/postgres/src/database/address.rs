@@ -37,7 +37,9 @@ impl ConnectionString {
         match name {
             SSLMODE => self.sslmode = Some(value.to_owned()),
             // This is the JDBC syntax, which libpq also accepts in URLs.
-            "ssl" if value == "true" => drop(self.sslmode.get_or_insert("require".into())),
+            "ssl" if value == "true" => {
+                self.sslmode.get_or_insert("require".into());
+            }
             SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
             "port" => self.ports = Some(value.to_owned()),
             "keepalives_count" => return Some("keepalives_retries"),
@@ -58,17 +60,15 @@ impl ConnectionString {
         let mut address = Self { rest: before.to_owned(), ..Self::default() };
         let mut separator = '?';
         for pair in query.trim_start_matches('?').split('&') {
-            let Some((name, value)) = pair.split_once('=') else {
-                address.rest.extend([&*String::from(separator), pair]);
-                separator = '&';
-                continue;
-            };
-            if let Some(name) =
-                address.extract_parameter(name, &percent_decode_str(value).decode_utf8_lossy())
-            {
+            if let Some((name, value)) = pair.split_once('=') {
+                let decoded = percent_decode_str(value).decode_utf8_lossy();
+                let Some(name) = address.extract_parameter(name, &decoded) else { continue };
                 address.rest.push_str(&format!("{separator}{name}={value}"));
-                separator = '&';
+            } else {
+                address.rest.push(separator);
+                address.rest.push_str(pair);
             }
+            separator = '&';
         }
 
         address
@@ -81,7 +81,8 @@ impl ConnectionString {
         while let Some((name, after)) = remaining.split_once('=') {
             let after = after.trim_start();
             let (raw, value) = parse_value(after);
-            remaining = after.strip_prefix(raw).unwrap_or_default();
+            remaining = after.split_at(raw.len()).1;
+
             if let Some(name) = address.extract_parameter(name.trim(), &value) {
                 address.rest.push_str(&format!("{name}={raw} "));
             }
@@ -101,7 +102,11 @@ fn parse_value(text: &str) -> (&str, String) {
     let mut characters = text.char_indices().skip(usize::from(is_quoted));
     while let Some((at, character)) = characters.next() {
         match character {
-            '\\' => value.extend(characters.next().map(|(_, escaped)| escaped)),
+            '\\' => {
+                if let Some((_, escaped)) = characters.next() {
+                    value.push(escaped);
+                }
+            }
             '\'' if is_quoted => return (text.split_at(at + 1).0, value),
             space if !is_quoted && space.is_whitespace() => return (text.split_at(at).0, value),
             other => value.push(other),

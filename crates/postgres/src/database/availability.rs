@@ -35,14 +35,16 @@ impl DatabaseAvailability {
 
     /// Records that a connection could not be established.
     pub(super) fn record_connect_failure(&self, reason: &dyn Display) {
-        if !self.is_unreachable.swap(true, Ordering::AcqRel) {
+        let was_unreachable = self.is_unreachable.swap(true, Ordering::AcqRel);
+        if !was_unreachable {
             tracing::warn!(%reason, "the database is unreachable; requests fail with 503 until it \
                 is reachable again");
         }
     }
 
     pub(super) fn record_writable(&self, accepts_writes: bool) {
-        if self.is_read_only.swap(!accepts_writes, Ordering::AcqRel) != accepts_writes {
+        let was_writable = !self.is_read_only.swap(!accepts_writes, Ordering::AcqRel);
+        if was_writable == accepts_writes {
             return;
         }
 
@@ -57,7 +59,8 @@ impl DatabaseAvailability {
     }
 
     pub(super) fn record_standby(&self, is_missing: bool) {
-        match (self.lacks_standby.swap(is_missing, Ordering::AcqRel), is_missing) {
+        let was_missing = self.lacks_standby.swap(is_missing, Ordering::AcqRel);
+        match (was_missing, is_missing) {
             (false, true) => tracing::warn!("{NO_STANDBY}"),
             (true, false) => tracing::info!("the database no longer waits for a standby"),
             _ => {}

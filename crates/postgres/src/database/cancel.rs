@@ -72,7 +72,9 @@ pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: Co
 /// Sends a cancel request for the connection's statement. If this fails, the statement timeout ends
 /// the statement.
 async fn cancel(token: &CancelToken, target: ConnectTarget) {
-    let (port, tls) = (target.port(0), target.tls);
+    let port = target.port(0);
+    let tls = target.tls;
+
     match (target.config.get_hosts(), target.config.get_hostaddrs()) {
         ([Host::Tcp(name)], []) => {
             if let Ok(stream) = TcpStream::connect((name.as_str(), port)).await {
@@ -80,9 +82,8 @@ async fn cancel(token: &CancelToken, target: ConnectTarget) {
             }
         }
         ([Host::Unix(socket_dir)], []) => {
-            if let Ok(stream) =
-                UnixStream::connect(socket_dir.join(format!(".s.PGSQL.{port}"))).await
-            {
+            let socket = socket_dir.join(format!(".s.PGSQL.{port}"));
+            if let Ok(stream) = UnixStream::connect(socket).await {
                 send(token, stream, tls, "").await;
             }
         }

@@ -59,7 +59,8 @@ impl ConnectionLimiter {
         }
 
         permit.forget();
-        withheld.count += 1 + self.0.permits.forget_permits(excess - 1);
+        let also_forgotten = self.0.permits.forget_permits(excess - 1);
+        withheld.count += 1 + also_forgotten;
 
         let pause = Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS) + attempt_time * 2;
         withheld.until = Some(Instant::now() + pause);
@@ -70,7 +71,8 @@ impl ConnectionLimiter {
     fn refill(&self) {
         let mut withheld = self.0.withheld.lock();
         if withheld.until.is_some_and(|until| until <= Instant::now()) {
-            self.0.permits.add_permits(std::mem::take(&mut *withheld).count);
+            let released = std::mem::take(&mut *withheld);
+            self.0.permits.add_permits(released.count);
         }
     }
 }

@@ -9,6 +9,7 @@ use kvstore_types::{Timestamp, limits::CLOCK_JUMP_SECONDS_MAX};
 /// How far the clock may be behind the saved time without a warning. The clocks of a primary and
 /// its standby can differ by this much after a failover.
 const BEHIND_MICROS_MAX: i64 = 1_000_000;
+const MICROS_PER_SECOND: i64 = 1_000_000;
 
 #[derive(Default)]
 pub(super) struct ClockMonitor {
@@ -26,7 +27,7 @@ impl ClockMonitor {
         let behind = saved.as_micros().saturating_sub(database_micros);
         if self.just_fell_behind(behind) {
             tracing::warn!(
-                seconds = behind / 1_000_000 + 1,
+                seconds = behind / MICROS_PER_SECOND + 1,
                 "the database's clock was ahead and has been set back; no entries expire until it \
                  catches up with the time that it had reached"
             );
@@ -34,7 +35,7 @@ impl ClockMonitor {
 
         if let Some(jump) = self.jump(Instant::now(), database_micros) {
             tracing::error!(
-                jump_seconds = jump / 1_000_000,
+                jump_seconds = jump / MICROS_PER_SECOND,
                 "the database's clock jumped, and expiry follows that clock; check the clock of \
                  the database server"
             );
@@ -44,7 +45,8 @@ impl ClockMonitor {
     /// Updates `is_behind` and returns whether the clock has just fallen behind.
     fn just_fell_behind(&mut self, behind: i64) -> bool {
         let was_behind = self.is_behind;
-        self.is_behind = behind > if was_behind { 0 } else { BEHIND_MICROS_MAX };
+        let tolerance = if was_behind { 0 } else { BEHIND_MICROS_MAX };
+        self.is_behind = behind > tolerance;
         self.is_behind && !was_behind
     }
 
@@ -56,7 +58,8 @@ impl ClockMonitor {
             i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
 
         let jump = database_micros.saturating_sub(previous).saturating_sub(elapsed);
-        (jump.unsigned_abs() > CLOCK_JUMP_SECONDS_MAX * 1_000_000).then_some(jump)
+        let jump_max = CLOCK_JUMP_SECONDS_MAX * MICROS_PER_SECOND.unsigned_abs();
+        (jump.unsigned_abs() > jump_max).then_some(jump)
     }
 }
 

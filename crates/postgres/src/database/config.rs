@@ -9,14 +9,16 @@ use kvstore_storage::{
 use kvstore_types::limits::{
     CHANGES_KEPT_BYTES_DEFAULT, CHANGES_KEPT_HOURS_DEFAULT, DATABASE_CONNECTIONS_MAX_DEFAULT,
 };
-use tokio_postgres::Config;
+use tokio_postgres::{Config, config::Host};
 
 use super::{
     address::ConnectionString,
     limits::{DATABASE_ARRIVAL_MS_MAX, DATABASE_WRITE_MS_MAX},
     pooling::PoolingMode,
-    target::ConnectTarget,
+    target::{ConnectTarget, DEFAULT_PORT},
 };
+
+const SECONDS_PER_HOUR: u64 = 3_600;
 
 /// Controls what a node does if its tables are missing or outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -92,7 +94,9 @@ impl PostgresConfig {
         if parsed.get_hosts().is_empty() && parsed.get_hostaddrs().is_empty() {
             return Err(OpenError::Database("the database URL does not specify a host".into()));
         }
-        let ports = address.ports.as_deref().map(ports).transpose().map_err(OpenError::Database)?;
+
+        let ports =
+            address.ports.as_deref().map(parse_ports).transpose().map_err(OpenError::Database)?;
         Self::new(parsed, ports, address.sslmode.as_deref(), address.sslrootcert.as_deref())
     }
 
@@ -119,21 +123,17 @@ impl PostgresConfig {
     /// Returns the database address for display, without the role or password.
     #[must_use]
     pub fn display_address(&self) -> String {
-        use tokio_postgres::config::Host;
-        let host = match self.target.config.get_hosts().first() {
+        let config = &self.target.config;
+        let host = match config.get_hosts().first() {
             Some(Host::Tcp(name)) => name.clone(),
             Some(Host::Unix(socket_dir)) => socket_dir.display().to_string(),
-            None => self
-                .target
-                .config
-                .get_hostaddrs()
-                .first()
-                .map(ToString::to_string)
-                .unwrap_or_default(),
+            None => config.get_hostaddrs().first().map(ToString::to_string).unwrap_or_default(),
         };
         let port = self.target.port(0);
-        let user = self.target.config.get_user().unwrap_or_default();
-        format!("{host}:{port}/{}", self.target.config.get_dbname().unwrap_or(user))
+
+        let user = config.get_user().unwrap_or_default();
+        let database = config.get_dbname().unwrap_or(user);
+        format!("{host}:{port}/{database}")
     }
 
     fn new(
@@ -152,7 +152,7 @@ impl PostgresConfig {
                 .map_err(OpenError::Database)?,
             changes_kept: FeedRetention {
                 bytes: CHANGES_KEPT_BYTES_DEFAULT,
-                age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * 3_600),
+                age: Duration::from_secs(CHANGES_KEPT_HOURS_DEFAULT * SECONDS_PER_HOUR),
             },
             connections: DATABASE_CONNECTIONS_MAX_DEFAULT,
             pooling: PoolingMode::Session,
@@ -168,10 +168,9 @@ impl PostgresConfig {
 }
 
 /// Parses comma-separated ports. An empty element means the default port.
-fn ports(text: &str) -> Result<Vec<u16>, String> {
-    let port = |port: &str| if port.is_empty() { Ok(5432) } else { port.parse() };
+fn parse_ports(text: &str) -> Result<Vec<u16>, String> {
     text.split(',')
-        .map(port)
+        .map(|port| if port.is_empty() { Ok(DEFAULT_PORT) } else { port.parse() })
         .collect::<Result<_, _>>()
         .map_err(|_| format!("the database URL has an invalid port: {text:?}"))
 }

@@ -121,6 +121,17 @@ impl DatabaseConnection {
         ended.map(|()| result)
     }
 
+    /// Returns whether `kv` has any row, including tombstones.
+    pub(super) async fn has_rows(&self) -> Result<bool, Error> {
+        self.query_bool("SELECT EXISTS (SELECT 1 FROM kv)").await
+    }
+
+    /// Runs an unprepared query that returns one Boolean.
+    pub(super) async fn query_bool(&self, sql: &'static str) -> Result<bool, Error> {
+        let sql = self.statements.schema.qualify(sql);
+        self.client.query_typed_one(&sql, &[]).await?.try_get(0)
+    }
+
     pub(super) fn warnings(&self) -> usize {
         self.warnings.load(Ordering::Acquire)
     }

@@ -14,7 +14,11 @@ use std::{
 use deadpool::managed::{self, Metrics, RecycleError, RecycleResult};
 use parking_lot::Mutex;
 use tokio::time::timeout;
-use tokio_postgres::{AsyncMessage, Client, Error, error::Severity, types::Type};
+use tokio_postgres::{
+    AsyncMessage, Client, Error,
+    error::Severity,
+    types::{ToSql, Type},
+};
 
 use super::{
     availability::{DatabaseAvailability, report_fsync_off},
@@ -91,11 +95,12 @@ impl ConnectionManager {
 
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
-        let (pooling, opened_at) = (self.pooling, Instant::now());
+
+        let opened_at = Instant::now();
         Ok(DatabaseConnection {
             client,
             statements,
-            pooling,
+            pooling: self.pooling,
             begin,
             is_distributed,
             is_read_only,
@@ -114,25 +119,14 @@ impl ConnectionManager {
 
         // This comes first, because a hidden schema version would lead to new, empty tables.
         let is_unrestricted = self.check_row_access(client, &schema).await?;
-        if !self.is_migrated.load(Ordering::Acquire) {
-            let ran = schema::ensure(
-                client,
-                self.migrate,
-                Duration::from_millis(DATABASE_START_WAIT_MS_MAX),
-            )
-            .await?;
-            if ran > 0 {
-                tracing::info!(migrations = ran, "the database schema was created or migrated");
-            }
-            self.is_migrated.store(true, Ordering::Release);
-        }
+        self.migrate_once(client).await?;
         let server = self.configure_session(client, &schema, is_unrestricted).await?;
 
         let (is_distributed, is_feed_on) =
             tokio::try_join!(is_distributed(client, &schema), has_triggers(client, &schema))?;
         self.is_feed_on.store(is_feed_on, Ordering::Release);
-        if is_distributed && !self.is_distributed.swap(is_distributed, Ordering::AcqRel) {
-            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
+        if is_distributed {
+            self.record_distributed();
         }
 
         // Citus would evaluate a guard on its workers, which lack most of the tables.
@@ -147,6 +141,29 @@ impl ConnectionManager {
         }
 
         Ok(PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows })
+    }
+
+    /// Migrates or checks the schema, unless an earlier connection has done so.
+    async fn migrate_once(&self, client: &Client) -> Result<(), SchemaError> {
+        if self.is_migrated.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let wait = Duration::from_millis(DATABASE_START_WAIT_MS_MAX);
+        let ran = schema::ensure(client, self.migrate, wait).await?;
+        if ran > 0 {
+            tracing::info!(migrations = ran, "the database schema was created or migrated");
+        }
+
+        self.is_migrated.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    fn record_distributed(&self) {
+        let was_distributed = self.is_distributed.swap(true, Ordering::AcqRel);
+        if !was_distributed {
+            tracing::info!("the table is distributed, so multi-key reads do not share a snapshot");
+        }
     }
 
     /// Fails if rows are hidden from the role. Returns whether no policy applies to it at all.
@@ -198,7 +215,12 @@ impl ConnectionManager {
         }
 
         servers.push(server);
-        (servers.len() > 1).then(|| self.generation.fetch_add(1, Ordering::AcqRel) + 1)
+        let is_first_server = servers.len() == 1;
+        if is_first_server {
+            return None;
+        }
+
+        Some(self.generation.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
     /// Sets the session's timeouts and makes its commits synchronous, except with transaction
@@ -214,20 +236,19 @@ impl ConnectionManager {
         let limits =
             [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
                 .map(|ms| format!("{ms}ms"));
-        let [statement, lock, idle] = limits.each_ref().map(|limit| (limit as _, Type::TEXT));
+        let [statement, lock, idle] = &limits;
+
         let row = match self.pooling {
             PoolingMode::Session => {
+                let values: [&(dyn ToSql + Sync); 4] = [statement, lock, idle, &row_security];
+                let parameters = values.map(|value| (value, Type::TEXT));
                 client
-                    .query_typed_one(
-                        include_str!("sql/begin_connection.sql"),
-                        &[statement, lock, idle, (&row_security, Type::TEXT)],
-                    )
+                    .query_typed_one(include_str!("sql/begin_connection.sql"), &parameters)
                     .await?
             }
             PoolingMode::Transaction => {
-                client
-                    .query_typed_one(&schema.qualify(include_str!("sql/begin_pooled.sql")), &[])
-                    .await?
+                let sql = schema.qualify(include_str!("sql/begin_pooled.sql"));
+                client.query_typed_one(&sql, &[]).await?
             }
         };
 

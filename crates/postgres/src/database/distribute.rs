@@ -14,7 +14,7 @@ use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
     config::{MigrationPolicy, PostgresConfig},
-    error::{SchemaError, describe_error},
+    error::{describe_error, open_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
     schema::{self, DISABLE_CHANGE_FEED},
@@ -47,7 +47,7 @@ pub(super) async fn is_distributed(
     client: &Client,
     schema: &SchemaQualifier,
 ) -> Result<bool, Error> {
-    if !client.query_typed_one(HAS_EXTENSION, &[]).await?.try_get(0)? {
+    if !has_citus(client).await? {
         return Ok(false);
     }
     client.query_typed_one(&schema.qualify(IS_DISTRIBUTED), &[]).await?.try_get(0)
@@ -69,7 +69,8 @@ pub(crate) async fn distribute(
     config: PostgresConfig,
 ) -> Result<(usize, DistributeOutcome), OpenError> {
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
+        config.target.connect().await.map_err(open_error)?;
+
     let driver_task = tokio::spawn(driver);
     let outcome = try_distribute(&client).await;
     driver_task.abort();
@@ -77,16 +78,7 @@ pub(crate) async fn distribute(
 }
 
 async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), OpenError> {
-    let failed = |error: Error| {
-        OpenError::Database(format!("cannot distribute the table: {}", describe_error(&error)))
-    };
-    let schema_failed = |error: SchemaError| OpenError::Database(error.to_string());
-    let has_extension: bool = client
-        .query_typed_one(HAS_EXTENSION, &[])
-        .await
-        .and_then(|row| row.try_get(0))
-        .map_err(failed)?;
-    if !has_extension {
+    if !has_citus(client).await.map_err(cannot_distribute)? {
         return Err(OpenError::Database(
             "cannot distribute the table: the citus extension is not installed in the database"
                 .into(),
@@ -95,20 +87,30 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let migrations_run =
-        schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(schema_failed)?;
-    begin_with_schema_lock(client, Instant::now() + wait).await.map_err(schema_failed)?;
+        schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(open_error)?;
+
     // After a failure, closing the connection rolls back the transaction and releases the lock.
-    let outcome = if is_distributed(client, &SchemaQualifier::default()).await.map_err(failed)? {
-        DistributeOutcome::AlreadySharded
-    } else {
-        client
-            .batch_execute(&format!(
-                "{SET_VACUUM_LOCK_TIMEOUT}; {DISABLE_CHANGE_FEED}; {DISTRIBUTE}"
-            ))
-            .await
-            .map_err(failed)?;
-        DistributeOutcome::Sharded
-    };
-    client.batch_execute("COMMIT").await.map_err(failed)?;
+    begin_with_schema_lock(client, Instant::now() + wait).await.map_err(open_error)?;
+    let outcome = shard_table(client).await.map_err(cannot_distribute)?;
+    client.batch_execute("COMMIT").await.map_err(cannot_distribute)?;
+
     Ok((migrations_run, outcome))
+}
+
+async fn has_citus(client: &Client) -> Result<bool, Error> {
+    client.query_typed_one(HAS_EXTENSION, &[]).await?.try_get(0)
+}
+
+async fn shard_table(client: &Client) -> Result<DistributeOutcome, Error> {
+    if is_distributed(client, &SchemaQualifier::default()).await? {
+        return Ok(DistributeOutcome::AlreadySharded);
+    }
+
+    let sql = format!("{SET_VACUUM_LOCK_TIMEOUT}; {DISABLE_CHANGE_FEED}; {DISTRIBUTE}");
+    client.batch_execute(&sql).await?;
+    Ok(DistributeOutcome::Sharded)
+}
+
+fn cannot_distribute(error: Error) -> OpenError {
+    OpenError::Database(format!("cannot distribute the table: {}", describe_error(&error)))
 }

@@ -1,9 +1,9 @@
 //! Classifies database errors by what they mean for the caller.
 
-use std::error::Error as _;
+use std::{error::Error as _, fmt::Display};
 
 use deadpool::managed::{PoolError, TimeoutType};
-use kvstore_storage::{Rejection, RejectionReason, StoreError};
+use kvstore_storage::{OpenError, Rejection, RejectionReason, StoreError};
 use tokio_postgres::{
     Error,
     error::{Severity, SqlState},
@@ -13,6 +13,13 @@ use super::{
     row_security::{HIDDEN_ROWS, HIDDEN_ROWS_ADVICE, is_row_security_error},
     tls::describe_tls_failure,
 };
+
+/// The SQLSTATE class for lost or failed connections.
+const CONNECTION_EXCEPTION_CLASS: &str = "08";
+/// The SQLSTATE class for serialization failures, deadlocks and other forced rollbacks.
+const TRANSACTION_ROLLBACK_CLASS: &str = "40";
+/// The SQLSTATE class for canceled statements and server shutdowns.
+const OPERATOR_INTERVENTION_CLASS: &str = "57";
 
 /// The schema does not match this version of kvstore, or could not be migrated.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -49,6 +56,12 @@ pub(super) enum SchemaError {
     Transient(String),
 }
 
+impl From<Error> for SchemaError {
+    fn from(error: Error) -> Self {
+        schema_error(&error)
+    }
+}
+
 /// Classifies an error from checking or migrating the schema.
 pub(super) fn schema_error(error: &Error) -> SchemaError {
     match error.code() {
@@ -56,9 +69,15 @@ pub(super) fn schema_error(error: &Error) -> SchemaError {
             SchemaError::PermissionDenied(describe_error(error))
         }
         _ if is_conflict(error) => SchemaError::Locked(describe_error(error)),
-        Some(code) if !code.code().starts_with("57") => SchemaError::Failed(describe_error(error)),
+        Some(code) if !is_in_class(code, OPERATOR_INTERVENTION_CLASS) => {
+            SchemaError::Failed(describe_error(error))
+        }
         _ => SchemaError::Transient(describe_error(error)),
     }
+}
+
+pub(super) fn open_error(error: impl Display) -> OpenError {
+    OpenError::Database(error.to_string())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +96,8 @@ pub(super) enum ConnectError {
 impl ConnectError {
     /// Returns whether a server returned this error or presented a certificate that was rejected.
     pub(super) fn is_from_server(&self) -> bool {
-        matches!(self, Self::Database(error) if error.code().is_some() || describe_tls_failure(error).is_some())
+        let Self::Database(error) = self else { return false };
+        error.code().is_some() || describe_tls_failure(error).is_some()
     }
 
     pub(super) fn is_permission_denied(&self) -> bool {
@@ -115,6 +135,10 @@ pub(super) fn describe_error(error: &Error) -> String {
     }
 }
 
+fn is_in_class(code: &SqlState, class: &str) -> bool {
+    code.code().starts_with(class)
+}
+
 /// Returns whether the error indicates a missing or duplicate prepared statement, which is a
 /// symptom of transaction pooling.
 fn is_pooler_symptom(code: &SqlState) -> bool {
@@ -144,10 +168,19 @@ pub(super) fn is_connection_lost(error: &Error) -> bool {
 }
 
 fn is_session_terminated(code: &SqlState) -> bool {
-    [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW, SqlState::IDLE_SESSION_TIMEOUT].contains(code)
-        || code.code().starts_with("08")
-        // `25P04` is `transaction_timeout`, which was added in PostgreSQL 17.
-        || ["25P03", "25P04"].contains(&code.code())
+    let terminated = [
+        SqlState::ADMIN_SHUTDOWN,
+        SqlState::CRASH_SHUTDOWN,
+        SqlState::CANNOT_CONNECT_NOW,
+        SqlState::IDLE_SESSION_TIMEOUT,
+    ];
+    // `25P03` is `idle_in_transaction_session_timeout`. `25P04` is `transaction_timeout`, which was
+    // added in PostgreSQL 17.
+    let timed_out = ["25P03", "25P04"];
+
+    terminated.contains(code)
+        || is_in_class(code, CONNECTION_EXCEPTION_CLASS)
+        || timed_out.contains(&code.code())
 }
 
 /// Returns whether all pooled connections should be discarded, because their server has become
@@ -165,9 +198,8 @@ pub(super) fn is_read_only(error: &Error) -> bool {
 /// Returns whether a retry may succeed, which is the case after a serialization failure, a deadlock
 /// or a lock timeout.
 pub(super) fn is_conflict(error: &Error) -> bool {
-    error
-        .code()
-        .is_some_and(|code| code.code().starts_with("40") || *code == SqlState::LOCK_NOT_AVAILABLE)
+    let Some(code) = error.code() else { return false };
+    is_in_class(code, TRANSACTION_ROLLBACK_CLASS) || *code == SqlState::LOCK_NOT_AVAILABLE
 }
 
 /// Returns whether `error` reports a conflict, such as a lock timeout.
@@ -250,9 +282,8 @@ impl QueryError {
     /// connection, and after a serialization failure, which even a single read can get if the
     /// default isolation level is serializable.
     pub(super) fn is_retryable_read(&self) -> bool {
-        let is_serialization_failure =
-            |error: &Error| error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE);
-        matches!(self, Self::Database(error) if is_connection_lost(error) || is_serialization_failure(error))
+        let Self::Database(error) = self else { return false };
+        is_connection_lost(error) || error.code() == Some(&SqlState::T_R_SERIALIZATION_FAILURE)
     }
 
     /// Returns whether the statement may succeed for some of its keys. On a distributed table, any
@@ -271,7 +302,8 @@ impl QueryError {
 
     /// Returns whether only the statement failed, so that its connection is still usable.
     pub(super) fn is_statement_error(&self) -> bool {
-        matches!(self, Self::Database(error) if error.code().is_some() && !is_broken(error) && !invalidates_pool(error))
+        let Self::Database(error) = self else { return false };
+        error.code().is_some() && !is_broken(error) && !invalidates_pool(error)
     }
 
     pub(super) fn is_conflict(&self) -> bool {

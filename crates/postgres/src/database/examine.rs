@@ -9,7 +9,7 @@ use tokio_postgres::{Client, Error};
 use super::{
     config::PostgresConfig,
     distribute::is_distributed,
-    error::{ConnectError, SchemaError, describe_error},
+    error::{ConnectError, SchemaError, describe_error, open_error},
     qualifier::SchemaQualifier,
     row_security::RowAccess,
     schema::{current_version, has_functions, supported_version},
@@ -80,13 +80,17 @@ impl DatabaseFacts {
 /// Returns one GRANT for each table or sequence. `missing` lists privileges such as `INSERT on kv`.
 /// Privileges on the same object must be adjacent in that list.
 pub(super) fn grant_statements(role: &str, missing: &[String]) -> String {
+    let role = role.replace('"', "\"\"");
     let missing: Vec<_> = missing.iter().filter_map(|text| text.split_once(" on ")).collect();
-    let statements = missing.chunk_by(|left, right| left.1 == right.1).map(|of_object| {
-        let (privileges, objects): (Vec<_>, Vec<_>) = of_object.iter().copied().unzip();
-        let (object, role) = (objects.first().unwrap_or(&""), role.replace('"', "\"\""));
-        format!("GRANT {} ON {object} TO \"{role}\";", privileges.join(", "))
-    });
-    statements.collect::<Vec<_>>().join(" ")
+
+    let mut statements = Vec::new();
+    for of_object in missing.chunk_by(|(_, left), (_, right)| left == right) {
+        let [(_, object), ..] = of_object else { continue };
+        let privileges: Vec<_> = of_object.iter().map(|(privilege, _)| *privilege).collect();
+        statements.push(format!("GRANT {} ON {object} TO \"{role}\";", privileges.join(", ")));
+    }
+
+    statements.join(" ")
 }
 
 /// Connects to the database and collects the diagnostics.
@@ -106,7 +110,7 @@ pub(crate) async fn examine(config: &PostgresConfig) -> Result<DatabaseFacts, Op
     let result = query.await.map_err(|_| {
         OpenError::Database(format!("the database did not respond within {} s", limit.as_secs()))
     })?;
-    result.map_err(|error| OpenError::Database(error.to_string()))
+    result.map_err(open_error)
 }
 
 async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {

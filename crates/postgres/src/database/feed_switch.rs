@@ -8,7 +8,7 @@ use tokio_postgres::{Client, Error};
 use super::{
     config::PostgresConfig,
     distribute::is_distributed,
-    error::{SchemaError, schema_error},
+    error::{SchemaError, open_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
     schema::{DISABLE_CHANGE_FEED, change_schema},
@@ -18,14 +18,14 @@ use super::{
 /// Connects and turns the feed on or off. The schema must be current.
 pub(crate) async fn switch_feed(config: PostgresConfig, is_on: bool) -> Result<(), OpenError> {
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(|error| OpenError::Database(error.to_string()))?;
+        config.target.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let switched = change_schema(&client, wait, || switch(&client, is_on)).await;
 
     driver_task.abort();
-    switched.map_err(|error| OpenError::Database(error.to_string()))
+    switched.map_err(open_error)
 }
 
 /// Returns whether the triggers exist.
@@ -35,11 +35,12 @@ pub(super) async fn has_triggers(client: &Client, schema: &SchemaQualifier) -> R
 }
 
 async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
-    let (schema, failed) = (SchemaQualifier::default(), |error: Error| schema_error(&error));
-    if has_triggers(client, &schema).await.map_err(failed)? == is_on {
+    let schema = SchemaQualifier::default();
+    if has_triggers(client, &schema).await? == is_on {
         return Ok(());
     }
-    if is_on && is_distributed(client, &schema).await.map_err(failed)? {
+
+    if is_on && is_distributed(client, &schema).await? {
         return Err(SchemaError::Failed(
             "the change feed needs triggers, which Citus does not allow on a distributed table"
                 .into(),
@@ -48,9 +49,9 @@ async fn switch(client: &Client, is_on: bool) -> Result<(), SchemaError> {
 
     // Drop the triggers and empty the log. The log must also be emptied when the feed is turned on,
     // because a node may have logged a few changes before it noticed that the feed was off.
-    client.batch_execute(DISABLE_CHANGE_FEED).await.map_err(failed)?;
+    client.batch_execute(DISABLE_CHANGE_FEED).await?;
     if is_on {
-        client.batch_execute(include_str!("sql/feed_triggers.sql")).await.map_err(failed)?;
+        client.batch_execute(include_str!("sql/feed_triggers.sql")).await?;
     }
 
     Ok(())

@@ -14,11 +14,21 @@ use tokio_postgres::Row;
 
 use super::{
     connection::{DatabaseConnection, with_response_timeout},
+    error::QueryError,
     pool::retried,
     pooling::TransactionKind,
     rows::{self, bigint},
     shared::PostgresState,
 };
+
+/// The columns of `fence_read.sql`. The saved time follows the clock.
+const STORE_ID: usize = 0;
+const EPOCH: usize = 1;
+const IS_OPEN: usize = 2;
+const INSTANCE: usize = 3;
+const CLOCK: usize = 4;
+const SERVER: usize = 6;
+const DATABASE_OID: usize = 7;
 
 impl PostgresState {
     pub(super) async fn fence(
@@ -38,20 +48,9 @@ impl PostgresState {
         // A COMMIT that is waiting for a standby must not be canceled, because it would become
         // visible but could still be lost in a failover.
         pooled.mark_committing();
-        let result = with_response_timeout(async {
-            pooled.begin_transaction(TransactionKind::Write).await?;
-            pooled.query_one(&pooled.statements.fence_lock, &[]).await?;
-            apply_operation(&pooled, node, operation).await?;
-            let fence = pooled.query_one(&pooled.statements.fence_read, &[]).await?;
-            let nodes = pooled.query(&pooled.statements.fence_nodes, &[]).await?;
-            // The outcome of a lost COMMIT does not matter, because fence operations are safe to
-            // retry.
-            pooled.client.batch_execute("COMMIT").await?;
-            Ok((fence, nodes))
-        });
-        let result = result.await;
-        let (fence, nodes) =
-            pooled.check_result(result).map_err(super::error::QueryError::into_store_error)?;
+
+        let result = with_response_timeout(run_transaction(&pooled, node, operation)).await;
+        let (fence, nodes) = pooled.check_result(result).map_err(QueryError::into_store_error)?;
         if pooled.warnings() != warnings {
             // A standby did not confirm the commit, so a failover could undo the operation.
             return Err(RejectionReason::DatabaseUnavailable
@@ -63,19 +62,18 @@ impl PostgresState {
     }
 
     fn parse_fence(&self, fence: &Row, nodes: &[Row]) -> Result<Fence, StoreError> {
-        let server = unsigned(rows::column(fence, 6)?);
+        let server = rows::number(fence, SERVER)?;
         self.record_server(server);
+
+        let store_id = rows::number(fence, STORE_ID)?;
+        let database_oid = rows::number(fence, DATABASE_OID)?;
         Ok(Fence {
-            store: store_identity([
-                unsigned(rows::column(fence, 0)?),
-                unsigned(rows::column(fence, 7)?),
-                server,
-            ]),
+            store: store_identity([store_id, database_oid, server]),
             server,
-            epoch: unsigned(rows::column(fence, 1)?),
-            open: rows::column(fence, 2)?,
-            instance: rows::column(fence, 3)?,
-            now: self.time.read(fence, 4)?.at,
+            epoch: rows::number(fence, EPOCH)?,
+            open: rows::column(fence, IS_OPEN)?,
+            instance: rows::column(fence, INSTANCE)?,
+            now: self.time.read(fence, CLOCK)?.at,
             nodes: nodes.iter().map(parse_node).collect::<Result<_, _>>()?,
         })
     }
@@ -93,6 +91,25 @@ fn store_identity(parts: [u64; 3]) -> u64 {
         .fold(0, |all: u64, part| (all.rotate_left(32) ^ part).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
+/// Applies an operation under the fence's row lock. Returns the fence row and the node rows.
+async fn run_transaction(
+    connection: &DatabaseConnection,
+    node: NodeId,
+    operation: &FenceOperation,
+) -> Result<(Row, Vec<Row>), tokio_postgres::Error> {
+    let statements = &*connection.statements;
+    connection.begin_transaction(TransactionKind::Write).await?;
+    connection.query_one(&statements.fence_lock, &[]).await?;
+
+    apply_operation(connection, node, operation).await?;
+    let fence = connection.query_one(&statements.fence_read, &[]).await?;
+    let nodes = connection.query(&statements.fence_nodes, &[]).await?;
+
+    // The outcome of a lost COMMIT does not matter, because fence operations are safe to retry.
+    connection.client.batch_execute("COMMIT").await?;
+    Ok((fence, nodes))
+}
+
 async fn apply_operation(
     connection: &DatabaseConnection,
     node: NodeId,
@@ -100,20 +117,15 @@ async fn apply_operation(
 ) -> Result<(), tokio_postgres::Error> {
     let statements = &*connection.statements;
     let node = signed(node);
-    let no_agreement: (Option<i64>, Option<&str>) = (None, None);
+
     match operation {
         FenceOperation::Read => {}
         FenceOperation::Heartbeat { agreed } => {
-            let (epoch, instance) = agreed.as_ref().map_or(no_agreement, |agreed| {
-                (Some(bigint(agreed.epoch)), Some(&*agreed.instance))
-            });
-            connection.execute(&statements.fence_heartbeat, &[&node, &epoch, &instance]).await?;
+            write_heartbeat(connection, node, agreed.as_ref()).await?;
         }
         FenceOperation::Close => {
             connection.execute(&statements.fence_close, &[]).await?;
-            connection
-                .execute(&statements.fence_heartbeat, &[&node, &no_agreement.0, &no_agreement.1])
-                .await?;
+            write_heartbeat(connection, node, None).await?;
         }
         FenceOperation::Open(FenceAgreement { epoch, instance }) => {
             connection.execute(&statements.fence_open, &[&bigint(*epoch), instance]).await?;
@@ -131,17 +143,36 @@ async fn apply_operation(
     Ok(())
 }
 
+async fn write_heartbeat(
+    connection: &DatabaseConnection,
+    node: i64,
+    agreed: Option<&FenceAgreement>,
+) -> Result<u64, tokio_postgres::Error> {
+    let epoch = agreed.map(|agreed| bigint(agreed.epoch));
+    let instance = agreed.map(|agreed| &*agreed.instance);
+    connection.execute(&connection.statements.fence_heartbeat, &[&node, &epoch, &instance]).await
+}
+
+/// Decodes a row of `fence_nodes.sql`.
 fn parse_node(row: &Row) -> Result<FenceNode, StoreError> {
-    let (epoch, instance): (Option<i64>, Option<String>) =
-        (rows::column(row, 2)?, rows::column(row, 3)?);
-    let agreed = epoch
-        .zip(instance)
-        .map(|(epoch, instance)| FenceAgreement { epoch: unsigned(epoch), instance });
+    let epoch: Option<i64> = rows::column(row, 2)?;
+    let instance: Option<String> = rows::column(row, 3)?;
+    let agreed = match (epoch, instance) {
+        (Some(epoch), Some(instance)) => Some(agreement(epoch, instance)?),
+        _ => None,
+    };
+
     Ok(FenceNode {
         node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()),
-        heartbeats: unsigned(rows::column(row, 1)?),
+        heartbeats: rows::number(row, 1)?,
         agreed,
     })
+}
+
+fn agreement(epoch: i64, instance: String) -> Result<FenceAgreement, StoreError> {
+    let epoch = u64::try_from(epoch)
+        .map_err(|_| StoreError::Corrupt("a node's cache fence epoch is negative".into()))?;
+    Ok(FenceAgreement { epoch, instance })
 }
 
 /// Reinterprets a node ID as a signed integer, preserving all its bits.
@@ -149,7 +180,13 @@ const fn signed(node: NodeId) -> i64 {
     node.0.cast_signed()
 }
 
-/// Converts a stored number that is never negative.
-fn unsigned(stored: i64) -> u64 {
-    u64::try_from(stored).unwrap_or_default()
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_epoch_is_corrupt() {
+        assert!(matches!(agreement(-1, "redis".into()), Err(StoreError::Corrupt(_))));
+        assert!(matches!(agreement(1, "redis".into()), Ok(FenceAgreement { epoch: 1, .. })));
+    }
 }

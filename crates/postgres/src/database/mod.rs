@@ -20,7 +20,8 @@
 //! into a *group* and committed together (`write_scheduler.rs`, `write_group.rs`). A group
 //! uses optimistic concurrency control:
 //!
-//! 1. The group reads its rows without locking them. The result is the group's snapshot.
+//! 1. The group reads its rows without locking them. The result is the group's snapshot
+//!    (`group_snapshot.rs`).
 //! 2. `kvstore_types::evaluate` evaluates the batches in order, and each sees the changes of the
 //!    previous ones. The final state of each row is collected in a plan (`plan.rs`).
 //! 3. One sorted upsert writes the rows whose revisions have not changed since they were read
@@ -116,6 +117,7 @@ mod examine;
 mod feed;
 mod feed_switch;
 mod fence;
+mod group_snapshot;
 mod limits;
 mod page_builder;
 mod parameters;
@@ -136,6 +138,7 @@ mod scan_bounds;
 mod schema;
 mod shared;
 mod snapshot;
+mod startup;
 mod statements;
 mod statistics;
 mod store;

@@ -16,7 +16,7 @@ use super::{
     error::QueryError,
     pool::PooledConnection,
     read::JustExpired,
-    rows::{self, AFTER_HEADER},
+    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, NO_INLINE_VALUES, StoredRow},
     scan_bounds::ScanBounds,
     shared::PostgresState,
     time::{ClockReading, PostgresStoreClock},
@@ -101,10 +101,12 @@ impl PageBuilder {
             if self.reverse { &statements.page_descending } else { &statements.page_ascending };
 
         let value_max = match values {
-            InlineValues::None => -1,
+            InlineValues::None => NO_INLINE_VALUES,
             InlineValues::UpTo(bytes) => rows::bigint(bytes),
         };
-        let (limit, time) = (rows::bigint(limit as u64), rows::micros(self.time_max));
+        let limit = rows::bigint(limit as u64);
+        let time = rows::micros(self.time_max);
+
         pooled.query(statement, &[&&*bounds.from, &&*bounds.below, &limit, &value_max, &time]).await
     }
 
@@ -128,7 +130,7 @@ impl PageBuilder {
 
         let mut latest_micros = 0;
         for row in rows {
-            latest_micros = latest_micros.max(rows::column(row, AFTER_HEADER)?);
+            latest_micros = latest_micros.max(rows::column(row, ENTRY_CLOCK)?);
         }
 
         if latest_micros == 0 {
@@ -159,48 +161,75 @@ impl PageBuilder {
 
         let mut has_tombstone = false;
         for row in rows {
-            let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
+            let key = rows::key(&row)?;
+            let stored = rows::stored(&row)?;
             has_tombstone |= stored.is_tombstone;
 
             let is_selected =
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
             let visibility =
                 if is_selected { visibility_of(&stored, now) } else { RowVisibility::Missing };
-            let value_len =
-                if self.projection == Projection::Full { stored.header.value_len } else { 0 };
-            let is_full = self.entries.len() >= self.limit || self.examined >= self.records_max;
-            let fits = !is_full
-                && match visibility {
-                    RowVisibility::Live => self.reservation.reserve_for_page(&key, value_len)?,
-                    // Always examine at least one row, so that pagination makes progress.
-                    RowVisibility::JustExpired => {
-                        self.last.is_none() || self.expired_reservation.reserve(&key, 0).is_ok()
-                    }
-                    RowVisibility::Missing => true,
-                };
-            if !fits {
+            if !self.reserve_row(&key, &stored, &visibility)? {
                 self.next = self.last.take();
                 return Ok(NeedsMoreRows::No);
             }
-            self.examined += 1;
-            match visibility {
-                RowVisibility::Live => {
-                    let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
-                    self.entries.push(rows::entry(&row, key.clone(), stored.header, value)?);
-                }
-                RowVisibility::Missing => {}
-                RowVisibility::JustExpired => {
-                    self.just_expired.add(key.clone(), &stored.header);
-                    self.before_expired.push(self.last.take());
-                }
-            }
-            self.last = Some(key);
+
+            self.push_row(&row, key, &stored, &visibility)?;
         }
 
         if has_tombstone && !is_end {
             self.next.clone_from(&self.last);
         }
         Ok(if is_end || has_tombstone { NeedsMoreRows::No } else { NeedsMoreRows::Yes })
+    }
+
+    /// Reserves the memory that a row needs. Returns `false` if the row does not fit into the page.
+    fn reserve_row(
+        &mut self,
+        key: &Key,
+        stored: &StoredRow,
+        visibility: &RowVisibility,
+    ) -> Result<bool, StoreError> {
+        if self.entries.len() >= self.limit || self.examined >= self.records_max {
+            return Ok(false);
+        }
+
+        let value_len =
+            if self.projection == Projection::Full { stored.header.value_len } else { 0 };
+        Ok(match visibility {
+            RowVisibility::Live => self.reservation.reserve_for_page(key, value_len)?,
+            // Always examine at least one row, so that pagination makes progress.
+            RowVisibility::JustExpired => {
+                self.last.is_none() || self.expired_reservation.reserve(key, 0).is_ok()
+            }
+            RowVisibility::Missing => true,
+        })
+    }
+
+    /// Counts a row as examined, and keeps it if it is live or has just expired.
+    fn push_row(
+        &mut self,
+        row: &Row,
+        key: Key,
+        stored: &StoredRow,
+        visibility: &RowVisibility,
+    ) -> Result<(), StoreError> {
+        self.examined += 1;
+
+        match visibility {
+            RowVisibility::Live => {
+                let value = rows::value_if_read(row, ENTRY_VALUE, &stored.header)?;
+                self.entries.push(rows::entry(row, key.clone(), stored.header, value)?);
+            }
+            RowVisibility::Missing => {}
+            RowVisibility::JustExpired => {
+                self.just_expired.add(key.clone(), &stored.header);
+                self.before_expired.push(self.last.take());
+            }
+        }
+
+        self.last = Some(key);
+        Ok(())
     }
 
     /// Reads the values and commits the transaction, if there is one.
@@ -215,36 +244,26 @@ impl PageBuilder {
 
         let result = with_response_timeout(async {
             let values = async {
-                match (needs_values, pooled.is_distributed) {
-                    (false, _) => Ok(Vec::new()),
-                    (true, false) => pooled.query(&pooled.statements.page_values, &[&names]).await,
-                    (true, true) => {
-                        pooled
-                            .query(&pooled.statements.page_values_in_shards, &[&names, &revisions])
-                            .await
-                    }
+                if !needs_values {
+                    return Ok(Vec::new());
                 }
+                query_values(&pooled, &names, &revisions).await
             };
-            let end = async {
-                if pooled.is_distributed {
-                    Ok(())
-                } else {
-                    pooled.client.batch_execute("COMMIT").await
-                }
-            };
-            let (values, commit_result) = tokio::join!(biased; values, end);
-            commit_result?;
+            let (values, committed) = tokio::join!(biased; values, commit_snapshot(&pooled));
+            committed?;
             values
-        });
-        let result = result.await;
+        })
+        .await;
         let rows = pooled.check_result(result)?;
         pooled.mark_finished();
-        let is_distributed = pooled.is_distributed;
         if !needs_values {
             return Ok(());
         }
-        let is_long = rows.len() >= long_work::ITEMS_MIN;
+
+        let is_distributed = pooled.is_distributed;
         drop(pooled);
+
+        let is_long = rows.len() >= long_work::ITEMS_MIN;
         long_work::run(|| is_long, async { self.add_values(&rows, is_distributed) }).await
     }
 
@@ -257,6 +276,7 @@ impl PageBuilder {
         for entry in &mut self.entries {
             match values.get(entry.key.as_str()) {
                 Some(row) => rows::add_value(entry, row)?,
+                // The entry changed after its header was read, so `reread_changed` rereads it.
                 None if is_distributed => {}
                 None => {
                     return Err(
@@ -280,8 +300,10 @@ impl PageBuilder {
         }
 
         let bytes_max = self.reservation.values_max();
-        let (mut kept, mut bytes, mut last_examined) =
-            (Vec::with_capacity(self.entries.len()), 0, None);
+        let mut kept = Vec::with_capacity(self.entries.len());
+        let mut bytes = 0;
+        let mut last_examined = None;
+
         for entry in std::mem::take(&mut self.entries) {
             let key = entry.key.clone();
             let entry = match entry.value {
@@ -298,7 +320,10 @@ impl PageBuilder {
                 self.next = last_examined;
                 break;
             }
-            kept.extend(entry);
+
+            if let Some(entry) = entry {
+                kept.push(entry);
+            }
             last_examined = Some(key);
         }
 
@@ -329,4 +354,24 @@ impl PageBuilder {
     pub(super) fn into_page(self, applied: Revision) -> ReservedRead<Page> {
         self.reservation.attach(Page { entries: self.entries, next: self.next, applied })
     }
+}
+
+async fn query_values(
+    pooled: &PooledConnection,
+    keys: &[&str],
+    revisions: &[i64],
+) -> Result<Vec<Row>, tokio_postgres::Error> {
+    if pooled.is_distributed {
+        pooled.query(&pooled.statements.page_values_in_shards, &[&keys, &revisions]).await
+    } else {
+        pooled.query(&pooled.statements.page_values, &[&keys]).await
+    }
+}
+
+/// Ends the transaction in which the page was read. A distributed table is read without one.
+async fn commit_snapshot(pooled: &PooledConnection) -> Result<(), tokio_postgres::Error> {
+    if pooled.is_distributed {
+        return Ok(());
+    }
+    pooled.client.batch_execute("COMMIT").await
 }

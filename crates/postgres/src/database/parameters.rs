@@ -30,28 +30,22 @@ impl<'a> RowArrays<'a> {
     }
 
     pub(super) fn build(rows: &'a [FinalRow<'a>], latest_arrival: i64) -> Self {
-        let numbers = |build: fn(&FinalRow<'_>) -> i64| rows.iter().map(build).collect::<Vec<_>>();
         Self {
-            keys: rows.iter().map(|row| row.key.as_str()).collect(),
-            values: rows.iter().map(|row| row.value.map(|value| &value.bytes[..])).collect(),
+            keys: column(rows, |row| row.key.as_str()),
+            values: column(rows, |row| row.value.map(|value| &value.bytes[..])),
             integer_columns: [
-                numbers(|row| bigint(row.header.value_len)),
-                numbers(|row| bigint(row.header.version)),
-                numbers(|row| bigint(row.header.revision.0)),
-                numbers(|row| bigint(row.prior.0)),
-                numbers(|row| row.header.created_at.as_micros()),
-                numbers(|row| row.header.updated_at.as_micros()),
+                column(rows, |row| bigint(row.header.value_len)),
+                column(rows, |row| bigint(row.header.version)),
+                column(rows, |row| bigint(row.header.revision.0)),
+                column(rows, |row| bigint(row.prior.0)),
+                column(rows, |row| row.header.created_at.as_micros()),
+                column(rows, |row| row.header.updated_at.as_micros()),
             ],
-            expires: rows
-                .iter()
-                .map(|row| row.header.expires_at.map(|at| at.as_micros()))
-                .collect(),
-            media_types: rows
-                .iter()
-                .map(|row| {
-                    Some(tagged_media_type(row.value?.media_type.as_ref()?, row.header.revision))
-                })
-                .collect(),
+            expires: column(rows, |row| row.header.expires_at.map(|at| at.as_micros())),
+            media_types: column(rows, |row| {
+                let media_type = row.value?.media_type.as_ref()?;
+                Some(tagged_media_type(media_type, row.header.revision))
+            }),
             latest_arrival,
         }
     }
@@ -87,6 +81,11 @@ impl<'a> RowArrays<'a> {
             &self.latest_arrival,
         ]
     }
+}
+
+/// Collects one field of every row.
+fn column<'a, T>(rows: &'a [FinalRow<'a>], field: impl Fn(&'a FinalRow<'a>) -> T) -> Vec<T> {
+    rows.iter().map(field).collect()
 }
 
 /// Idempotency records in columnar form, with one array per statement parameter.

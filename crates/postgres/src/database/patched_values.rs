@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 
-use kvstore_storage::{EngineError, ValueReservation, reserve_for_patch};
-use kvstore_types::{Entry, Key, Value, WriteBatch};
+use kvstore_storage::{EngineError, StoreError, ValueReservation, reserve_for_patch};
+use kvstore_types::{Header, Key, Value, WriteBatch};
+use tokio_postgres::Row;
 
 use super::{
     connection::with_response_timeout,
@@ -13,6 +14,12 @@ use super::{
     rows::{self, StoredRow, bigint},
     shared::PostgresState,
 };
+
+/// A value for which memory is reserved, but which has not been read yet.
+struct UnreadValue {
+    header: Header,
+    reservation: ValueReservation,
+}
 
 impl PostgresState {
     /// Reserves memory for the patched values and reads them. Reports a conflict if a row no longer
@@ -23,63 +30,88 @@ impl PostgresState {
         batches: &[&WriteBatch],
         stored: &HashMap<Key, StoredRow>,
     ) -> Result<HashMap<Key, Value>, AttemptFailure> {
-        let out_of_memory = |error: EngineError| AttemptFailure::BatchSpecific(error.into());
-        let mut entries = HashMap::new();
-        for (key, _) in batches.iter().flat_map(|batch| batch.patches()) {
-            if let Some(header) = stored.get(key).and_then(StoredRow::entry)
-                && !entries.contains_key(key)
-            {
-                let reservation = ValueReservation::reserve(&self.budget, key, header.value_len)
-                    .map_err(out_of_memory)?;
-                entries.insert(
-                    key,
-                    (
-                        Entry { key: key.clone(), header, media_type: None, value: None },
-                        reservation,
-                    ),
-                );
-            }
-        }
-        if entries.is_empty() {
+        let mut unread = self.reserve_values(batches, stored).map_err(out_of_memory)?;
+        if unread.is_empty() {
             return Ok(HashMap::new());
         }
-        let names: Vec<_> = entries.keys().map(|key| key.as_str()).collect();
+
+        let keys: Vec<_> = unread.keys().map(|key| key.as_str()).collect();
         let revisions: Vec<_> =
-            entries.values().map(|(entry, _)| bigint(entry.header.revision.0)).collect();
-        let result = with_response_timeout(pooled.query(
-            pooled.statements.values_at_revisions(pooled.is_distributed),
-            &[&names, &revisions],
-        ))
-        .await;
+            unread.values().map(|value| bigint(value.header.revision.0)).collect();
+        let statement = pooled.statements.values_at_revisions(pooled.is_distributed);
+        let result = with_response_timeout(pooled.query(statement, &[&keys, &revisions])).await;
         let rows = pooled.check_result(result)?;
-        let mut values = HashMap::with_capacity(rows.len());
-        for row in &rows {
-            // An expired entry may have been reclaimed since its header was read. That removes its
-            // value but keeps its revision.
-            if rows::column::<Option<&[u8]>>(row, 1).map_err(AttemptFailure::Final)?.is_none() {
-                continue;
-            }
-            let Some((mut entry, reservation)) =
-                entries.remove(&rows::key(row).map_err(AttemptFailure::Final)?)
-            else {
-                continue;
-            };
-            rows::add_value(&mut entry, row).map_err(AttemptFailure::Final)?;
-            let bytes = reservation.attach(entry.value.unwrap_or_default());
-            values.insert(entry.key, Value::from_stored(bytes, entry.media_type));
-        }
-        if !entries.is_empty() {
+
+        let mut values = decode_values(&rows, &mut unread).map_err(AttemptFailure::Final)?;
+        if !unread.is_empty() {
             // One of the entries has changed since its header was read.
             return Err(conflict());
         }
-        for (key, patch) in batches.iter().flat_map(|batch| batch.patches()) {
-            if let Some(value) = values.remove(key) {
-                values.insert(
-                    key.clone(),
-                    reserve_for_patch(&self.budget, patch, value).map_err(out_of_memory)?,
-                );
-            }
-        }
+
+        self.reserve_for_patches(batches, &mut values).map_err(out_of_memory)?;
         Ok(values)
     }
+
+    /// Reserves memory for the stored value of each key that is patched.
+    fn reserve_values<'a>(
+        &self,
+        batches: &[&'a WriteBatch],
+        stored: &HashMap<Key, StoredRow>,
+    ) -> Result<HashMap<&'a Key, UnreadValue>, EngineError> {
+        let mut unread = HashMap::new();
+        for (key, _) in batches.iter().flat_map(|batch| batch.patches()) {
+            if let Some(header) = stored.get(key).and_then(StoredRow::entry)
+                && !unread.contains_key(key)
+            {
+                let reservation = ValueReservation::reserve(&self.budget, key, header.value_len)?;
+                unread.insert(key, UnreadValue { header, reservation });
+            }
+        }
+        Ok(unread)
+    }
+
+    /// Reserves the memory that is needed to apply each patch to its value.
+    fn reserve_for_patches(
+        &self,
+        batches: &[&WriteBatch],
+        values: &mut HashMap<Key, Value>,
+    ) -> Result<(), EngineError> {
+        for (key, patch) in batches.iter().flat_map(|batch| batch.patches()) {
+            if let Some(value) = values.remove(key) {
+                let value = reserve_for_patch(&self.budget, patch, value)?;
+                values.insert(key.clone(), value);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decodes the values in `rows`, and removes their keys from `unread`.
+fn decode_values(
+    rows: &[Row],
+    unread: &mut HashMap<&Key, UnreadValue>,
+) -> Result<HashMap<Key, Value>, StoreError> {
+    let mut values = HashMap::with_capacity(rows.len());
+    for row in rows {
+        // An expired entry may have been reclaimed since its header was read. That removes its
+        // value but keeps its revision.
+        if rows::column::<Option<&[u8]>>(row, 1)?.is_none() {
+            continue;
+        }
+
+        let key = rows::key(row)?;
+        let Some(UnreadValue { header, reservation }) = unread.remove(&key) else {
+            return Err(StoreError::Corrupt(format!(
+                "the database returned an unexpected row for key {key}"
+            )));
+        };
+
+        let (bytes, media_type) = rows::value_and_type(row, &header)?;
+        values.insert(key, Value::from_stored(reservation.attach(bytes), media_type));
+    }
+    Ok(values)
+}
+
+fn out_of_memory(error: EngineError) -> AttemptFailure {
+    AttemptFailure::BatchSpecific(error.into())
 }

@@ -21,8 +21,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use kvstore_types::{
-    Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Revision, Timestamp,
-    Value, WriteBatch, evaluate, next_stamp,
+    Change, Evaluation, FailedCondition, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome,
+    Revision, Timestamp, Value, WriteBatch, evaluate, next_stamp,
 };
 
 use super::{
@@ -107,14 +107,21 @@ impl PlannedKeyState {
     }
 }
 
+/// A change that a later batch of the same group has overwritten.
+struct OverwrittenChange<'a> {
+    key: &'a Key,
+    header: Header,
+    value: Option<Value>,
+}
+
 /// The error for a value that is not in the snapshot.
 struct ValueNotLoaded;
 
 pub(super) struct CommitPlan<'a> {
+    /// Every key of a batch gets its state before the batch is evaluated (`load_keys`).
     states: BTreeMap<&'a Key, PlannedKeyState>,
     records: HashMap<&'a IdempotencyKey, FinalRecord<'a>>,
-    /// The changes that a later batch of the group has overwritten.
-    overwritten: Vec<(&'a Key, Header, Option<Value>)>,
+    overwritten: Vec<OverwrittenChange<'a>>,
     now: ClockReading,
     /// The outcome of each batch, or `None` if the batch is deferred to the next group.
     pub(super) outcomes: Vec<Option<Outcome>>,
@@ -147,12 +154,58 @@ impl<'a> CommitPlan<'a> {
         plan
     }
 
+    /// Evaluates a batch and adds its effects to the plan. Returns `None` if the batch is deferred.
     fn add(
         &mut self,
         batch: &'a WriteBatch,
         revision: Revision,
         snapshot: &DatabaseSnapshot,
     ) -> Option<Outcome> {
+        let (mut current, stamp) = self.load_keys(batch, snapshot);
+        self.hide_premature_expiry(&mut current, stamp);
+
+        let idempotency_key = batch.idempotency().map(|(key, _)| key);
+        let stored_record = idempotency_key.and_then(|key| snapshot.records.get(key.as_str()));
+        let planned_record = idempotency_key.and_then(|key| self.records.get(key));
+        let record = planned_record.map(|planned| &planned.record).or(stored_record);
+
+        // The snapshot contains every value that the group patches. If one were missing, the batch
+        // would be deferred and read again.
+        let Evaluation { mut outcome, changes, record } =
+            evaluate(batch, &current, |key| self.value_of(key, snapshot), record, revision, stamp)
+                .ok()?;
+
+        if changes.is_empty() && record.is_none() {
+            if let Outcome::ConditionFailed(failed) = &mut outcome {
+                self.restore_hidden_expiry(batch, failed);
+            }
+            let is_decided = self.track_dependencies(batch, &outcome, stamp);
+            return is_decided.then_some(outcome);
+        }
+
+        for change in changes {
+            self.apply_change(change, revision, stamp);
+        }
+        for item in batch.items() {
+            self.mark_for_write(&item.key, revision, stamp);
+        }
+
+        if let (Some(key), Some(record)) = (idempotency_key, record) {
+            let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
+            self.records.insert(key, FinalRecord { key, record, prior });
+        }
+
+        self.highest_revision = self.highest_revision.max(Some(revision));
+        Some(outcome)
+    }
+
+    /// Ensures that every key of a batch has a state. Returns the current header for each item, and
+    /// the timestamp for the batch.
+    fn load_keys(
+        &mut self,
+        batch: &'a WriteBatch,
+        snapshot: &DatabaseSnapshot,
+    ) -> (Vec<Option<Header>>, Timestamp) {
         let mut stamp = self.now.at;
         let mut current = Vec::with_capacity(batch.items().len());
 
@@ -164,62 +217,52 @@ impl<'a> CommitPlan<'a> {
             stamp = next_stamp(state.stamp, stamp);
             current.push(state.current);
         }
-        for header in current
-            .iter_mut()
-            .flatten()
-            .filter(|header| header.is_live(self.now.at) && !header.is_live(stamp))
-        {
-            // The batch is evaluated at `stamp`, which is later than the last timestamp of each of
-            // its keys. If the clock was set back, `stamp` can therefore be in the future. An entry
-            // that is live now could then look expired at `stamp`, so hide its expiry time from the
-            // evaluation.
-            header.expires_at = None;
-        }
-        let idempotency_key = batch.idempotency().map(|(key, _)| key);
-        let stored_record = idempotency_key.and_then(|key| snapshot.records.get(key.as_str()));
-        let record = idempotency_key
-            .and_then(|key| self.records.get(key).map(|own| &own.record))
-            .or(stored_record);
-        let value = |key: &Key| {
-            let changed = self.states.get(key).and_then(|state| state.value.as_ref());
-            changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(ValueNotLoaded)
-        };
-        // The snapshot contains every value that the group patches. If one were missing, the batch
-        // would be deferred and read again.
-        let Evaluation { mut outcome, changes, record } =
-            evaluate(batch, &current, value, record, revision, stamp).ok()?;
-        if changes.is_empty() && record.is_none() {
-            if let Outcome::ConditionFailed(failed) = &mut outcome {
-                for failed in failed.iter_mut().filter(|failed| failed.current.is_some()) {
-                    failed.current = batch
-                        .items()
-                        .get(failed.index)
-                        .and_then(|item| self.states.get(&item.key)?.current);
-                }
+
+        (current, stamp)
+    }
+
+    /// A batch is evaluated at `stamp`, which is later than the last timestamp of each of its keys.
+    /// If the clock was set back, `stamp` can therefore be in the future. An entry that is live now
+    /// could then look expired at `stamp`, so this hides its expiry time from the evaluation.
+    fn hide_premature_expiry(&self, headers: &mut [Option<Header>], stamp: Timestamp) {
+        for header in headers.iter_mut().flatten() {
+            if header.is_live(self.now.at) && !header.is_live(stamp) {
+                header.expires_at = None;
             }
-            return self.track_dependencies(batch, &outcome, stamp).then_some(outcome);
         }
-        for change in changes {
-            let Some(state) = self.states.get_mut(&change.item.key) else { continue };
-            if state.is_changed {
-                self.overwritten.push((
-                    &change.item.key,
-                    state.header(self.now),
-                    state.value.take(),
-                ));
-            }
-            (state.current, state.value) = change.after.unzip();
-            (state.revision, state.stamp, state.is_changed) = (revision, stamp, true);
+    }
+
+    /// Makes failed conditions report the real headers, because the evaluation may have seen them
+    /// without their expiry times.
+    fn restore_hidden_expiry(&self, batch: &WriteBatch, failed: &mut [FailedCondition]) {
+        for condition in failed.iter_mut().filter(|condition| condition.current.is_some()) {
+            let item = batch.items().get(condition.index);
+            condition.current = item.and_then(|item| self.states.get(&item.key)?.current);
         }
-        for item in batch.items() {
-            self.mark_for_write(&item.key, revision, stamp);
+    }
+
+    /// Returns the value of a key after the batches evaluated so far.
+    fn value_of(&self, key: &Key, snapshot: &DatabaseSnapshot) -> Result<Value, ValueNotLoaded> {
+        let changed = self.states.get(key).and_then(|state| state.value.as_ref());
+        changed.or_else(|| snapshot.values.get(key)).cloned().ok_or(ValueNotLoaded)
+    }
+
+    fn apply_change(&mut self, change: Change<'a>, revision: Revision, stamp: Timestamp) {
+        let key = &change.item.key;
+        let Some(state) = self.states.get_mut(key) else { return };
+
+        if state.is_changed {
+            let header = state.header(self.now);
+            let value = state.value.take();
+            self.overwritten.push(OverwrittenChange { key, header, value });
         }
-        if let (Some(key), Some(record)) = (idempotency_key, record) {
-            let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
-            self.records.insert(key, FinalRecord { key, record, prior });
-        }
-        self.highest_revision = self.highest_revision.max(Some(revision));
-        Some(outcome)
+
+        let (header, value) = change.after.unzip();
+        state.current = header;
+        state.value = value;
+        state.revision = revision;
+        state.stamp = stamp;
+        state.is_changed = true;
     }
 
     /// Records the dependencies of a batch that changed nothing. Returns `false` if the batch must
@@ -238,24 +281,29 @@ impl<'a> CommitPlan<'a> {
             // A replayed request depends only on its idempotency record.
             return true;
         }
-        let states = || batch.items().iter().filter_map(|item| self.states.get(&item.key));
-        if states().any(|state| state.is_changed) && states().any(|state| !state.is_changed) {
+
+        let states = batch.items().iter().filter_map(|item| self.states.get(&item.key));
+        let has_changed_key = states.clone().any(|state| state.is_changed);
+        if has_changed_key && states.clone().any(|state| !state.is_changed) {
             return false;
         }
 
         for item in batch.items() {
-            let stored = self
-                .states
-                .get(&item.key)
-                .filter(|state| !state.is_changed)
-                .and_then(|state| state.stored);
-            if stored.is_some_and(|stored| {
-                matches!(visibility_of(&stored, self.now), RowVisibility::JustExpired)
-            }) {
+            if self.is_just_expired(&item.key) {
                 self.mark_for_write(&item.key, Revision(0), stamp);
             }
         }
         true
+    }
+
+    /// Returns whether the stored entry has just expired, and the group has not changed its key.
+    fn is_just_expired(&self, key: &Key) -> bool {
+        match self.states.get(key) {
+            Some(PlannedKeyState { is_changed: false, stored: Some(stored), .. }) => {
+                matches!(visibility_of(stored, self.now), RowVisibility::JustExpired)
+            }
+            _ => false,
+        }
     }
 
     /// Marks a key to be written in its current state. `revision` and `stamp` are only used if the
@@ -278,7 +326,8 @@ impl<'a> CommitPlan<'a> {
         }
 
         if state.revision == Revision(0) {
-            (state.revision, state.stamp) = (revision, stamp);
+            state.revision = revision;
+            state.stamp = stamp;
         }
     }
 
@@ -297,10 +346,10 @@ impl<'a> CommitPlan<'a> {
     /// overwritten, and the deletions of keys that had no row. The tombstone of such a deletion
     /// looks the same as the tombstone of a key that was only checked.
     pub(super) fn hidden_changes(&self) -> Vec<FinalRow<'_>> {
-        let overwritten = self.overwritten.iter().map(|(key, header, value)| FinalRow {
-            key,
-            value: value.as_ref(),
-            header: *header,
+        let overwritten = self.overwritten.iter().map(|change| FinalRow {
+            key: change.key,
+            value: change.value.as_ref(),
+            header: change.header,
             prior: Revision(0),
         });
 
@@ -315,7 +364,7 @@ impl<'a> CommitPlan<'a> {
     fn final_row<'b>(&self, key: &'b Key, state: &'b PlannedKeyState) -> FinalRow<'b> {
         FinalRow {
             key,
-            value: state.value.as_ref().filter(|_| state.current.is_some()),
+            value: if state.current.is_some() { state.value.as_ref() } else { None },
             header: state.header(self.now),
             prior: state.stored.map_or(Revision(0), |stored| stored.header.revision),
         }

@@ -41,7 +41,7 @@ impl ConnectionPool {
         config: PostgresConfig,
         time: Arc<PostgresStoreClock>,
     ) -> Result<Self, String> {
-        let connect = config.target.connect_timeout_total();
+        let connect_timeout = config.target.connect_timeout_total();
         let connections_max = config.connections;
         let time_limits = config.time_limits;
         let manager = ConnectionManager::new(config, time);
@@ -53,7 +53,7 @@ impl ConnectionPool {
             .queue_mode(QueueMode::Lifo)
             .runtime(Runtime::Tokio1)
             .wait_timeout(Some(time_limits.queue_wait))
-            .create_timeout(Some(connect))
+            .create_timeout(Some(connect_timeout))
             .build();
 
         let connections = built.map_err(|error| error.to_string())?;

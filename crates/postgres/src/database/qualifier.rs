@@ -22,13 +22,17 @@ impl SchemaQualifier {
     /// statement already names.
     pub(super) fn qualify(&self, sql: &'static str) -> Cow<'static, str> {
         let Some(schema) = &self.0 else { return sql.into() };
-        let is_separator = |character: char| !character.is_alphanumeric() && character != '_';
+
         let mut qualified = String::with_capacity(sql.len());
         for token in sql.split_inclusive(is_separator) {
             let name = token.trim_end_matches(is_separator);
             if (name == "kv" || name.starts_with("kv_")) && !token.ends_with('.') {
                 let is_literal = qualified.ends_with('\'');
-                qualified += &if is_literal { schema.replace('\'', "''") } else { schema.clone() };
+                if is_literal {
+                    qualified += &schema.replace('\'', "''");
+                } else {
+                    qualified += schema;
+                }
                 qualified.push('.');
             }
             qualified += token;
@@ -36,6 +40,10 @@ impl SchemaQualifier {
 
         qualified.into()
     }
+}
+
+fn is_separator(character: char) -> bool {
+    !character.is_alphanumeric() && character != '_'
 }
 
 #[cfg(test)]

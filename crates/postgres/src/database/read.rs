@@ -26,14 +26,17 @@ use super::{
     limits::{CONFIRMATIONS_MAX, DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
     pool::{PooledConnection, retried, roll_back},
     pooling::TransactionKind,
-    rows::{self, AFTER_HEADER, StoredRow, bigint},
+    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, StoredRow, bigint},
     shared::PostgresState,
     statements::{SqlQuery, Statements},
     visibility::{RowVisibility, visibility_of},
 };
 
-/// The live entries and the recently expired keys among the rows of a read.
-type ClassifiedRows = (HashMap<Key, Entry>, JustExpired);
+/// The rows of a read, without those of missing keys.
+struct ClassifiedRows {
+    live: HashMap<Key, Entry>,
+    just_expired: JustExpired,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct JustExpired {
@@ -72,7 +75,7 @@ impl PostgresState {
         let Some(row) = row else { return Ok(None) };
 
         let stored = rows::stored(&row)?;
-        match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+        match visibility_of(&stored, self.time.at(rows::column(&row, ENTRY_CLOCK)?)) {
             RowVisibility::Live
                 if projection == Projection::Header && rows::needs_value(&row, &stored.header)? =>
             {
@@ -108,15 +111,22 @@ impl PostgresState {
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
         self.save_expiry(expired.header.expires_at.unwrap_or_default()).await?;
-        let read = || async {
-            retried!(self, pooled => pooled.without_commit(pooled.query_opt(&pooled.statements.read_shared, &[&key.as_str()])))
-        };
-        let Some(row) = self.retry_lock_timeouts(read).await? else { return Ok(None) };
+
+        let row = self.retry_lock_timeouts(|| self.query_with_share_lock(key)).await?;
+        let Some(row) = row else { return Ok(None) };
+
         let stored = rows::stored(&row)?;
-        match visibility_of(&stored, self.time.at(rows::column(&row, AFTER_HEADER)?)) {
+        match visibility_of(&stored, self.time.at(rows::column(&row, ENTRY_CLOCK)?)) {
             RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
             RowVisibility::Missing | RowVisibility::JustExpired => Ok(None),
         }
+    }
+
+    async fn query_with_share_lock(&self, key: &Key) -> Result<Option<Row>, StoreError> {
+        let name = key.as_str();
+        retried!(self, pooled => pooled.without_commit(
+            pooled.query_opt(&pooled.statements.read_shared, &[&name]),
+        ))
     }
 
     /// Reads several keys. Small values are read with their headers. Larger values are read after
@@ -128,27 +138,30 @@ impl PostgresState {
         mut snapshot: Option<&mut PooledConnection>,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
-        let (mut small, mut reserved) = (bigint(INLINE_VALUE_BYTES_MAX as u64), None);
+        let mut inline_max = bigint(INLINE_VALUE_BYTES_MAX as u64);
+        // The memory from the previous attempt covers the values that a retry reads inline.
+        let mut previous_reservation = None;
+
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             let rows =
-                self.query_in(&mut snapshot, |all| &all.read_small, &[&names, &small]).await?;
-            let (mut found, just_expired) = self.classify_rows(rows)?;
-            drop(reserved.take());
+                self.query_in(&mut snapshot, |all| &all.read_small, &[&names, &inline_max]).await?;
+            let ClassifiedRows { mut live, just_expired } = self.classify_rows(rows)?;
+
+            drop(previous_reservation.take());
             let mut reservation = ResponseReservation::new(&self.budget);
-            for entry in keys.iter().filter_map(|key| found.get(key)) {
-                small = small.max(bigint(entry.header.value_len * 2));
+            for entry in keys.iter().filter_map(|key| live.get(key)) {
+                inline_max = inline_max.max(bigint(entry.header.value_len * 2));
                 reservation
                     .reserve(&entry.key, entry.header.value_len)
                     .map_err(EngineError::from)?;
             }
-            if self.confirm_expired(&just_expired).await?.is_none()
-                && self.read_large(&mut found, &mut snapshot).await?
-            {
-                return Ok(
-                    reservation.attach(keys.iter().map(|key| found.get(key).cloned()).collect())
-                );
+
+            let is_expiry_confirmed = self.confirm_expired(&just_expired).await?.is_none();
+            if is_expiry_confirmed && self.read_large(&mut live, &mut snapshot).await? {
+                let entries = keys.iter().map(|key| live.get(key).cloned()).collect();
+                return Ok(reservation.attach(entries));
             }
-            reserved = Some(reservation);
+            previous_reservation = Some(reservation);
         }
 
         Err(RejectionReason::Contention.into())
@@ -177,9 +190,9 @@ impl PostgresState {
         found: &mut HashMap<Key, Entry>,
         snapshot: &mut Option<&mut PooledConnection>,
     ) -> Result<bool, StoreError> {
-        let missing = || found.values().filter(|entry| entry.value.is_none());
-        let names: Vec<_> = missing().map(|entry| entry.key.as_str().to_owned()).collect();
-        let revisions: Vec<_> = missing().map(|entry| bigint(entry.header.revision.0)).collect();
+        let missing = found.values().filter(|entry| entry.value.is_none());
+        let names: Vec<_> = missing.clone().map(|entry| entry.key.as_str().to_owned()).collect();
+        let revisions: Vec<_> = missing.map(|entry| bigint(entry.header.revision.0)).collect();
         if names.is_empty() {
             return Ok(true);
         }
@@ -224,7 +237,9 @@ impl PostgresState {
         just_expired: &JustExpired,
     ) -> Result<Option<usize>, StoreError> {
         self.save_expiry(just_expired.latest).await?;
-        let (started, mut confirmed) = (Instant::now(), 0);
+
+        let started = Instant::now();
+        let mut confirmed = 0;
         for keys in just_expired.keys.chunks(CONFIRMATIONS_MAX) {
             if confirmed > 0 && started.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
                 // Each statement may wait for row locks, so limit the total wait to about one lock
@@ -276,10 +291,9 @@ impl PostgresState {
 
         // A reclaimed entry keeps its revision, and its row may be deleted later. Neither counts as
         // a change.
-        let is_changed = |(key, revision): &(Key, Revision)| {
+        Ok(keys.iter().position(|(key, revision)| {
             revisions.get(key.as_str()).is_some_and(|current| *current != bigint(revision.0))
-        };
-        Ok(keys.iter().position(is_changed))
+        }))
     }
 
     /// Locks and reads the rows with one statement per shard. The statements share a transaction
@@ -287,17 +301,8 @@ impl PostgresState {
     async fn confirm_by_shard(&self, names: &[&str]) -> Result<Vec<Row>, QueryError> {
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
-        let result = with_response_timeout(async {
-            let shards = by_shard(&pooled.client, &pooled.statements.schema, names).await?;
-            let (pooled, statement) = (&pooled, &pooled.statements.confirm);
-            let rows = try_join_all(
-                shards.iter().map(|names| async move { pooled.query(statement, &[names]).await }),
-            );
-            let ((), rows) =
-                tokio::try_join!(biased; pooled.begin_transaction(TransactionKind::Write), rows)?;
-            Ok(rows.into_iter().flatten().collect())
-        });
-        let result = result.await;
+
+        let result = with_response_timeout(lock_by_shard(&pooled, names)).await;
         let rows = pooled.check_result(result)?;
 
         roll_back(pooled).await;
@@ -306,27 +311,45 @@ impl PostgresState {
 
     /// Separates rows into live entries and recently expired keys.
     fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
-        let (mut found, mut just_expired) =
-            (HashMap::with_capacity(rows.len()), JustExpired::default());
         // Use one time for all rows, which is not earlier than the time at which any of them was
         // read.
         let mut now = self.time.at(0);
         for row in &rows {
-            now = now.max(self.time.at(rows::column(row, AFTER_HEADER)?));
+            now = now.max(self.time.at(rows::column(row, ENTRY_CLOCK)?));
         }
+
+        let mut live = HashMap::with_capacity(rows.len());
+        let mut just_expired = JustExpired::default();
         for row in rows {
-            let (key, stored) = (rows::key(&row)?, rows::stored(&row)?);
+            let key = rows::key(&row)?;
+            let stored = rows::stored(&row)?;
             match visibility_of(&stored, now) {
                 RowVisibility::Live => {
-                    let value = rows::value_if_read(&row, AFTER_HEADER + 1, &stored.header)?;
-                    found.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
+                    let value = rows::value_if_read(&row, ENTRY_VALUE, &stored.header)?;
+                    live.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
                 }
                 RowVisibility::Missing => {}
                 RowVisibility::JustExpired => just_expired.add(key, &stored.header),
             }
         }
-        Ok((found, just_expired))
+
+        Ok(ClassifiedRows { live, just_expired })
     }
+}
+
+/// Begins a transaction and pipelines `confirm.sql` for each shard after it.
+async fn lock_by_shard(
+    pooled: &PooledConnection,
+    names: &[&str],
+) -> Result<Vec<Row>, tokio_postgres::Error> {
+    let shards = by_shard(&pooled.client, &pooled.statements.schema, names).await?;
+
+    let begin = pooled.begin_transaction(TransactionKind::Write);
+    let statement = &pooled.statements.confirm;
+    let queries = shards.iter().map(|names| async move { pooled.query(statement, &[names]).await });
+    let ((), rows) = tokio::try_join!(biased; begin, try_join_all(queries))?;
+
+    Ok(rows.into_iter().flatten().collect())
 }
 
 fn entry(
@@ -336,7 +359,7 @@ fn entry(
     projection: Projection,
 ) -> Result<Entry, StoreError> {
     let value = match projection {
-        Projection::Full => Some(rows::value(row, AFTER_HEADER + 1, &stored.header)?),
+        Projection::Full => Some(rows::value(row, ENTRY_VALUE, &stored.header)?),
         Projection::Header => None,
     };
     rows::entry(row, key.clone(), stored.header, value)

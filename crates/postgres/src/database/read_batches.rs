@@ -13,13 +13,14 @@ use kvstore_storage::{
 };
 use kvstore_types::{Entry, Key, Projection};
 use tokio::{sync::oneshot, time::timeout};
+use tokio_postgres::Row;
 
 use super::{
-    error::QueryError,
+    error::{QueryError, response_timeout_error},
     limits::DATABASE_SMALL_VALUE_BYTES,
     pool::retried,
     read_queue::{BatchedRead, ReadWaiter},
-    rows::{self, AFTER_HEADER, bigint},
+    rows::{self, ENTRY_CLOCK, ENTRY_VALUE, NO_INLINE_VALUES, bigint},
     shared::PostgresState,
     visibility::{RowVisibility, visibility_of},
 };
@@ -31,18 +32,23 @@ pub(super) async fn read(
     projection: Projection,
 ) -> Result<Option<Entry>, StoreError> {
     let (reply, result) = oneshot::channel();
-    if shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })? {
+    let needs_task = shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })?;
+    if needs_task {
         tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
     }
-    let task_exited =
-        |_| RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly");
+
     // Each statement has its own timeout, but a queued read may have to wait for several
     // statements.
     let result = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
-    let result = result.map_err(|_| {
-        RejectionReason::DatabaseUnavailable.caused_by("the database did not respond in time")
-    })?;
-    match result.map_err(task_exited)?? {
+    let read = match result {
+        Ok(Ok(read)) => read?,
+        Ok(Err(_)) => {
+            return Err(RejectionReason::StoreFailed.caused_by("the read task exited unexpectedly"));
+        }
+        Err(_) => return Err(response_timeout_error()),
+    };
+
+    match read {
         BatchedRead::Read(entry) if projection == Projection::Header => Ok(entry),
         BatchedRead::ReadIndividually { .. } if projection == Projection::Header => {
             shared.read(key, projection).await
@@ -116,40 +122,43 @@ impl PostgresState {
     ) -> Result<Vec<Result<BatchedRead, StoreError>>, QueryError> {
         let names: Vec<_> = group.iter().map(|waiter| waiter.key.as_str()).collect();
         let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
-        let max = if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { -1 };
-        let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &max]), identity)?;
+        let inline_max =
+            if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { NO_INLINE_VALUES };
+        let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
+
         let mut found = foldhash::HashMap::default();
         for row in &rows {
             found.insert(rows::column::<&str>(row, 0)?, row);
         }
-        let result_for = |ReadWaiter { key, projection, .. }: &ReadWaiter| {
-            let Some(row) = found.get(key.as_str()) else { return Ok(BatchedRead::Read(None)) };
-            let stored = rows::stored(row)?;
-            match visibility_of(&stored, self.time.at(rows::column(row, AFTER_HEADER)?)) {
-                RowVisibility::Missing => Ok(BatchedRead::Read(None)),
-                RowVisibility::Live
-                    if *projection == Projection::Header
-                        && !rows::needs_value(row, &stored.header)? =>
-                {
-                    Ok(BatchedRead::Read(Some(rows::entry(row, key.clone(), stored.header, None)?)))
-                }
-                RowVisibility::Live
-                    if *projection == Projection::Full
-                        && stored.header.value_len <= DATABASE_SMALL_VALUE_BYTES =>
-                {
-                    let value = rows::value(row, AFTER_HEADER + 1, &stored.header)?;
-                    Ok(BatchedRead::Read(Some(rows::entry(
-                        row,
-                        rows::key(row)?,
-                        stored.header,
-                        Some(value),
-                    )?)))
-                }
-                RowVisibility::Live | RowVisibility::JustExpired => {
-                    Ok(BatchedRead::ReadIndividually { value_len: stored.header.value_len })
-                }
+
+        let results = group.iter().map(|waiter| match found.get(waiter.key.as_str()) {
+            Some(row) => self.result_from_row(waiter, row),
+            None => Ok(BatchedRead::Read(None)),
+        });
+        Ok(results.collect())
+    }
+
+    fn result_from_row(&self, waiter: &ReadWaiter, row: &Row) -> Result<BatchedRead, StoreError> {
+        let stored = rows::stored(row)?;
+        let header = stored.header;
+        let now = self.time.at(rows::column(row, ENTRY_CLOCK)?);
+
+        match (visibility_of(&stored, now), waiter.projection) {
+            (RowVisibility::Missing, _) => Ok(BatchedRead::Read(None)),
+            (RowVisibility::Live, Projection::Header) if !rows::needs_value(row, &header)? => {
+                let entry = rows::entry(row, waiter.key.clone(), header, None)?;
+                Ok(BatchedRead::Read(Some(entry)))
             }
-        };
-        Ok(group.iter().map(result_for).collect())
+            (RowVisibility::Live, Projection::Full)
+                if header.value_len <= DATABASE_SMALL_VALUE_BYTES =>
+            {
+                let value = rows::value(row, ENTRY_VALUE, &header)?;
+                let entry = rows::entry(row, rows::key(row)?, header, Some(value))?;
+                Ok(BatchedRead::Read(Some(entry)))
+            }
+            (RowVisibility::Live | RowVisibility::JustExpired, _) => {
+                Ok(BatchedRead::ReadIndividually { value_len: header.value_len })
+            }
+        }
     }
 }

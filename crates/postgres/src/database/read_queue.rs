@@ -45,7 +45,9 @@ impl ReadQueue {
         let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_KEYS_MAX / 4);
         let needs_task =
             state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
-        state.running += usize::from(needs_task);
+        if needs_task {
+            state.running += 1;
+        }
         Ok(needs_task)
     }
 

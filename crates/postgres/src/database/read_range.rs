@@ -15,6 +15,7 @@ use kvstore_types::{
     Page, Projection, RangeQuery, Revision,
     limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
 };
+use tokio_postgres::{Error, Row};
 
 use super::{
     connection::with_response_timeout,
@@ -60,9 +61,11 @@ impl PostgresState {
         pooled: &mut PooledConnection,
         scan: &RangeQuery,
     ) -> Result<ReservedRead<Page>, QueryError> {
-        let (mut builder, bounds) = (PageBuilder::new(scan, self), ScanBounds::new(scan));
-        let (requested, values) =
-            (builder.limit + 1, InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64));
+        let mut builder = PageBuilder::new(scan, self);
+        let bounds = ScanBounds::new(scan);
+        let requested = builder.limit + 1;
+        let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
+
         let result = with_response_timeout(builder.query(pooled, &bounds, requested, values)).await;
         let rows = pooled.check_result(result)?;
         if builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
@@ -144,20 +147,9 @@ impl PostgresState {
         let mut pooled = self.pool.get().await?;
         let is_distributed = pooled.is_distributed;
         pooled.mark_in_transaction();
-        let result = with_response_timeout(async {
-            // Shards do not share a snapshot even within a transaction, so do not start one.
-            let begin = async {
-                if is_distributed {
-                    Ok(())
-                } else {
-                    pooled.begin_transaction(TransactionKind::Snapshot).await
-                }
-            };
-            let (begin_result, rows) = tokio::join!(biased; begin, builder.query(&pooled, &bounds, requested, InlineValues::None));
-            begin_result?;
-            rows
-        });
-        let result = result.await;
+
+        let result =
+            with_response_timeout(begin_and_query(&pooled, &builder, &bounds, requested)).await;
         let mut rows = pooled.check_result(result)?;
 
         while builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
@@ -173,13 +165,9 @@ impl PostgresState {
                 PAGE_ENTRIES_MAX
             };
             bounds.advance_past(builder.last.as_ref(), scan.reverse);
-            let result = with_response_timeout(builder.query(
-                &pooled,
-                &bounds,
-                requested,
-                InlineValues::None,
-            ))
-            .await;
+
+            let query = builder.query(&pooled, &bounds, requested, InlineValues::None);
+            let result = with_response_timeout(query).await;
             rows = pooled.check_result(result)?;
         }
 
@@ -189,4 +177,26 @@ impl PostgresState {
         }
         Ok(builder)
     }
+}
+
+/// Begins the snapshot of a page and queries its first headers, in one round trip.
+async fn begin_and_query(
+    pooled: &PooledConnection,
+    builder: &PageBuilder,
+    bounds: &ScanBounds<'_>,
+    requested: usize,
+) -> Result<Vec<Row>, Error> {
+    // Shards do not share a snapshot even within a transaction, so do not start one.
+    let begin = async {
+        if pooled.is_distributed {
+            Ok(())
+        } else {
+            pooled.begin_transaction(TransactionKind::Snapshot).await
+        }
+    };
+    let query = builder.query(pooled, bounds, requested, InlineValues::None);
+
+    let (begun, rows) = tokio::join!(biased; begin, query);
+    begun?;
+    rows
 }

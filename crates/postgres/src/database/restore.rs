@@ -13,11 +13,13 @@
 //! revisions, but no client has seen those revisions. Such a store therefore accepts a restore that
 //! expects revision 0, as a new store does.
 
-use std::sync::LazyLock;
+use std::{collections::HashMap, sync::LazyLock};
 
 use kvstore_storage::{CacheWriteGuard, RejectionReason, StoreError};
-use kvstore_types::{Key, RestoreBatch, RestoreOutcome, Revision, evaluate_restore};
-use tokio_postgres::{Error, types::ToSql};
+use kvstore_types::{
+    Key, RestoreBatch, RestoreEvaluation, RestoreOutcome, Revision, Timestamp, evaluate_restore,
+};
+use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::{
     commit::commit_transaction,
@@ -28,7 +30,7 @@ use super::{
     plan::FinalRow,
     pool::PooledConnection,
     pooling::TransactionKind,
-    rows::{self, StoredRow, bigint, micros},
+    rows::{self, CLOCK_MICROS, CLOCK_SERVER, StoredRow, bigint, micros},
     shared::PostgresState,
     table_lock::{LOCK_OUT_VACUUM, SET_VACUUM_LOCK_TIMEOUT},
 };
@@ -78,81 +80,127 @@ impl PostgresState {
         guard: Option<&dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, AttemptFailure> {
         let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
-        let names: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
-        let key_params: [&(dyn ToSql + Sync); 1] = [&names];
         pooled.mark_in_transaction();
-        let result = with_response_timeout(async {
-            let (connection, statements) = (&*pooled, &*pooled.statements);
-            connection.begin_transaction(TransactionKind::Write).await?;
-            connection.client.batch_execute(&statements.schema.qualify(&LOCK_TABLE)).await?;
-            tokio::try_join!(
-                connection.query(&statements.headers, &key_params),
-                connection.query_one(&statements.last_revision, &[]),
-                connection.query_one(&statements.clock, &[]),
-                async { Ok(batch.expected() == Revision(0) && is_unused(connection).await?) },
-            )
-        });
-        let result = result.await;
-        let (found, last, clock, is_unused) = pooled.check_result(result)?;
-        let server = rows::number(&clock, 2).map_err(AttemptFailure::Final)?;
+        let result = with_response_timeout(lock_and_read(&pooled, batch)).await;
+        let response = pooled.check_result(result)?;
+
+        let server = rows::number(&response.clock, CLOCK_SERVER).map_err(AttemptFailure::Final)?;
         if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
             return Err(AttemptFailure::Final(RejectionReason::DatabaseBusy.into()));
         }
-        let last =
-            Revision(rows::column::<i64>(&last, 0).map_err(AttemptFailure::Final)?.unsigned_abs());
-        let now = self.time.read(&clock, 0).map_err(AttemptFailure::Final)?.at;
-        let clock: i64 = rows::column(&clock, 0).map_err(AttemptFailure::Final)?;
-        let stored = found.iter().map(|row| Ok((rows::key(row)?, rows::stored(row)?)));
-        let stored: std::collections::HashMap<Key, StoredRow> =
-            stored.collect::<Result<_, StoreError>>().map_err(AttemptFailure::Final)?;
+
+        let state = self.locked_state(&response).map_err(AttemptFailure::Final)?;
+        let evaluation = state.evaluate(batch);
+        let rows = state.final_rows(&evaluation);
+
+        if let Some(guard) = guard {
+            guard.begin();
+        }
+        write_rows(&mut pooled, &rows, state.latest_arrival, evaluation.revision).await?;
+        commit_transaction(pooled).await?;
+
+        self.record_applied(evaluation.revision);
+        Ok(evaluation.outcome)
+    }
+
+    fn locked_state(&self, response: &LockResponse) -> Result<LockedState, StoreError> {
+        let last_revision: i64 = rows::column(&response.last_revision, 0)?;
+        let now = self.time.read(&response.clock, CLOCK_MICROS)?.at;
+        let clock: i64 = rows::column(&response.clock, CLOCK_MICROS)?;
+
+        Ok(LockedState {
+            stored: rows::stored_by_key(&response.headers)?,
+            last_revision: Revision(last_revision.unsigned_abs()),
+            is_unused: response.is_unused,
+            now,
+            latest_arrival: clock.saturating_add(micros(self.arrival_max)),
+        })
+    }
+}
+
+/// The rows that a restore reads once it has locked the table.
+struct LockResponse {
+    headers: Vec<Row>,
+    last_revision: Row,
+    clock: Row,
+    is_unused: bool,
+}
+
+/// The state of the locked table, against which a batch is evaluated.
+struct LockedState {
+    stored: HashMap<Key, StoredRow>,
+    last_revision: Revision,
+    /// Whether the batch expects revision 0 and the table has never held a row.
+    is_unused: bool,
+    now: Timestamp,
+    latest_arrival: i64,
+}
+
+impl LockedState {
+    fn evaluate<'a>(&self, batch: &'a RestoreBatch) -> RestoreEvaluation<'a> {
         let current: Vec<_> = batch
             .items()
             .iter()
-            .map(|item| stored.get(&item.key).and_then(StoredRow::entry))
+            .map(|item| self.stored.get(&item.key).and_then(StoredRow::entry))
             .collect();
-        let last_used = if is_unused { Revision(0) } else { last };
-        let mut evaluation = evaluate_restore(batch, &current, last_used, now, now);
+        let last_used = if self.is_unused { Revision(0) } else { self.last_revision };
+
+        let mut evaluation = evaluate_restore(batch, &current, last_used, self.now, self.now);
         if let RestoreOutcome::Restored { applied } = &mut evaluation.outcome {
             // The caller passes `applied` as the expected revision of its next batch. It must
             // therefore match the sequence, which may be ahead of the restored revisions and never
             // moves back.
-            *applied = last.max(*applied);
+            *applied = self.last_revision.max(*applied);
         }
-        let prior =
-            |key: &Key| stored.get(key).map_or(Revision(0), |stored| stored.header.revision);
-        let mut rows: Vec<_> = evaluation
-            .entries
-            .iter()
-            .map(|item| FinalRow {
-                key: &item.key,
-                value: Some(&item.value),
-                header: item.header,
-                prior: prior(&item.key),
-            })
-            .collect();
-        rows.sort_unstable_by_key(|row| row.key);
-        let latest_arrival = clock.saturating_add(micros(self.arrival_max));
-        guard.iter().for_each(|guard| guard.begin());
-        write_rows(&mut pooled, &rows, latest_arrival, evaluation.revision).await?;
-        commit_transaction(pooled).await?;
-        self.record_applied(evaluation.revision);
-        Ok(evaluation.outcome)
+        evaluation
     }
+
+    /// Returns the rows to write, in key order.
+    fn final_rows<'a>(&self, evaluation: &RestoreEvaluation<'a>) -> Vec<FinalRow<'a>> {
+        let rows = evaluation.entries.iter().map(|item| FinalRow {
+            key: &item.key,
+            value: Some(&item.value),
+            header: item.header,
+            prior: self.stored.get(&item.key).map_or(Revision(0), |stored| stored.header.revision),
+        });
+
+        let mut rows: Vec<_> = rows.collect();
+        rows.sort_unstable_by_key(|row| row.key);
+        rows
+    }
+}
+
+/// Begins a transaction, locks the table and reads what the batch depends on.
+async fn lock_and_read(
+    connection: &DatabaseConnection,
+    batch: &RestoreBatch,
+) -> Result<LockResponse, Error> {
+    let statements = &*connection.statements;
+    let keys: Vec<_> = batch.items().iter().map(|item| item.key.as_str()).collect();
+    let key_params: [&(dyn ToSql + Sync); 1] = [&keys];
+
+    connection.begin_transaction(TransactionKind::Write).await?;
+    connection.client.batch_execute(&statements.schema.qualify(&LOCK_TABLE)).await?;
+
+    let (headers, last_revision, clock, is_unused) = tokio::try_join!(
+        connection.query(&statements.headers, &key_params),
+        connection.query_one(&statements.last_revision, &[]),
+        connection.query_one(&statements.clock, &[]),
+        async { Ok(batch.expected() == Revision(0) && is_unused(connection).await?) },
+    )?;
+    Ok(LockResponse { headers, last_revision, clock, is_unused })
 }
 
 /// Returns whether the table has never held a row. This needs two statements, because the tables may
 /// be stored on different machines.
 async fn is_unused(connection: &DatabaseConnection) -> Result<bool, Error> {
-    for sql in [
-        "SELECT EXISTS (SELECT 1 FROM kv)",
-        "SELECT EXISTS (SELECT 1 FROM kv_meta WHERE name = 'has_reclaimed')",
-    ] {
-        let sql = connection.statements.schema.qualify(sql);
-        if connection.client.query_typed_one(&sql, &[]).await?.try_get(0)? {
-            return Ok(false);
-        }
+    if connection.has_rows().await? {
+        return Ok(false);
     }
-    Ok(true)
+
+    let sql = "SELECT EXISTS (SELECT 1 FROM kv_meta WHERE name = 'has_reclaimed')";
+    let has_reclaimed = connection.query_bool(sql).await?;
+    Ok(!has_reclaimed)
 }
 
 async fn write_rows(
@@ -166,20 +214,21 @@ async fn write_rows(
     }
 
     let result = with_response_timeout(async {
+        let statements = &pooled.statements;
         let mut written = 0;
         for chunk in RowArrays::in_chunks(rows, latest_arrival) {
-            let count_row =
-                pooled.query_one(&pooled.statements.upsert, &chunk.parameters()).await?;
+            let count_row = pooled.query_one(&statements.upsert, &chunk.parameters()).await?;
             written += count_row.try_get::<_, i64>(0)?.unsigned_abs();
         }
-        pooled
-            .query_opt(&pooled.statements.advance_revision, &[&bigint(highest_revision.0)])
-            .await?;
+
+        pooled.query_opt(&statements.advance_revision, &[&bigint(highest_revision.0)]).await?;
         Ok(written)
-    });
-    let result = result.await;
-    if pooled.check_result(result)? == rows.len() as u64 {
-        return Ok(());
+    })
+    .await;
+
+    let written = pooled.check_result(result)?;
+    if written != rows.len() as u64 {
+        return Err(QueryError::Store(RejectionReason::Contention.into()));
     }
-    Err(QueryError::Store(RejectionReason::Contention.into()))
+    Ok(())
 }

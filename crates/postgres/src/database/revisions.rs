@@ -14,9 +14,10 @@
 //! second, so this exceeds every earlier revision, however many were lost.
 
 use kvstore_types::Revision;
+use tokio_postgres::{Error, Row};
 
 use super::{
-    connection::with_response_timeout,
+    connection::{DatabaseConnection, with_response_timeout},
     error::QueryError,
     pooling::TransactionKind,
     rows::{self, bigint},
@@ -35,36 +36,12 @@ impl PostgresState {
     pub(super) async fn advance_revisions(&self, highest: Revision) -> Result<(), QueryError> {
         let mut pooled = self.pool.get().await?;
         pooled.mark_in_transaction();
-        let result = with_response_timeout(async {
-            pooled.begin_transaction(TransactionKind::Write).await?;
-            let is_new_incarnation =
-                pooled.execute(&pooled.statements.record_incarnation, &[]).await? > 0;
-            // This needs a separate statement, because the entries may be stored on different
-            // machines than the sequence.
-            let has_entries = is_new_incarnation
-                && pooled
-                    .client
-                    .query_typed_one(
-                        &pooled.statements.schema.qualify("SELECT EXISTS (SELECT 1 FROM kv)"),
-                        &[],
-                    )
-                    .await?
-                    .try_get(0)?;
-            let moved = pooled
-                .query_opt(
-                    &pooled.statements.skip_revisions,
-                    &[&bigint(highest.0), &is_new_incarnation, &has_entries],
-                )
-                .await?;
-            let clock = pooled.query_one(&pooled.statements.clock, &[]).await?;
-            pooled.client.batch_execute("COMMIT").await?;
-            Ok((moved, clock))
-        });
-        let result = result.await;
-        let (moved, clock) = pooled.check_result(result)?;
+        let result = with_response_timeout(skip_revisions(&pooled, highest)).await;
+        let SkipResponse { skipped_to, clock } = pooled.check_result(result)?;
         pooled.mark_finished();
-        if let Some(moved) = moved {
-            let reached: i64 = rows::column(&moved, 0)?;
+
+        if let Some(row) = skipped_to {
+            let reached: i64 = rows::column(&row, 0)?;
             tracing::info!(
                 reached,
                 "skipped revisions to avoid issuing any twice, because the database was \
@@ -79,4 +56,33 @@ impl PostgresState {
         }
         Ok(())
     }
+}
+
+struct SkipResponse {
+    /// The new value of the sequence, if it was advanced.
+    skipped_to: Option<Row>,
+    clock: Row,
+}
+
+/// Records the server incarnation and advances the sequence, in one transaction.
+async fn skip_revisions(
+    connection: &DatabaseConnection,
+    highest: Revision,
+) -> Result<SkipResponse, Error> {
+    let statements = &*connection.statements;
+    connection.begin_transaction(TransactionKind::Write).await?;
+
+    let is_new_incarnation = connection.execute(&statements.record_incarnation, &[]).await? > 0;
+    // This needs a separate statement, because the entries may be stored on different machines than
+    // the sequence.
+    let has_entries = is_new_incarnation && connection.has_rows().await?;
+
+    let highest = bigint(highest.0);
+    let skipped_to = connection
+        .query_opt(&statements.skip_revisions, &[&highest, &is_new_incarnation, &has_entries])
+        .await?;
+    let clock = connection.query_one(&statements.clock, &[]).await?;
+
+    connection.client.batch_execute("COMMIT").await?;
+    Ok(SkipResponse { skipped_to, clock })
 }

@@ -37,19 +37,21 @@ pub(super) enum RowAccess {
 
 impl RowAccess {
     pub(super) async fn check(client: &Client, schema: &SchemaQualifier) -> Result<Self, Error> {
-        let rows =
-            client.query_typed(&schema.qualify(include_str!("sql/row_security.sql")), &[]).await?;
+        let sql = schema.qualify(include_str!("sql/row_security.sql"));
+        let rows = client.query_typed(&sql, &[]).await?;
+        if rows.is_empty() {
+            return Ok(Self::Unrestricted);
+        }
+
         let mut causes = Vec::new();
         for row in &rows {
-            if row.try_get(1)? {
+            let hides_rows: bool = row.try_get(1)?;
+            if hides_rows {
                 causes.push(row.try_get(0)?);
             }
         }
-        Ok(match (rows.is_empty(), causes.is_empty()) {
-            (true, _) => Self::Unrestricted,
-            (_, true) => Self::AllowedByPolicies,
-            _ => Self::Hidden(causes),
-        })
+
+        Ok(if causes.is_empty() { Self::AllowedByPolicies } else { Self::Hidden(causes) })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decodes rows of the `kv` table. Statements select the key, the tombstone flag and the header
 //! columns first, followed by any additional columns.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use kvstore_storage::StoreError;
@@ -17,6 +17,20 @@ use crate::json_tag;
 const MEDIA_TYPE: usize = 8;
 /// The index of the first additional column.
 pub(super) const AFTER_HEADER: usize = 9;
+/// The index of the database's clock in statements that read entries from `kv`.
+pub(super) const ENTRY_CLOCK: usize = AFTER_HEADER;
+/// The index of the value in those statements.
+pub(super) const ENTRY_VALUE: usize = AFTER_HEADER + 1;
+/// The size limit for values that makes a statement omit all of them.
+pub(super) const NO_INLINE_VALUES: i64 = -1;
+
+/// The index of the database's clock in `clock.sql` and `allocate_revisions.sql`, which begin with
+/// the same columns. The saved time follows it.
+pub(super) const CLOCK_MICROS: usize = 0;
+/// The index of the server incarnation in those statements.
+pub(super) const CLOCK_SERVER: usize = 2;
+/// The index of the revision sequence's OID in those statements.
+pub(super) const CLOCK_SEQUENCE: usize = 3;
 
 /// The row stored under a key, without its value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +65,12 @@ pub(super) fn number(row: &Row, index: usize) -> Result<u64, StoreError> {
         .map_err(|_| StoreError::Corrupt(format!("column {index} of a row is negative")))
 }
 
+/// Reads a column that contains a number of rows.
+pub(super) fn count(row: &Row, index: usize) -> Result<usize, StoreError> {
+    usize::try_from(number(row, index)?)
+        .map_err(|_| StoreError::Corrupt(format!("column {index} of a row is too large")))
+}
+
 pub(super) fn key(row: &Row) -> Result<Key, StoreError> {
     Key::from_stored(column::<&str>(row, 0)?.as_bytes())
         .map_err(|error| StoreError::Corrupt(format!("invalid stored key: {error}")))
@@ -68,6 +88,10 @@ pub(super) fn stored(row: &Row) -> Result<StoredRow, StoreError> {
     Ok(StoredRow { header, is_tombstone: column(row, 1)? })
 }
 
+pub(super) fn stored_by_key(rows: &[Row]) -> Result<HashMap<Key, StoredRow>, StoreError> {
+    rows.iter().map(|row| Ok((key(row)?, stored(row)?))).collect()
+}
+
 /// Builds an entry from a row and its value, if the value was read.
 pub(super) fn entry(
     row: &Row,
@@ -82,10 +106,20 @@ pub(super) fn entry(
 /// Sets the value and media type of `entry` from a row that contains the key, the value and the
 /// media type.
 pub(super) fn add_value(entry: &mut Entry, row: &Row) -> Result<(), StoreError> {
-    let value = value(row, 1, &entry.header)?;
-    entry.media_type = media_type(row, 2, &entry.header, Some(&value))?;
+    let (value, media_type) = value_and_type(row, &entry.header)?;
+    entry.media_type = media_type;
     entry.value = Some(value);
     Ok(())
+}
+
+/// Reads the value and the media type from a row in which they follow the key.
+pub(super) fn value_and_type(
+    row: &Row,
+    header: &Header,
+) -> Result<(Bytes, Option<MediaType>), StoreError> {
+    let value = value(row, 1, header)?;
+    let media_type = media_type(row, 2, header, Some(&value))?;
+    Ok((value, media_type))
 }
 
 fn media_type(
@@ -125,7 +159,8 @@ pub(super) fn value_if_read(
     index: usize,
     header: &Header,
 ) -> Result<Option<Bytes>, StoreError> {
-    column::<Option<&[u8]>>(row, index)?.map(|_| value(row, index, header)).transpose()
+    let is_read = column::<Option<&[u8]>>(row, index)?.is_some();
+    if is_read { value(row, index, header).map(Some) } else { Ok(None) }
 }
 
 /// Converts a duration to microseconds for the database.

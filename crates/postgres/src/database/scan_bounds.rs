@@ -23,10 +23,10 @@ fn successor(key: &Key) -> String {
 
 impl<'a> ScanBounds<'a> {
     pub(super) fn new(scan: &'a RangeQuery) -> Self {
-        let below = [scan.range.end().map(successor), scan.range.text_after_prefix()]
-            .into_iter()
-            .flatten()
-            .min();
+        let after_end = scan.range.end().map(successor);
+        let after_prefix = scan.range.text_after_prefix();
+        let below = [after_end, after_prefix].into_iter().flatten().min();
+
         let mut bounds = Self {
             from: scan.range.lower_text().into(),
             below: below.map_or(Cow::Borrowed(AFTER_ALL_KEYS.as_str()), Cow::Owned),

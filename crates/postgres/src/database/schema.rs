@@ -14,7 +14,7 @@ use tokio_postgres::{Client, Error, error::SqlState};
 
 use super::{
     config::{MigrationPolicy, PostgresConfig},
-    error::{SchemaError, describe_error, schema_error},
+    error::{SchemaError, describe_error, open_error, schema_error},
     limits::{
         DATABASE_MIGRATION_LOCK_MS_MAX, DATABASE_MIGRATION_PAUSE_MS, DATABASE_MIGRATION_WAIT_MS_MAX,
     },
@@ -65,10 +65,8 @@ fn newest(runner: &Runner) -> i32 {
 
 /// Returns the schema version of the database, or 0 if it has no schema.
 pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError> {
-    match client
-        .query_typed_one("SELECT coalesce(max(version), 0) FROM refinery_schema_history", &[])
-        .await
-    {
+    let sql = "SELECT coalesce(max(version), 0) FROM refinery_schema_history";
+    match client.query_typed_one(sql, &[]).await {
         Ok(row) => row.try_get(0).map_err(|error| SchemaError::Failed(describe_error(&error))),
         Err(error) if error.code() == Some(&SqlState::UNDEFINED_TABLE) => Ok(0),
         Err(error) => Err(schema_error(&error)),
@@ -77,9 +75,8 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
 
 /// Connects and migrates the schema to this version. Returns the number of migrations that ran.
 pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
-    let to_open_error = |error: &dyn std::fmt::Display| OpenError::Database(error.to_string());
     let EstablishedConnection { client, driver, .. } =
-        config.target.connect().await.map_err(|error| to_open_error(&error))?;
+        config.target.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
@@ -90,7 +87,7 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     };
 
     driver_task.abort();
-    ran.map_err(|error| to_open_error(&error))
+    ran.map_err(open_error)
 }
 
 /// Ensures that the schema matches this version, and returns the number of migrations that ran.
@@ -121,8 +118,8 @@ pub(super) async fn ensure(
 
 async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
     let sql = "SELECT current_setting('server_version_num')::int";
-    let version = client.query_typed_one(sql, &[]).await.and_then(|row| row.try_get::<_, i32>(0));
-    if version.map_err(|error| schema_error(&error))? >= SERVER_VERSION_MIN {
+    let version: i32 = client.query_typed_one(sql, &[]).await?.try_get(0)?;
+    if version >= SERVER_VERSION_MIN {
         return Ok(());
     }
 
@@ -143,9 +140,12 @@ pub(super) async fn change_schema<T, F: Future<Output = Result<T, SchemaError>>>
 
     let changed = retry_while_locked(client, deadline, change).await;
     let end = if changed.is_ok() { "COMMIT" } else { "ROLLBACK" };
-    let end_result = client.batch_execute(end).await.map_err(|error| schema_error(&error));
+    let ended = client.batch_execute(end).await;
+
+    // An error from the change takes precedence over one from ending the transaction.
     let changed = changed?;
-    end_result.map(|()| changed)
+    ended?;
+    Ok(changed)
 }
 
 /// Runs `change` once the tables are not locked. Reads queue behind a change that is waiting for a
@@ -156,11 +156,11 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
     deadline: Instant,
     change: impl Fn() -> F,
 ) -> Result<T, SchemaError> {
-    let failed = |error: Error| schema_error(&error);
-    client.batch_execute("SAVEPOINT unchanged").await.map_err(failed)?;
+    client.batch_execute("SAVEPOINT unchanged").await?;
+
     loop {
         let attempt = async {
-            limit_lock_waits(client).await.map_err(failed)?;
+            limit_lock_waits(client).await?;
             change().await
         };
         let error = match attempt.await {
@@ -169,21 +169,27 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
         };
 
         tracing::debug!(error, "the tables are in use, so the migration will be retried");
-        client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await.map_err(failed)?;
+        client.batch_execute("ROLLBACK TO SAVEPOINT unchanged").await?;
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_PAUSE_MS)).await;
     }
 }
 
 async fn limit_lock_waits(client: &Client) -> Result<(), Error> {
-    for (table, lock) in [("kv", LOCK_OUT_VACUUM), ("kv_changes", LOCK_OUT_FEED_VACUUM)] {
-        let exists = format!("SELECT to_regclass('{table}') IS NOT NULL");
-        if client.query_typed_one(&exists, &[]).await?.try_get(0)? {
-            client.batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {lock}")).await?;
-        }
+    lock_out_vacuum(client, "kv", LOCK_OUT_VACUUM).await?;
+    lock_out_vacuum(client, "kv_changes", LOCK_OUT_FEED_VACUUM).await?;
+
+    let set_timeout = format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}");
+    client.batch_execute(&set_timeout).await
+}
+
+/// Runs the statement `lock` if `table` exists.
+async fn lock_out_vacuum(client: &Client, table: &str, lock: &str) -> Result<(), Error> {
+    let sql = format!("SELECT to_regclass('{table}') IS NOT NULL");
+    let exists: bool = client.query_typed_one(&sql, &[]).await?.try_get(0)?;
+    if exists {
+        client.batch_execute(&format!("{SET_VACUUM_LOCK_TIMEOUT}; {lock}")).await?;
     }
-    client
-        .batch_execute(&format!("SET LOCAL lock_timeout = {DATABASE_MIGRATION_LOCK_MS_MAX}"))
-        .await
+    Ok(())
 }
 
 async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
@@ -203,21 +209,23 @@ async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, Schem
 
     // A dump of selected tables omits the functions and therefore loses the triggers. Repeat the
     // parts of the migrations that create them.
-    let start = CHANGE_FEED.find("CREATE FUNCTION kv_advance").unwrap_or_default();
+    let start = CHANGE_FEED.find("CREATE FUNCTION kv_advance");
+    let Some(create_function) = start.and_then(|start| CHANGE_FEED.get(start..)) else {
+        return Err(SchemaError::Failed("the migrations do not define kv_advance".into()));
+    };
+
     let repair = format!(
         "{DISABLE_CHANGE_FEED}; {PUBLICATIONS} SET LOCAL citus.enable_ddl_propagation = off; \
-         DROP FUNCTION IF EXISTS kv_advance; {}",
-        CHANGE_FEED.get(start..).unwrap_or_default()
+         DROP FUNCTION IF EXISTS kv_advance; {create_function}"
     );
-    client.batch_execute(&repair).await.map_err(|error| schema_error(&error))?;
+    client.batch_execute(&repair).await?;
     Ok(ran.max(1))
 }
 
 /// Returns whether the functions of the change feed exist.
 pub(super) async fn has_functions(client: &Client) -> Result<bool, SchemaError> {
     let sql = "SELECT (to_regproc('kv_capture'), to_regproc('kv_advance')) IS NOT NULL";
-    let row = client.query_typed_one(sql, &[]).await;
-    row.and_then(|row| row.try_get(0)).map_err(|error| schema_error(&error))
+    Ok(client.query_typed_one(sql, &[]).await?.try_get(0)?)
 }
 
 /// Lets refinery run inside the transaction that holds the advisory lock. By default, it would
@@ -250,16 +258,22 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
 
         let mut applied = Vec::with_capacity(rows.len());
         for row in rows {
-            let (version, name, checksum): (i32, &str, &str) =
-                (row.try_get(0)?, row.try_get(1)?, row.try_get(3)?);
+            let version: i32 = row.try_get(0)?;
+            let name: &str = row.try_get(1)?;
+            let checksum: &str = row.try_get(3)?;
+
             let matching_migration = own_migrations.iter().find(|migration| {
                 migration.version() == version && migration.checksum().to_string() == checksum
             });
             // If the database has a migration that this build does not know, pass it to refinery
             // with its version but without statements, so that refinery rejects it as divergent.
-            let unknown_migration =
-                || Migration::unapplied(&format!("V{version}__{name}"), "").ok();
-            applied.extend(matching_migration.cloned().or_else(unknown_migration));
+            let migration = match matching_migration {
+                Some(migration) => Some(migration.clone()),
+                None => Migration::unapplied(&format!("V{version}__{name}"), "").ok(),
+            };
+            if let Some(migration) = migration {
+                applied.push(migration);
+            }
         }
 
         Ok(applied)

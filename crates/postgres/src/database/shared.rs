@@ -15,11 +15,12 @@ use tokio::time::{sleep, timeout, timeout_at};
 use tokio_postgres::Row;
 
 use super::{
+    config::PostgresConfig,
     error::{is_contention, response_timeout_error},
     limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX},
     pool::{ConnectionPool, retried},
     read_queue::ReadQueue,
-    rows,
+    rows::{self, CLOCK_MICROS, CLOCK_SEQUENCE, CLOCK_SERVER},
     time::PostgresStoreClock,
 };
 use crate::boot_instant::BootInstant;
@@ -28,6 +29,8 @@ use crate::boot_instant::BootInstant;
 const CONTENTION_WINDOW: Duration = Duration::from_secs(1);
 /// Keeps a read from spinning if its statement fails without waiting for a lock.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// The column of `clock.sql` that tells whether the database accepts writes.
+const CLOCK_IS_WRITABLE: usize = 4;
 
 /// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
 /// the sequence. The OID changes when a dump is restored.
@@ -40,7 +43,10 @@ pub(super) struct RevisionSource {
 impl RevisionSource {
     /// Reads the source from a row returned by `allocate_revisions.sql` or `clock.sql`.
     pub(super) fn from_row(row: &Row) -> Result<Self, StoreError> {
-        Ok(Self { server: rows::number(row, 2)?, sequence: rows::number(row, 3)? })
+        Ok(Self {
+            server: rows::number(row, CLOCK_SERVER)?,
+            sequence: rows::number(row, CLOCK_SEQUENCE)?,
+        })
     }
 }
 
@@ -67,6 +73,27 @@ pub(crate) struct PostgresState {
 }
 
 impl PostgresState {
+    pub(super) fn new(
+        pool: ConnectionPool,
+        time: Arc<PostgresStoreClock>,
+        config: &PostgresConfig,
+    ) -> Self {
+        Self {
+            pool,
+            time,
+            reads: ReadQueue::default(),
+            budget: config.budget.clone(),
+            arrival_max: config.arrival_max,
+            applied: AtomicU64::new(0),
+            last_allocated: AtomicU64::new(0),
+            table_bytes: Mutex::default(),
+            server: AtomicU64::new(0),
+            sources: Mutex::default(),
+            last_conflict_at: Mutex::new(None),
+            lock_retry: tokio::sync::Mutex::default(),
+        }
+    }
+
     /// Returns the highest revision that this node has written.
     pub(super) fn applied(&self) -> Revision {
         Revision(self.applied.load(Ordering::Acquire))
@@ -98,8 +125,9 @@ impl PostgresState {
     pub(super) async fn read_clock(&self) -> Result<Row, StoreError> {
         let sent_at = BootInstant::now();
         let clock = retried!(self, pooled => pooled.query_one(&pooled.statements.clock, &[]))?;
-        self.time.observe_clock(rows::column(&clock, 0)?, sent_at);
-        self.pool.record_writable(rows::column(&clock, 4)?);
+
+        self.time.observe_clock(rows::column(&clock, CLOCK_MICROS)?, sent_at);
+        self.pool.record_writable(rows::column(&clock, CLOCK_IS_WRITABLE)?);
         Ok(clock)
     }
 

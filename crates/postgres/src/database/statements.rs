@@ -41,8 +41,7 @@ macro_rules! statements {
 
             /// Converts the statements into a form that is sent in full each time.
             pub(super) fn to_unprepared(&self, schema: SchemaQualifier, has_guards: bool) -> Self {
-                let text = |sql| if has_guards { guarded(schema.qualify(sql), &schema) } else { schema.qualify(sql) };
-                Self { $($name: self.$name.to_unprepared(text(include_str!(concat!("sql/", stringify!($name), ".sql"))))),+, has_guards, schema }
+                Self { $($name: self.$name.to_unprepared(unprepared_text(include_str!(concat!("sql/", stringify!($name), ".sql")), &schema, has_guards))),+, has_guards, schema }
             }
         }
     };
@@ -99,4 +98,14 @@ impl SqlQuery {
             Self::Unprepared(_, types) => Self::Unprepared(sql, types.clone()),
         }
     }
+}
+
+/// Returns the text that is sent for a statement that is not prepared.
+fn unprepared_text(
+    sql: &'static str,
+    schema: &SchemaQualifier,
+    has_guards: bool,
+) -> Cow<'static, str> {
+    let qualified = schema.qualify(sql);
+    if has_guards { guarded(qualified, schema) } else { qualified }
 }

@@ -1,15 +1,11 @@
 //! Defines `PostgresStore`, the implementation of `Store` for PostgreSQL.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use async_trait::async_trait;
-use deadpool::managed::PoolError;
 use kvstore_storage::{
     BackingStore, CacheWriteGuard, Fence, FenceOperation, NodeId, OpenError, RejectionReason,
     ReservedRead, Store, StoreCapabilities, StoreError, StoreSnapshot, StoreState, StoreStatus,
@@ -19,27 +15,23 @@ use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
     RangeQuery, RestoreBatch, RestoreOutcome, Revision, Timestamp, WriteBatch,
 };
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::{
     availability::NO_STANDBY,
     background::BackgroundTask,
     config::PostgresConfig,
-    error::{ConnectError, SchemaError, describe_error},
-    examine::{examine, grant_statements},
     feed::{ChangeFeed, FeedTrimmer},
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
-    pool::{ConnectionPool, PooledConnection},
+    pool::ConnectionPool,
     read_batches,
-    read_queue::ReadQueue,
     row_security::HIDDEN_ROWS,
     shared::PostgresState,
     snapshot::PostgresSnapshot,
+    startup::connect_and_check,
     statistics::StatisticsSampler,
     sweep::Sweeper,
     time::{PostgresStoreClock, TimeSource},
-    tls::describe_tls_failure,
     workers::WorkerMonitor,
     write_queue::WriteQueue,
 };
@@ -67,83 +59,21 @@ impl PostgresStore {
         source: TimeSource,
     ) -> Result<Arc<dyn BackingStore>, OpenError> {
         let time = Arc::new(PostgresStoreClock::new(source));
-        let (reclaim_every, idempotency_bytes, write_max) =
-            (config.reclaim_every, config.idempotency_bytes, config.write_max);
-        let (arrival_max, budget, changes_kept) =
-            (config.arrival_max, config.budget.clone(), config.changes_kept);
         let pool =
             ConnectionPool::new(config.clone(), Arc::clone(&time)).map_err(OpenError::Database)?;
-        let mut is_connected = false;
-        match pool.try_get().await {
-            Ok(pooled) => {
-                check_database(&pooled).await?;
-                is_connected = true;
-            }
-            Err(PoolError::Backend(error)) => {
-                // The role may not even be able to read the schema version.
-                if error.is_permission_denied()
-                    && let Ok(facts) = examine(&config).await
-                    && facts
-                        .schema
-                        .as_ref()
-                        .ok()
-                        .is_none_or(|found| *found == facts.schema_supported)
-                {
-                    check_privileges(&facts.role, &facts.missing_privileges)?;
-                }
-                if let Some(fatal) = fatal_open_error(&error) {
-                    return Err(fatal);
-                }
-            }
-            // A timeout may be temporary.
-            Err(_) => {}
+        let is_connected = connect_and_check(&pool, &config).await?;
+
+        let shared = Arc::new(PostgresState::new(pool, time, &config));
+        if is_connected {
+            check_sequence_and_clock(&shared).await;
         }
-        let shared = Arc::new(PostgresState {
-            pool,
-            time,
-            reads: ReadQueue::default(),
-            budget,
-            arrival_max,
-            applied: AtomicU64::new(0),
-            last_allocated: AtomicU64::new(0),
-            table_bytes: Mutex::default(),
-            server: AtomicU64::new(0),
-            sources: Mutex::default(),
-            last_conflict_at: Mutex::new(None),
-            lock_retry: tokio::sync::Mutex::default(),
-        });
-        // Check the sequence before any write has used it, so that the revisions of a new database
-        // start at 1. Once it has been used, this check cannot rule out a rollback and skips ahead
-        // (`revisions.rs`). If the check fails here, the first write repeats it.
-        if is_connected && shared.advance_revisions(Revision(0)).await.is_err() {
-            tracing::debug!("the database does not accept writes yet");
-        }
-        if is_connected && let Err(error) = shared.read_clock().await {
-            tracing::debug!(%error, "failed to read the database's clock");
-        }
-        let queue = WriteQueue::start(Arc::clone(&shared), write_max);
+
+        let queue = WriteQueue::start(Arc::clone(&shared), config.write_max);
         let feed = ChangeFeed::start(&shared);
-        let maintenance = reclaim_every.map_or_else(Vec::new, |every| {
-            vec![
-                BackgroundTask::repeat(&shared, every, Sweeper::new(&shared, idempotency_bytes)),
-                BackgroundTask::repeat(
-                    &shared,
-                    every,
-                    FeedTrimmer::new(&shared, &feed, changes_kept),
-                ),
-                BackgroundTask::repeat(
-                    &shared,
-                    every * STATISTICS_INTERVAL_SWEEPS,
-                    StatisticsSampler(Arc::clone(&shared)),
-                ),
-                BackgroundTask::repeat(
-                    &shared,
-                    every * WORKER_CHECK_INTERVAL_SWEEPS,
-                    WorkerMonitor(Arc::clone(&shared)),
-                ),
-            ]
-        });
-        let snapshots = Arc::new(Semaphore::new((shared.pool.capacity() / 2).max(1)));
+        let maintenance = start_maintenance(&shared, &feed, &config);
+
+        let snapshots_max = (shared.pool.capacity() / 2).max(1);
+        let snapshots = Arc::new(Semaphore::new(snapshots_max));
         Ok(Arc::new(Self { shared, queue, feed, snapshots, maintenance }))
     }
 
@@ -155,9 +85,11 @@ impl PostgresStore {
         if self.queue.is_stopping() {
             return Err(RejectionReason::ShuttingDown.into());
         }
+
+        let shared = Arc::clone(&self.shared);
+        let until = BootInstant::now().after(self.queue.write_max());
+
         // Use a separate task, so that a canceled caller cannot interrupt a commit.
-        let (shared, until) =
-            (Arc::clone(&self.shared), BootInstant::now().after(self.queue.write_max()));
         let restoring = tokio::spawn(async move {
             let is_long = batch.weight() >= long_work::BYTES_MIN;
             let restore = Box::pin(shared.restore(&batch, until, guard.as_deref()));
@@ -172,74 +104,38 @@ impl PostgresStore {
     }
 }
 
-/// Fails in these cases, in which the node would report itself as ready but would not work:
-///
-/// - The role lacks privileges, so every write would be rejected.
-/// - The database's encoding cannot represent all keys.
-/// - Sessions cache values of the revision sequence, so a recreated key could get a lower revision
-///   than it had before.
-async fn check_database(pooled: &PooledConnection) -> Result<(), OpenError> {
-    // If this query fails, the database is becoming unavailable, which requests will report.
-    let Ok(row) = pooled.client.query_typed_one(include_str!("sql/examine.sql"), &[]).await else {
-        return Ok(());
-    };
-    let to_open_error = |error: tokio_postgres::Error| OpenError::Database(error.to_string());
-    let (role, missing): (String, Vec<String>) = (
-        row.try_get("role").map_err(to_open_error)?,
-        row.try_get("missing").map_err(to_open_error)?,
-    );
-    let encoding: String = row.try_get("server_encoding").map_err(to_open_error)?;
-    if !["UTF8", "SQL_ASCII"].contains(&&*encoding) {
-        return Err(OpenError::Database(format!(
-            "the database has the encoding {encoding}; create a database with ENCODING 'UTF8'"
-        )));
+async fn check_sequence_and_clock(shared: &PostgresState) {
+    // Check the sequence before any write has used it, so that the revisions of a new database
+    // start at 1. Once it has been used, this check cannot rule out a rollback and skips ahead
+    // (`revisions.rs`). If the check fails here, the first write repeats it.
+    if shared.advance_revisions(Revision(0)).await.is_err() {
+        tracing::debug!("the database does not accept writes yet");
     }
-    if let Some(name) = row.try_get::<_, Option<&str>>("cached_sequence").map_err(to_open_error)? {
-        return Err(OpenError::Database(format!(
-            "sessions cache the values of the sequence {name}, so writes could be numbered out of \
-             order. Run this as its owner: ALTER SEQUENCE {name} CACHE 1;"
-        )));
+
+    if let Err(error) = shared.read_clock().await {
+        tracing::debug!(%error, "failed to read the database's clock");
     }
-    check_privileges(&role, &missing)
 }
 
-fn check_privileges(role: &str, missing: &[String]) -> Result<(), OpenError> {
-    if missing.is_empty() {
-        return Ok(());
-    }
-    Err(OpenError::Database(format!(
-        "the role {role} lacks privileges on the tables. Run this as their owner: {}",
-        grant_statements(role, missing)
-    )))
-}
+/// Starts the periodic jobs, unless the configuration disables them.
+fn start_maintenance(
+    shared: &Arc<PostgresState>,
+    feed: &ChangeFeed,
+    config: &PostgresConfig,
+) -> Vec<BackgroundTask> {
+    let Some(every) = config.reclaim_every else { return Vec::new() };
 
-/// Returns a startup error if the connection failure is permanent.
-fn fatal_open_error(error: &ConnectError) -> Option<OpenError> {
-    match error {
-        ConnectError::Host(_)
-        | ConnectError::Schema(SchemaError::Transient(_) | SchemaError::Locked(_)) => None,
-        ConnectError::Schema(error) => Some(OpenError::Database(error.to_string())),
-        ConnectError::Database(error) => {
-            use tokio_postgres::error::SqlState;
-            let permanent_codes = [
-                SqlState::INVALID_PASSWORD,
-                SqlState::INVALID_AUTHORIZATION_SPECIFICATION,
-                SqlState::INVALID_CATALOG_NAME,
-                SqlState::INSUFFICIENT_PRIVILEGE,
-                SqlState::UNDEFINED_TABLE,
-            ];
-            let is_rejected = error.code().is_some_and(|code| permanent_codes.contains(code));
-            // The server responded but does not speak the PostgreSQL protocol. Its response is
-            // unparsable or ends in the middle of a message.
-            let io = std::error::Error::source(error)
-                .and_then(|source| source.downcast_ref::<std::io::Error>());
-            let is_garbled =
-                io.map_or(!error.is_closed(), |io| io.kind() == std::io::ErrorKind::Other);
-            let is_other_protocol = error.code().is_none() && is_garbled;
-            (is_rejected || is_other_protocol || describe_tls_failure(error).is_some())
-                .then(|| OpenError::Database(describe_error(error)))
-        }
-    }
+    let sweeper = Sweeper::new(shared, config.idempotency_bytes);
+    let trimmer = FeedTrimmer::new(shared, feed, config.changes_kept);
+    let sampler = StatisticsSampler(Arc::clone(shared));
+    let monitor = WorkerMonitor(Arc::clone(shared));
+
+    vec![
+        BackgroundTask::repeat(shared, every, sweeper),
+        BackgroundTask::repeat(shared, every, trimmer),
+        BackgroundTask::repeat(shared, every * STATISTICS_INTERVAL_SWEEPS, sampler),
+        BackgroundTask::repeat(shared, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
+    ]
 }
 
 #[async_trait]
@@ -352,12 +248,12 @@ impl Store for PostgresStore {
             StoreState::Stalled => Some(NO_STANDBY.to_owned()),
             _ => None,
         };
+
+        let last_allocated = Revision(self.shared.last_allocated.load(Ordering::Acquire));
         StoreStatus {
             backend: "postgres",
             state,
-            applied: self
-                .applied_revision()
-                .max(Revision(self.shared.last_allocated.load(Ordering::Acquire))),
+            applied: self.applied_revision().max(last_allocated),
             disk_free_bytes: None,
             disk_used_bytes: *self.shared.table_bytes.lock(),
             clock_ahead_micros: self.shared.time.ahead_micros(),
@@ -383,7 +279,9 @@ impl Store for PostgresStore {
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
-        self.maintenance.iter().for_each(BackgroundTask::stop);
+        for task in &self.maintenance {
+            task.stop();
+        }
         self.feed.stop();
         self.queue.stop().await;
         Ok(())

@@ -25,7 +25,7 @@ use super::{
     limits::{RECLAIM_CONNECTIONS_MAX, TOMBSTONE_SECONDS},
     pool::retried,
     pooling::TransactionKind,
-    rows::{self, bigint},
+    rows::{self, CLOCK_MICROS, bigint, micros},
     shared::PostgresState,
 };
 
@@ -102,11 +102,10 @@ impl Sweeper {
     /// Does a bounded amount of work, and returns whether more is due.
     async fn sweep(&mut self) -> Result<bool, StoreError> {
         let clock = self.shared.read_clock().await?;
-        let now = self.shared.time.read(&clock, 0)?;
-        self.clock.observe(rows::column(&clock, 0)?, now.saved);
-        let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.first_expiry, &[&self.search_from]))?;
-        let first_due = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
-        let first_due = first_due.filter(|at| *at <= now.at);
+        let now = self.shared.time.read(&clock, CLOCK_MICROS)?;
+        self.clock.observe(rows::column(&clock, CLOCK_MICROS)?, now.saved);
+
+        let first_due = self.first_due(now.at).await?;
         let first = first_due.unwrap_or(now.at).as_micros();
         self.search_from = first.saturating_sub(SEARCH_OVERLAP_MICROS);
 
@@ -118,7 +117,15 @@ impl Sweeper {
 
         let has_more_rows =
             first_due.is_some() && self.shared.reclaim_rows(first, now.at, lag).await?;
-        Ok(self.prune_idempotency_records(now.at).await? || has_more_rows)
+        let has_more_records = self.prune_idempotency_records(now.at).await?;
+        Ok(has_more_rows || has_more_records)
+    }
+
+    /// Returns the first expiry time from `search_from` on, if it has passed.
+    async fn first_due(&self, now: Timestamp) -> Result<Option<Timestamp>, StoreError> {
+        let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.first_expiry, &[&self.search_from]))?;
+        let first_expiry = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
+        Ok(first_expiry.filter(|at| *at <= now))
     }
 
     /// Removes idempotency records that have expired or exceed the size limit, and returns whether
@@ -134,10 +141,10 @@ impl Sweeper {
             self.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
             metrics::publish(vec![("idempotency_bytes", rows::number(&row, 1)? as f64)]);
         }
-        let cutoff = now
-            .as_micros()
-            .saturating_sub(bigint(IDEMPOTENCY_KEPT_SECONDS * 1_000_000))
-            .max(self.size_cutoff);
+
+        let retention = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS));
+        let cutoff = now.as_micros().saturating_sub(retention).max(self.size_cutoff);
+
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
         let removed = retried!(self.shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))?;
         Ok(bigint(removed) == limit)
@@ -156,16 +163,8 @@ impl PostgresState {
         // Record that the table has held rows before removing any, so that a restore can tell an
         // emptied store from a new one.
         retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.mark_reclaimed, &[])))?;
-        let reclaim = || async move {
-            let reclaimed = if self.pool.is_distributed() {
-                self.reclaim_distributed(now).await?
-            } else {
-                self.reclaim_unlocked(first, now).await?
-            };
-            metrics::record_reclaimed(reclaimed.entries);
-            Ok::<_, StoreError>(reclaimed.rows == RECLAIM_ITEMS_MAX)
-        };
-        let has_more = reclaim().await?;
+
+        let has_more = self.reclaim_once(first, now).await?;
         if !has_more || self.pool.is_distributed() {
             return Ok(has_more);
         }
@@ -175,28 +174,48 @@ impl PostgresState {
         let connections_max = RECLAIM_CONNECTIONS_MAX.min(self.pool.capacity() / 2).max(1);
         let connections =
             usize::try_from(lag.as_secs()).unwrap_or(usize::MAX).clamp(1, connections_max);
-        let run_statements = || async move {
-            for _ in 0..STATEMENTS_PER_CONNECTION {
-                if !reclaim().await? {
-                    return Ok(false);
-                }
+
+        let runs = (0..connections).map(|_| self.reclaim_repeatedly(first, now));
+        let mut has_more = true;
+        for result in join_all(runs).await {
+            has_more &= result?;
+        }
+        Ok(has_more)
+    }
+
+    /// Does the work of one connection, and returns whether more rows may be due.
+    async fn reclaim_repeatedly(&self, first: i64, now: Timestamp) -> Result<bool, StoreError> {
+        for _ in 0..STATEMENTS_PER_CONNECTION {
+            let has_more = self.reclaim_once(first, now).await?;
+            if !has_more {
+                return Ok(false);
             }
-            Ok::<_, StoreError>(true)
+        }
+        Ok(true)
+    }
+
+    /// Reclaims up to `RECLAIM_ITEMS_MAX` rows, and returns whether more may be due.
+    async fn reclaim_once(&self, first: i64, now: Timestamp) -> Result<bool, StoreError> {
+        let reclaimed = if self.pool.is_distributed() {
+            self.reclaim_distributed(now).await?
+        } else {
+            self.reclaim_unlocked(first, now).await?
         };
-        let results = join_all((0..connections).map(|_| run_statements())).await;
-        results.into_iter().try_fold(true, |has_more, result| Ok(result? && has_more))
+
+        metrics::record_reclaimed(reclaimed.entries);
+        Ok(reclaimed.rows == RECLAIM_ITEMS_MAX)
     }
 
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
-        let (limit, until) = (bigint(RECLAIM_ITEMS_MAX as u64), tombstone_expiry(now));
+        let limit = bigint(RECLAIM_ITEMS_MAX as u64);
+        let until = tombstone_expiry(now);
         let parameters: [&(dyn ToSql + Sync); 4] = [&now.as_micros(), &limit, &until, &first];
 
         let row = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Write,
             pooled.query_one(&pooled.statements.reclaim, &parameters),
         ))?;
-        let count = |column| rows::number(&row, column).map(|count| count.try_into().unwrap_or(0));
-        Ok(Reclaimed { rows: count(0)?, entries: count(1)? })
+        Ok(Reclaimed { rows: rows::count(&row, 0)?, entries: rows::count(&row, 1)? })
     }
 
     /// Citus cannot lock rows in several shards with a SELECT. The rows are therefore read without
@@ -204,13 +223,16 @@ impl PostgresState {
     async fn reclaim_distributed(&self, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
         let due = retried!(self, pooled => pooled.query(&pooled.statements.expired_rows, &[&now.as_micros(), &limit]))?;
-        let (mut expired, mut tombstones) = (Vec::new(), Vec::new());
+
+        let mut expired = Vec::new();
+        let mut tombstones = Vec::new();
         for row in &due {
             let key_and_revision = (rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
-            if rows::column(row, 2)? {
-                tombstones.push(key_and_revision)
+            let is_tombstone: bool = rows::column(row, 2)?;
+            if is_tombstone {
+                tombstones.push(key_and_revision);
             } else {
-                expired.push(key_and_revision)
+                expired.push(key_and_revision);
             }
         }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
-    error::{SchemaError, schema_error},
+    error::SchemaError,
     limits::{DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_MIGRATION_POLL_MS},
 };
 
@@ -34,7 +34,7 @@ pub(super) async fn begin_with_schema_lock(
     client: &Client,
     deadline: Instant,
 ) -> Result<(), SchemaError> {
-    while !try_begin(client).await.map_err(|error| schema_error(&error))? {
+    while !try_begin(client).await? {
         if Instant::now() > deadline {
             return Err(SchemaError::Transient(
                 "timed out waiting for another node to migrate the tables".into(),
@@ -48,19 +48,16 @@ pub(super) async fn begin_with_schema_lock(
 }
 
 async fn try_begin(client: &Client) -> Result<bool, Error> {
-    client
-        .batch_execute(&format!(
-            "BEGIN; SET LOCAL idle_in_transaction_session_timeout = \
-             {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
-        ))
-        .await?;
-    let is_acquired: bool = client
-        .query_typed_one(
-            "SELECT pg_try_advisory_xact_lock($1)",
-            &[(&ADVISORY_LOCK_KEY, Type::INT8)],
-        )
-        .await?
-        .try_get(0)?;
+    let begin = format!(
+        "BEGIN; SET LOCAL idle_in_transaction_session_timeout = \
+         {DATABASE_IDLE_IN_TRANSACTION_MS_MAX}"
+    );
+    client.batch_execute(&begin).await?;
+
+    let try_lock = "SELECT pg_try_advisory_xact_lock($1)";
+    let row = client.query_typed_one(try_lock, &[(&ADVISORY_LOCK_KEY, Type::INT8)]).await?;
+    let is_acquired: bool = row.try_get(0)?;
+
     if !is_acquired {
         client.batch_execute("ROLLBACK").await?;
     }

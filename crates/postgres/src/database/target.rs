@@ -5,12 +5,7 @@
 //! timeout that covers name resolution, TCP, TLS and login, so a host that hangs does not prevent
 //! trying the next. Standbys are skipped. A read-only primary is used if no host accepts writes.
 
-use std::{
-    io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{net::lookup_host, time::timeout};
@@ -30,6 +25,8 @@ use super::{
 
 /// The future that performs the I/O for a `Client`.
 pub(super) type ConnectionDriver = Connection<Socket, PostgresTlsStream>;
+
+pub(super) const DEFAULT_PORT: u16 = 5432;
 
 /// Queries whether a server is a standby and whether it is read-only.
 const QUERY_SERVER_ROLE: &str =
@@ -56,11 +53,17 @@ pub(super) struct ConnectTarget {
 /// Determines which host the next connection attempt tries first.
 #[derive(Debug, Clone, Copy, Default)]
 struct HostPreference {
-    /// The host that responded last, with the address to which its name resolved.
-    last_successful: Option<(usize, Option<IpAddr>)>,
+    last_successful: Option<RespondingHost>,
     /// The host that follows the last one tried. If `last_successful` is `None`, the next attempt
     /// starts here, because an attempt may time out before it has tried all hosts.
     next: usize,
+}
+
+/// The host that responded last, with the address to which its name resolved.
+#[derive(Debug, Clone, Copy)]
+struct RespondingHost {
+    host: usize,
+    address: Option<IpAddr>,
 }
 
 /// Omits the address, which may contain a password.
@@ -90,27 +93,11 @@ impl ConnectTarget {
             // from a public CA.
             return Err("sslrootcert=system requires sslmode=verify-full".into());
         }
-        let (hosts, addresses) = (config.get_hosts(), config.get_hostaddrs());
-        if !hosts.is_empty() && !addresses.is_empty() && hosts.len() != addresses.len() {
-            return Err(format!(
-                "{} hosts are specified, but {} addresses (hostaddr)",
-                hosts.len(),
-                addresses.len()
-            ));
-        }
-        let count = hosts.len().max(addresses.len());
-        if ports.len() > 1 && ports.len() != count {
-            return Err(format!(
-                "{} ports are specified for {count} hosts; specify either one port or one per \
-                 host",
-                ports.len()
-            ));
-        }
+
+        check_list_lengths(&config, &ports)?;
+
         // As in libpq, TLS is not used over a Unix socket.
-        if addresses.is_empty()
-            && !hosts.is_empty()
-            && hosts.iter().all(|host| matches!(host, Host::Unix(_)))
-        {
+        if has_only_unix_sockets(&config) {
             mode = SslMode::Disable;
         }
 
@@ -125,7 +112,7 @@ impl ConnectTarget {
     }
 
     pub(super) fn port(&self, host: usize) -> u16 {
-        self.ports.get(host).or(self.ports.first()).copied().unwrap_or(5432)
+        self.ports.get(host).or(self.ports.first()).copied().unwrap_or(DEFAULT_PORT)
     }
 
     fn host_count(&self) -> usize {
@@ -143,7 +130,9 @@ impl ConnectTarget {
     }
 
     pub(super) async fn connect(&self) -> Result<EstablishedConnection, ConnectError> {
-        let (mut read_only, mut failure) = (None, None);
+        let mut read_only = None;
+        let mut failure = None;
+
         for host in self.order() {
             self.preference.lock().next = host + 1;
             match self.connect_host(host).await {
@@ -160,50 +149,56 @@ impl ConnectTarget {
 
     /// Returns the host indexes in the order in which to try them.
     fn order(&self) -> Vec<usize> {
-        let (hosts, preference) = (self.host_count().max(1), *self.preference.lock());
+        let hosts = self.host_count().max(1);
+        let preference = *self.preference.lock();
+
         let is_random = self.config.get_load_balance_hosts() == LoadBalanceHosts::Random;
-        let last_successful =
-            preference.last_successful.map(|(host, _)| host).filter(|_| !is_random);
+        let first = if is_random { None } else { preference.last_successful.map(|last| last.host) };
         let start =
             if is_random { getrandom::u32().unwrap_or_default() as usize } else { preference.next };
 
         let others = (0..hosts)
             .map(|offset| start.wrapping_add(offset) % hosts)
-            .filter(|host| Some(*host) != last_successful);
-        last_successful.into_iter().chain(others).collect()
+            .filter(|host| Some(*host) != first);
+        first.into_iter().chain(others).collect()
     }
 
     async fn connect_host(&self, host: usize) -> Result<EstablishedConnection, ConnectError> {
-        let last_successful = self
-            .preference
-            .lock()
-            .last_successful
-            .filter(|(last_successful, _)| *last_successful == host);
+        let addresses = self.addresses(host, self.last_address_of(host)).await?;
+
         let mut failure = None;
-        for address in
-            self.addresses(host, last_successful.and_then(|(_, address)| address)).await?
-        {
-            let attempt = timeout(self.host_timeout(), self.connect_to(host, address)).await;
-            match attempt.unwrap_or_else(|_| {
-                Err(ConnectError::Host(format!("{} did not respond in time", self.name(host))))
-            }) {
-                Ok(connection) => {
-                    self.preference.lock().last_successful = Some((host, address));
+        for address in addresses {
+            let error = match timeout(self.host_timeout(), self.connect_to(host, address)).await {
+                Ok(Ok(connection)) => {
+                    self.preference.lock().last_successful = Some(RespondingHost { host, address });
                     return Ok(connection);
                 }
-                // An error from a server is more informative than a failure to connect to another
-                // address.
-                Err(error) => {
-                    failure = failure.filter(ConnectError::is_from_server).or(Some(error))
-                }
+                Ok(Err(error)) => error,
+                Err(_) => self.host_error(host, "did not respond in time"),
+            };
+
+            // An error from a server is more informative than a failure to connect to another
+            // address.
+            if !failure.as_ref().is_some_and(ConnectError::is_from_server) {
+                failure = Some(error);
             }
         }
+
+        self.stop_preferring(host);
+        Err(failure.unwrap_or_else(|| self.host_error(host, "has no address")))
+    }
+
+    /// Returns the address at which `host` responded, if it is the host that responded last.
+    fn last_address_of(&self, host: usize) -> Option<IpAddr> {
+        let last = self.preference.lock().last_successful?;
+        if last.host == host { last.address } else { None }
+    }
+
+    fn stop_preferring(&self, host: usize) {
         let mut preference = self.preference.lock();
-        if preference.last_successful.is_some_and(|(last_successful, _)| last_successful == host) {
+        if preference.last_successful.is_some_and(|last| last.host == host) {
             preference.last_successful = None;
         }
-        Err(failure
-            .unwrap_or_else(|| ConnectError::Host(format!("{} has no address", self.name(host)))))
     }
 
     /// Resolves a host to its addresses, with `preferred` at the front. `None` stands for a Unix
@@ -219,16 +214,13 @@ impl ConnectTarget {
         let Some(Host::Tcp(name)) = self.config.get_hosts().get(host) else {
             return Ok(vec![None]);
         };
-        let resolve_error = |reason: &dyn std::fmt::Display| {
-            ConnectError::Host(format!("cannot resolve {name}: {reason}"))
-        };
+
         let found = timeout(self.host_timeout(), lookup_host((name.as_str(), 0)))
             .await
-            .map_err(|_| resolve_error(&"the lookup timed out"))?;
-        let mut addresses: Vec<_> = found
-            .map_err(|error: io::Error| resolve_error(&error))?
-            .map(|found: SocketAddr| Some(found.ip()))
-            .collect();
+            .map_err(|_| cannot_resolve(name, "the lookup timed out"))?
+            .map_err(|error| cannot_resolve(name, error))?;
+
+        let mut addresses: Vec<_> = found.map(|found| Some(found.ip())).collect();
         addresses.dedup();
         addresses.sort_by_key(|address| preferred.is_none() || *address != preferred);
         Ok(addresses)
@@ -261,26 +253,27 @@ impl ConnectTarget {
             messages = query => messages?,
             result = &mut driver => {
                 result?;
-                return Err(ConnectError::Host(format!("{} closed the connection", self.name(host))));
+                return Err(self.host_error(host, "closed the connection"));
             }
         };
 
         let row = messages.iter().find_map(|message| {
             if let SimpleQueryMessage::Row(row) = message { Some(row) } else { None }
         });
-        let column_equals = |column, value| row.is_some_and(|row| row.get(column) == Some(value));
-        if column_equals(0, "t") {
-            return Err(ConnectError::Host(format!(
-                "{} is a standby, which does not accept writes",
-                self.name(host)
-            )));
+        let is_standby = row.is_some_and(|row| row.get(0) == Some("t"));
+        if is_standby {
+            return Err(self.host_error(host, "is a standby, which does not accept writes"));
         }
-        Ok(EstablishedConnection { client, driver, is_read_only: column_equals(1, "on") })
+
+        let is_read_only = row.is_some_and(|row| row.get(1) == Some("on"));
+        Ok(EstablishedConnection { client, driver, is_read_only })
     }
 
     /// Builds the configuration for connecting to a single address.
     fn address_config(&self, host: usize, address: Option<IpAddr>, mode: DriverSslMode) -> Config {
-        let (shared_config, mut address_config) = (&self.config, Config::new());
+        let shared_config = &self.config;
+        let mut address_config = Config::new();
+
         match shared_config.get_hosts().get(host) {
             Some(Host::Tcp(name)) => address_config.host(name),
             Some(Host::Unix(socket_dir)) => address_config.host_path(socket_dir),
@@ -303,18 +296,21 @@ impl ConnectTarget {
             // The driver has read the number as seconds, but libpq defines it in milliseconds.
             address_config.tcp_user_timeout(*limit / 1_000);
         }
-        address_config.port(self.port(host));
+
         address_config
+            .port(self.port(host))
             .keepalives(shared_config.get_keepalives())
-            .keepalives_idle(shared_config.get_keepalives_idle());
-        address_config
+            .keepalives_idle(shared_config.get_keepalives_idle())
             .connect_timeout(self.host_timeout())
-            .channel_binding(shared_config.get_channel_binding());
-        address_config
+            .channel_binding(shared_config.get_channel_binding())
             .ssl_mode(mode)
             .ssl_negotiation(shared_config.get_ssl_negotiation())
             .target_session_attrs(TargetSessionAttrs::Any);
         address_config
+    }
+
+    fn host_error(&self, host: usize, problem: &str) -> ConnectError {
+        ConnectError::Host(format!("{} {problem}", self.name(host)))
     }
 
     /// Returns the name of a host for use in messages.
@@ -326,6 +322,35 @@ impl ConnectTarget {
             (None, None) => "the host".into(),
         }
     }
+}
+
+/// Checks that the lists of hosts, addresses and ports have compatible lengths.
+fn check_list_lengths(config: &Config, ports: &[u16]) -> Result<(), String> {
+    let hosts = config.get_hosts().len();
+    let addresses = config.get_hostaddrs().len();
+    if hosts > 0 && addresses > 0 && hosts != addresses {
+        return Err(format!("{hosts} hosts are specified, but {addresses} addresses (hostaddr)"));
+    }
+
+    let count = hosts.max(addresses);
+    if ports.len() > 1 && ports.len() != count {
+        return Err(format!(
+            "{} ports are specified for {count} hosts; specify either one port or one per host",
+            ports.len()
+        ));
+    }
+    Ok(())
+}
+
+fn has_only_unix_sockets(config: &Config) -> bool {
+    let hosts = config.get_hosts();
+    config.get_hostaddrs().is_empty()
+        && !hosts.is_empty()
+        && hosts.iter().all(|host| matches!(host, Host::Unix(_)))
+}
+
+fn cannot_resolve(name: &str, reason: impl Display) -> ConnectError {
+    ConnectError::Host(format!("cannot resolve {name}: {reason}"))
 }
 
 /// Returns whether switching between TLS and plaintext may help, because TLS failed or no

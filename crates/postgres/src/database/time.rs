@@ -82,8 +82,11 @@ impl PostgresStoreClock {
 
     /// Estimates the current store clock. Returns `None` before the first reading.
     pub(super) fn estimate(&self) -> Option<Timestamp> {
-        let (at, micros) = (*self.estimate.lock())?;
-        Some(self.at(micros.saturating_add(rows::micros(at.elapsed()))).at)
+        let estimate = *self.estimate.lock();
+        let (estimated_at, micros) = estimate?;
+
+        let database_micros = micros.saturating_add(rows::micros(estimated_at.elapsed()));
+        Some(self.at(database_micros).at)
     }
 
     /// Returns how far the store clock is ahead of this machine's system clock.
@@ -99,7 +102,9 @@ impl PostgresStoreClock {
     /// clock must now be between `reading` and `reading` plus the query's duration. The estimate
     /// changes only if it is outside that range, so a slow query does not disturb a good estimate.
     pub(super) fn observe_clock(&self, reading: i64, sent_at: BootInstant) {
-        let (now, mut estimate) = (BootInstant::now(), self.estimate.lock());
+        let now = BootInstant::now();
+        let mut estimate = self.estimate.lock();
+
         let expected = estimate
             .map_or(reading, |(at, micros)| micros.saturating_add(rows::micros(at.until(now))));
         let latest = reading.saturating_add(rows::micros(sent_at.until(now)));

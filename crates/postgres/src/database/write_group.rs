@@ -10,8 +10,8 @@ use kvstore_types::{Outcome, WriteBatch};
 use tokio::sync::oneshot;
 
 use super::{
-    commit::LockMode,
     error::AttemptFailure,
+    group_snapshot::LockMode,
     limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
     plan::CommitPlan,
     pool::roll_back,
@@ -41,6 +41,11 @@ impl GroupedBatch {
     /// Returns whether the cache guard, if there is one, is still valid on this server incarnation.
     pub(super) fn is_guard_valid(&self, server: u64) -> bool {
         self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
+    }
+
+    /// Returns whether the batch may still be written to this server incarnation.
+    fn is_writable(&self, server: u64) -> bool {
+        !self.is_abandoned() && self.is_guard_valid(server)
     }
 
     /// Sends the result to the caller. The cache guard is notified separately, because the caller
@@ -110,9 +115,8 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
 /// read the key and moved on.
 fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     let server = shared.server();
-    let (still_writable, late): (Vec<_>, Vec<_>) = group
-        .into_iter()
-        .partition(|pending| !pending.is_abandoned() && pending.is_guard_valid(server));
+    let (still_writable, late): (Vec<_>, Vec<_>) =
+        group.into_iter().partition(|pending| pending.is_writable(server));
     let (late, with_invalid_guard): (Vec<_>, Vec<_>) =
         late.into_iter().partition(GroupedBatch::is_abandoned);
 
@@ -157,6 +161,8 @@ fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
     }
 }
 
+/// Makes one attempt to write a group. Returns the outcome of each batch, or `None` for a batch
+/// that is deferred.
 async fn attempt(
     shared: &PostgresState,
     group: &[GroupedBatch],
@@ -164,22 +170,23 @@ async fn attempt(
 ) -> Result<Vec<Option<Outcome>>, AttemptFailure> {
     let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
     let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
-    if group
-        .iter()
-        .any(|pending| pending.is_abandoned() || !pending.is_guard_valid(snapshot.server))
-    {
+
+    if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
         if pooled.in_transaction() {
             roll_back(pooled).await;
         }
         return Err(AttemptFailure::Retryable(too_late()));
     }
-    let is_long =
-        batches.iter().map(|batch| batch.items().len()).sum::<usize>() >= long_work::ITEMS_MIN;
+
+    let item_count: usize = batches.iter().map(|batch| batch.items().len()).sum();
+    let is_long = item_count >= long_work::ITEMS_MIN;
     let plan =
         long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
 
     if !plan.is_empty() {
-        group.iter().filter_map(|pending| pending.guard.as_ref()).for_each(|guard| guard.begin());
+        for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
+            guard.begin();
+        }
         shared.commit(pooled, &plan, &snapshot).await?;
     } else if pooled.in_transaction() {
         roll_back(pooled).await;

@@ -21,7 +21,7 @@ use kvstore_types::{CommitHold, WriteBatch};
 use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
-    task::{Id, JoinHandle, JoinSet},
+    task::{Id, JoinError, JoinHandle, JoinSet},
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -198,13 +198,20 @@ fn channel_closed_error(claim: &WriteClaim) -> StoreError {
     }
 }
 
+/// A finished group whose hold may not have ended yet.
+struct HeldGroup {
+    commit_time: Duration,
+    /// A channel that closes when the hold ends.
+    released: oneshot::Receiver<()>,
+}
+
 /// The state of the task that forms and starts groups.
 struct WriteQueueWorker {
     shared: Arc<PostgresState>,
     jobs: mpsc::UnboundedReceiver<QueuedBatch>,
     scheduler: WriteScheduler<QueuedBatch>,
-    /// Each task returns how long its commit took, and a channel that closes with its hold.
-    running: JoinSet<Option<(Duration, oneshot::Receiver<()>)>>,
+    /// One task for each group in flight.
+    running: JoinSet<Option<HeldGroup>>,
     in_flight: HashMap<Id, RunningGroup>,
     /// One task for each hold, which ends with it.
     holds: JoinSet<()>,
@@ -222,35 +229,17 @@ impl WriteQueueWorker {
 
         loop {
             self.start_groups();
-            if is_stopped
-                && self.scheduler.is_empty()
-                && self.running.is_empty()
-                && self.postponed.is_empty()
-                && self.jobs.is_empty()
-            {
+            if is_stopped && self.is_drained() {
                 return;
             }
 
             tokio::select! {
-                Some(finished) = self.running.join_next_with_id() => {
-                    let id = match finished {
-                        Ok((id, None)) => id,
-                        Ok((id, Some((commit_time, released)))) => {
-                            let released = timeout(hold_time(commit_time), released);
-                            self.holds.spawn(async { drop(released.await) });
-                            id
-                        }
-                        // The task has dropped the result channels, so the callers receive an
-                        // unknown outcome.
-                        Err(error) => { tracing::error!("a commit group task panicked"); error.id() }
-                    };
-                    if let Some(group) = self.in_flight.remove(&id) {
-                        self.scheduler.finish(&group);
-                    }
-                }
+                Some(finished) = self.running.join_next_with_id() => self.finish_group(finished),
                 Some(_) = self.holds.join_next() => {}
                 received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
-                    received.into_iter().for_each(|next| self.receive(next));
+                    if let Some(next) = received {
+                        self.receive(next);
+                    }
                     while let Ok(next) = self.jobs.try_recv() {
                         self.receive(next);
                     }
@@ -266,6 +255,35 @@ impl WriteQueueWorker {
         }
     }
 
+    /// Returns whether no batch is queued or in flight.
+    fn is_drained(&self) -> bool {
+        self.scheduler.is_empty()
+            && self.running.is_empty()
+            && self.postponed.is_empty()
+            && self.jobs.is_empty()
+    }
+
+    /// Starts to wait for a finished group's hold, if it has one, and releases the group's keys.
+    fn finish_group(&mut self, finished: Result<(Id, Option<HeldGroup>), JoinError>) {
+        let id = match finished {
+            Ok((id, None)) => id,
+            Ok((id, Some(HeldGroup { commit_time, released }))) => {
+                let released = timeout(hold_time(commit_time), released);
+                self.holds.spawn(async { drop(released.await) });
+                id
+            }
+            // The task has dropped the result channels, so the callers receive an unknown outcome.
+            Err(error) => {
+                tracing::error!("a commit group task panicked");
+                error.id()
+            }
+        };
+
+        if let Some(group) = self.in_flight.remove(&id) {
+            self.scheduler.finish(&group);
+        }
+    }
+
     fn receive(&mut self, queued: QueuedBatch) {
         if queued.batch().has_successor() {
             drop(queued.batch().take_hold());
@@ -277,25 +295,44 @@ impl WriteQueueWorker {
 
     fn start_groups(&mut self) {
         if self.holds.is_empty() {
-            self.postponed.drain(..).for_each(|queued| self.scheduler.push(queued));
+            for queued in self.postponed.drain(..) {
+                self.scheduler.push(queued);
+            }
         }
 
         while let Some((running, group)) = self.scheduler.next_group() {
             self.metrics.record_group(group.len());
-            let released = group.iter().any(|queued| queued.batch().has_successor()).then(|| {
-                let (guard, released) = oneshot::channel();
-                let hold = CommitHold::new(guard);
-                group.iter().for_each(|queued| queued.batch().set_hold(&hold));
-                released
-            });
-            let group = group.into_iter().map(|queued| queued.write).collect();
-            let shared = Arc::clone(&self.shared);
-            let write = async move {
-                let started = Instant::now();
-                write_group::write(&shared, group).await;
-                released.map(|released| (started.elapsed(), released))
-            };
-            self.in_flight.insert(self.running.spawn(write).id(), running);
+            let id = self.spawn_group(group);
+            self.in_flight.insert(id, running);
         }
     }
+
+    /// Spawns the task that writes a group, and returns the task's ID.
+    fn spawn_group(&mut self, group: Vec<QueuedBatch>) -> Id {
+        let released = attach_hold(&group);
+        let group = group.into_iter().map(|queued| queued.write).collect();
+        let shared = Arc::clone(&self.shared);
+
+        let task = self.running.spawn(async move {
+            let started = Instant::now();
+            write_group::write(&shared, group).await;
+            released.map(|released| HeldGroup { commit_time: started.elapsed(), released })
+        });
+        task.id()
+    }
+}
+
+/// Gives all batches of a group one hold if any of them has a successor. Returns a channel that
+/// closes when the hold ends.
+fn attach_hold(group: &[QueuedBatch]) -> Option<oneshot::Receiver<()>> {
+    if !group.iter().any(|queued| queued.batch().has_successor()) {
+        return None;
+    }
+
+    let (guard, released) = oneshot::channel();
+    let hold = CommitHold::new(guard);
+    for queued in group {
+        queued.batch().set_hold(&hold);
+    }
+    Some(released)
 }

@@ -78,9 +78,11 @@ impl<W: QueuedWrite> WriteScheduler<W> {
 
     /// Claims the writes of a group that may start now, if there is one.
     pub(super) fn next_group(&mut self) -> Option<(RunningGroup, Vec<W>)> {
-        let sizes = [WriteSize::Small, WriteSize::Medium, WriteSize::Large];
-        let (size, group) = sizes.into_iter().find_map(|size| Some((size, self.take(size)?)))?;
-        let batches = Vec::from_iter(group.iter().map(|write| Arc::clone(write.batch())));
+        let (size, group) = [WriteSize::Small, WriteSize::Medium, WriteSize::Large]
+            .into_iter()
+            .find_map(|size| self.take(size).map(|group| (size, group)))?;
+
+        let batches: Vec<_> = group.iter().map(|write| Arc::clone(write.batch())).collect();
         for batch in &batches {
             self.busy_keys.add(batch);
         }
@@ -101,50 +103,138 @@ impl<W: QueuedWrite> WriteScheduler<W> {
 
     /// Removes the writes of one class that can start now from the queue.
     fn take(&mut self, size: WriteSize) -> Option<Vec<W>> {
-        let is_small = size == WriteSize::Small;
-        let limit = if is_small { DATABASE_SMALL_BATCH_GROUPS_MAX } else { self.bulk_groups_max };
-        if self.running.iter().filter(|running| **running == size).count() >= limit {
+        if self.is_at_limit(size) {
             return None;
         }
-        if !is_small {
+
+        if size != WriteSize::Small {
             BulkRank::promote_cheapest(&mut self.waiting, |waiting| {
                 (waiting.size == size).then_some(&mut waiting.rank)
             });
         }
 
         let last = self.waiting.iter().rposition(|waiting| waiting.size == size)?;
-        let (mut group, mut bytes) = (Vec::new(), 0);
-        let (mut skipped, mut skipped_keys) = (VecDeque::new(), KeySet::default());
-        let mut has_skipped_large = false;
-        for _ in 0..=last {
-            if group.len() >= GROUP_BATCHES_MAX || skipped.len() >= DATABASE_QUEUE_SCAN_MAX {
+        let mut builder = GroupBuilder::new(size);
+        self.scan_queue(&mut builder, last + 1);
+
+        // The skipped writes keep their places at the front of the queue.
+        let GroupBuilder { group, mut skipped, .. } = builder;
+        skipped.append(&mut self.waiting);
+        self.waiting = skipped;
+
+        (!group.is_empty()).then_some(group)
+    }
+
+    /// Returns whether no further group of this class may start.
+    fn is_at_limit(&self, size: WriteSize) -> bool {
+        let limit = if size == WriteSize::Small {
+            DATABASE_SMALL_BATCH_GROUPS_MAX
+        } else {
+            self.bulk_groups_max
+        };
+        self.running.iter().filter(|running| **running == size).count() >= limit
+    }
+
+    /// Moves up to `count` writes from the front of the queue to `builder`, and drops those that
+    /// have been withdrawn.
+    fn scan_queue(&mut self, builder: &mut GroupBuilder<W>, count: usize) {
+        for _ in 0..count {
+            if builder.is_done() {
                 break;
             }
 
             let Some(next) = self.waiting.pop_front() else { break };
-            let (batch, is_large) = (next.write.batch(), next.size == WriteSize::Large);
             if next.write.claim().is_withdrawn() {
                 continue;
             }
-            let is_blocked = || self.busy_keys.has_any_of(batch) || skipped_keys.has_any_of(batch);
-            let is_full = !group.is_empty() && bytes + next.weight > GROUP_BYTES_MAX;
-            if next.size == size && (is_full || is_large && is_blocked()) {
-                skipped.push_back(next);
-                break;
-            } else if next.size != size || !is_large && is_blocked() {
-                if !(is_large && has_skipped_large) {
-                    skipped_keys.add(batch);
+
+            match builder.placement(&next, &self.busy_keys) {
+                Placement::Join => builder.join(next),
+                Placement::Skip => builder.skip(next),
+                Placement::EndGroup => {
+                    builder.skipped.push_back(next);
+                    break;
                 }
-                has_skipped_large |= is_large;
-                skipped.push_back(next);
-            } else if next.write.claim().take() {
-                bytes += next.weight;
-                group.push(next.write);
             }
         }
-        skipped.append(&mut self.waiting);
-        self.waiting = skipped;
-        (!group.is_empty()).then_some(group)
+    }
+}
+
+/// What happens to a queued write while a group is formed.
+enum Placement {
+    Join,
+    /// The write stays queued, but later writes may still join.
+    Skip,
+    /// The write stays queued, and so do all later writes.
+    EndGroup,
+}
+
+/// A group that is being formed, and the writes that were left out of it.
+struct GroupBuilder<W> {
+    size: WriteSize,
+    group: Vec<W>,
+    bytes: usize,
+    skipped: VecDeque<WaitingWrite<W>>,
+    /// The keys for which later writes must wait behind a skipped write.
+    skipped_keys: KeySet,
+    has_skipped_large: bool,
+}
+
+impl<W: QueuedWrite> GroupBuilder<W> {
+    fn new(size: WriteSize) -> Self {
+        Self {
+            size,
+            group: Vec::new(),
+            bytes: 0,
+            skipped: VecDeque::new(),
+            skipped_keys: KeySet::default(),
+            has_skipped_large: false,
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        self.group.len() >= GROUP_BATCHES_MAX || self.skipped.len() >= DATABASE_QUEUE_SCAN_MAX
+    }
+
+    fn placement(&self, next: &WaitingWrite<W>, busy_keys: &KeySet) -> Placement {
+        if next.size != self.size {
+            return Placement::Skip;
+        }
+
+        let is_full = !self.group.is_empty() && self.bytes + next.weight > GROUP_BYTES_MAX;
+        if is_full {
+            return Placement::EndGroup;
+        }
+
+        let batch = next.write.batch();
+        let is_blocked = busy_keys.has_any_of(batch) || self.skipped_keys.has_any_of(batch);
+        if !is_blocked {
+            Placement::Join
+        } else if next.size == WriteSize::Large {
+            Placement::EndGroup
+        } else {
+            Placement::Skip
+        }
+    }
+
+    /// Adds a write to the group, unless its caller has just withdrawn it.
+    fn join(&mut self, next: WaitingWrite<W>) {
+        let is_claimed = next.write.claim().take();
+        if is_claimed {
+            self.bytes += next.weight;
+            self.group.push(next.write);
+        }
+    }
+
+    /// Leaves a write queued. Among large writes, only the first one holds back later writes.
+    fn skip(&mut self, next: WaitingWrite<W>) {
+        let is_large = next.size == WriteSize::Large;
+        if !is_large || !self.has_skipped_large {
+            self.skipped_keys.add(next.write.batch());
+        }
+
+        self.has_skipped_large |= is_large;
+        self.skipped.push_back(next);
     }
 }
 
@@ -163,7 +253,9 @@ impl KeySet {
 
     fn add(&mut self, batch: &WriteBatch) {
         self.keys.extend(batch.items().iter().map(|item| item.key.clone()));
-        self.idempotency_keys.extend(batch.idempotency().map(|(key, _)| key.clone()));
+        if let Some((key, _)) = batch.idempotency() {
+            self.idempotency_keys.insert(key.clone());
+        }
     }
 
     fn remove(&mut self, batch: &WriteBatch) {

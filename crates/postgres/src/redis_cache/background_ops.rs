@@ -20,7 +20,7 @@ use redis::{Pipeline, RedisResult, Value};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    connection::{CacheConnection, is_out_of_memory, value_key},
+    connection::{CacheConnection, is_out_of_memory, millis, value_key},
     metrics::CacheMetrics,
     reconnect::Reconnector,
     scripts::{self, ScriptReply},
@@ -35,13 +35,7 @@ const UNMARKS_MAX: usize = CACHE_TASKS_MAX * 4;
 
 /// A background operation on Redis.
 pub(super) enum CacheTask {
-    /// Stores a payload with the given TTL, using the fill token from its cache miss.
-    Fill {
-        key: Key,
-        payload: Vec<u8>,
-        token: String,
-        ttl: Duration,
-    },
+    Fill(CacheFill),
     Evict(Key),
     /// Removes the markers of finished writes.
     Unmark,
@@ -49,10 +43,18 @@ pub(super) enum CacheTask {
     Notify(oneshot::Sender<()>),
 }
 
+/// A payload to store with the given TTL, using the fill token from its cache miss.
+pub(super) struct CacheFill {
+    pub(super) key: Key,
+    pub(super) payload: Vec<u8>,
+    pub(super) token: String,
+    pub(super) ttl: Duration,
+}
+
 impl CacheTask {
     fn bytes(&self) -> usize {
         match self {
-            Self::Fill { payload, .. } => payload.len(),
+            Self::Fill(fill) => fill.payload.len(),
             Self::Evict(_) | Self::Unmark | Self::Notify(_) => 0,
         }
     }
@@ -60,7 +62,12 @@ impl CacheTask {
 
 /// The markers of finished writes. They have a separate queue because tasks are dropped under load,
 /// and a marker that is not removed prevents its keys from being cached.
-type FinishedMarkers = Arc<Mutex<Vec<(Arc<[Key]>, Arc<str>)>>>;
+type FinishedMarkers = Arc<Mutex<Vec<FinishedWrite>>>;
+
+struct FinishedWrite {
+    keys: Arc<[Key]>,
+    marker: Arc<str>,
+}
 
 /// The handle for queueing background tasks.
 pub(super) struct BackgroundOps {
@@ -74,7 +81,9 @@ impl BackgroundOps {
     /// Returns the handle and the worker that runs its tasks.
     pub(super) fn new(reconnector: Arc<Reconnector>, metrics: CacheMetrics) -> (Self, CacheWorker) {
         let (sender, receiver) = mpsc::channel(CACHE_TASKS_MAX);
-        let (queued_bytes, finished) = (Arc::new(AtomicUsize::new(0)), FinishedMarkers::default());
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let finished = FinishedMarkers::default();
+
         let worker = CacheWorker {
             receiver,
             finished: Arc::clone(&finished),
@@ -98,7 +107,7 @@ impl BackgroundOps {
     pub(super) fn unmark(&self, keys: Arc<[Key]>, marker: Arc<str>) {
         let mut finished = self.finished.lock();
         if finished.len() < UNMARKS_MAX {
-            finished.push((keys, marker));
+            finished.push(FinishedWrite { keys, marker });
         }
         drop(finished);
 
@@ -109,9 +118,10 @@ impl BackgroundOps {
     /// Queues a task, or drops it if the queue is full.
     pub(super) fn enqueue(&self, task: CacheTask) {
         let bytes = task.bytes();
-        if self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > CACHE_TASK_BYTES_MAX
-            || self.sender.try_send(task).is_err()
-        {
+        let queued_bytes = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+
+        let is_queued = queued_bytes <= CACHE_TASK_BYTES_MAX && self.sender.try_send(task).is_ok();
+        if !is_queued {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.metrics.fills_rejected.increment(1);
         }
@@ -147,77 +157,90 @@ impl CacheWorker {
                 () = reconnector.reconnected.notified() => {}
                 () = tokio::time::sleep(self.unmark_delay), if !self.unmarks.is_empty() => {}
             }
-            self.queued_bytes
-                .fetch_sub(batch.iter().map(CacheTask::bytes).sum(), Ordering::Relaxed);
+
+            let bytes = batch.iter().map(CacheTask::bytes).sum();
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.run_batch(&mut batch).await;
             batch.clear();
         }
     }
 
     async fn run_batch(&mut self, batch: &mut Vec<CacheTask>) {
-        // Dropping the senders at the end of this function notifies the waiting callers.
-        let (mut evicted, mut fills, mut _waiters) = (Vec::new(), Vec::new(), Vec::new());
-        for task in batch.drain(..) {
-            match task {
-                CacheTask::Fill { key, payload, token, ttl } => {
-                    fills.push((key, payload, token, ttl))
-                }
-                CacheTask::Evict(key) => evicted.push(key),
-                CacheTask::Notify(sender) => _waiters.push(sender),
-                CacheTask::Unmark => {}
-            }
-        }
-        for (keys, marker) in std::mem::take(&mut *self.finished.lock()) {
-            self.unmarks.extend(keys.iter().map(|key| (key.clone(), Arc::clone(&marker))));
-        }
+        // Dropping the tasks at the end of this function notifies the waiting callers.
+        let tasks = SortedTasks::drain_from(batch);
+        self.collect_finished_markers();
+
         self.unmark_delay = UNMARK_RETRY_INTERVAL;
         let Some(connection) = self.reconnector.current() else {
             self.unmarks.truncate(UNMARKS_MAX);
             return;
         };
-        let unmarks = self.unmarks.len().min(CACHE_TASKS_MAX);
+
+        let unmark_count = self.unmarks.len().min(CACHE_TASKS_MAX);
         let mut pipeline = Pipeline::new();
         pipeline.ignore_errors();
-        if let Some(first_unmarks) =
-            self.unmarks.get(..unmarks).filter(|first_unmarks| !first_unmarks.is_empty())
-        {
+        self.add_removals(&mut pipeline, unmark_count, &tasks.evictions);
+        let removal_count = pipeline.len();
+        self.add_fills(&mut pipeline, &connection, &tasks.fills);
+        if pipeline.is_empty() {
+            return;
+        }
+
+        let replies = connection.send(&pipeline).await;
+        let Some(replies) = self.reconnector.check_reply(&connection, replies) else { return };
+        self.unmarks.drain(..unmark_count);
+        self.unmark_delay = Duration::ZERO;
+
+        for (index, reply) in replies.into_iter().enumerate() {
+            let kind = if index < removal_count {
+                CacheCommandKind::Removal
+            } else {
+                CacheCommandKind::Fill
+            };
+            self.handle_reply(&connection, reply, kind);
+        }
+    }
+
+    fn collect_finished_markers(&mut self) {
+        let mut finished = self.finished.lock();
+        for FinishedWrite { keys, marker } in std::mem::take(&mut *finished) {
+            self.unmarks.extend(keys.iter().map(|key| (key.clone(), Arc::clone(&marker))));
+        }
+    }
+
+    /// Adds the commands that remove the first `unmark_count` markers and the evicted entries.
+    fn add_removals(&self, pipeline: &mut Pipeline, unmark_count: usize, evictions: &[Key]) {
+        if unmark_count > 0 {
+            let unmarks = self.unmarks.iter().take(unmark_count);
             pipeline.add_command(scripts::unmark(
-                first_unmarks.iter().map(|(key, marker)| (key.as_bytes(), &**marker)),
+                unmarks.map(|(key, marker)| (key.as_bytes(), &**marker)),
             ));
         }
-        if !evicted.is_empty() {
+
+        if !evictions.is_empty() {
             let mut delete = redis::cmd("DEL");
-            for key in &evicted {
+            for key in evictions {
                 delete.arg(value_key(key));
             }
             pipeline.add_command(delete);
         }
-        let removal_count = pipeline.len();
-        if connection.has_free_memory() {
-            for fill in &fills {
-                pipeline.add_command(fill_command(&connection, fill));
-            }
-        } else {
+    }
+
+    fn add_fills(
+        &self,
+        pipeline: &mut Pipeline,
+        connection: &CacheConnection,
+        fills: &[CacheFill],
+    ) {
+        if !connection.has_free_memory() {
             self.metrics.fills_rejected.increment(fills.len() as u64);
-        }
-        if pipeline.is_empty() {
             return;
         }
-        let replies = connection.send(&pipeline).await;
-        if let Some(replies) = self.reconnector.check_reply(&connection, replies) {
-            self.unmarks.drain(..unmarks);
-            self.unmark_delay = Duration::ZERO;
-            for (at, reply) in replies.into_iter().enumerate() {
-                self.handle_reply(
-                    &connection,
-                    reply,
-                    if at < removal_count {
-                        CacheCommandKind::Removal
-                    } else {
-                        CacheCommandKind::Fill
-                    },
-                );
-            }
+
+        for CacheFill { key, payload, token, ttl } in fills {
+            let fill =
+                scripts::fill(&connection.instance, key.as_bytes(), token, millis(*ttl), payload);
+            pipeline.add_command(fill);
         }
     }
 
@@ -254,17 +277,27 @@ enum CacheCommandKind {
     Fill,
 }
 
-fn fill_command(
-    connection: &CacheConnection,
-    (key, payload, token, ttl): &(Key, Vec<u8>, String, Duration),
-) -> redis::Cmd {
-    scripts::fill(
-        &connection.instance,
-        key.as_bytes(),
-        token,
-        u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
-        payload,
-    )
+/// The tasks of one batch, by kind.
+#[derive(Default)]
+struct SortedTasks {
+    evictions: Vec<Key>,
+    fills: Vec<CacheFill>,
+    waiters: Vec<oneshot::Sender<()>>,
+}
+
+impl SortedTasks {
+    fn drain_from(batch: &mut Vec<CacheTask>) -> Self {
+        let mut tasks = Self::default();
+        for task in batch.drain(..) {
+            match task {
+                CacheTask::Fill(fill) => tasks.fills.push(fill),
+                CacheTask::Evict(key) => tasks.evictions.push(key),
+                CacheTask::Notify(sender) => tasks.waiters.push(sender),
+                CacheTask::Unmark => {}
+            }
+        }
+        tasks
+    }
 }
 
 #[cfg(test)]
@@ -281,12 +314,12 @@ mod tests {
         let (ops, mut worker) = BackgroundOps::new(Arc::new(reconnector), CacheMetrics::none());
         let key = Key::new("k").unwrap();
         for _ in 0..=CACHE_TASKS_MAX {
-            ops.enqueue(CacheTask::Fill {
+            ops.enqueue(CacheTask::Fill(CacheFill {
                 key: key.clone(),
                 payload: Vec::new(),
                 token: String::new(),
                 ttl: Duration::ZERO,
-            });
+            }));
         }
         ops.unmark([key].into(), "mark".into());
         worker.run_batch(&mut Vec::new()).await;

@@ -32,8 +32,10 @@ pub(super) struct CacheConnection {
     connection: MultiplexedConnection,
     /// Identifies the Redis process and its data.
     pub(super) instance: Arc<str>,
-    /// The Redis server's time in milliseconds, and when it was read.
-    clock: (u64, BootInstant),
+    /// A reading of the Redis server's clock, in milliseconds.
+    server_millis: u64,
+    /// When `server_millis` was read.
+    clock_read_at: BootInstant,
     reply_timeout: Duration,
     has_free_memory: AtomicBool,
 }
@@ -87,11 +89,11 @@ impl CacheConnection {
         let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
 
         let (seconds, micros): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await?;
-        let clock = (seconds * 1_000 + micros / 1_000, BootInstant::now());
         let opened = Self {
             connection,
             instance: "".into(),
-            clock,
+            server_millis: seconds * 1_000 + micros / 1_000,
+            clock_read_at: BootInstant::now(),
             reply_timeout,
             has_free_memory: AtomicBool::new(true),
         };
@@ -120,58 +122,50 @@ impl CacheConnection {
     /// detects missing ACL permissions when connecting instead of on every write.
     async fn self_test(&self, name: &str) -> RedisResult<()> {
         let empty_key: &[u8] = b"";
+        let ttl_millis = millis(SELF_TEST_TTL);
+        let [value, ..] = scripts::redis_keys(empty_key);
+
         let mut commands = redis::pipe();
         commands.ignore_errors();
         commands.add_command(self.mark_command(std::iter::once(empty_key), name, SELF_TEST_TTL));
         commands.add_command(scripts::unmark(std::iter::once((empty_key, name))));
-        commands.add_command(scripts::token(
-            &self.instance,
-            empty_key,
-            name,
-            millis(SELF_TEST_TTL),
-        ));
-        commands.add_command(scripts::fill(
-            &self.instance,
-            empty_key,
-            name,
-            millis(SELF_TEST_TTL),
-            empty_key,
-        ));
-        let [value, ..] = scripts::redis_keys(empty_key);
+        commands.add_command(scripts::token(&self.instance, empty_key, name, ttl_millis));
+        commands.add_command(scripts::fill(&self.instance, empty_key, name, ttl_millis, empty_key));
         commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
 
         // Ignore out-of-memory errors, because Redis then still accepts markers, which is
         // sufficient.
-        let failure = self
-            .send(&commands)
-            .await?
-            .into_iter()
-            .filter_map(Result::err)
-            .find(|error| !is_out_of_memory(error));
-        failure.map_or(Ok(()), Err)
+        for reply in self.send(&commands).await? {
+            if let Err(error) = reply
+                && !is_out_of_memory(&error)
+            {
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
     /// Checks the server's configuration and memory usage, and returns its run ID.
     pub(super) async fn check_server(&self) -> Result<String, ConnectionError> {
         let info: String = redis::cmd("INFO").query_async(&mut self.connection.clone()).await?;
-        let field = |name: &'static str| field(&info, name);
-        let number = |name: &'static str| {
-            field(name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name))
-        };
-        if field("role")? != "master" {
+        if field(&info, "role")? != "master" {
             return Err(ConnectionError::Replica);
         }
-        if field("cluster_enabled").is_ok_and(|enabled| enabled == "1") {
+        if is_cluster(&info) {
             return Err(ConnectionError::Cluster);
         }
-        let (limit, policy) = (number("maxmemory")?, field("maxmemory_policy")?);
+
+        let limit = number_field(&info, "maxmemory")?;
+        let policy = field(&info, "maxmemory_policy")?;
         if limit > 0 && policy != "noeviction" {
             return Err(ConnectionError::EvictionPolicy(policy.to_owned()));
         }
-        let full = number("used_memory")?.saturating_mul(100)
-            > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
-        self.has_free_memory.store(limit == 0 || !full, Ordering::Relaxed);
-        Ok(field("run_id")?.to_owned())
+
+        let used = number_field(&info, "used_memory")?;
+        let is_full = used.saturating_mul(100) > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
+        self.has_free_memory.store(limit == 0 || !is_full, Ordering::Relaxed);
+
+        Ok(field(&info, "run_id")?.to_owned())
     }
 
     /// Checks that the data has not been flushed or replaced since the connection was opened.
@@ -219,7 +213,8 @@ impl CacheConnection {
         marker: &str,
         ttl: Duration,
     ) -> redis::Cmd {
-        let deadline = self.clock.0 + millis(self.clock.1.elapsed()) + millis(self.reply_timeout);
+        let server_now = self.server_millis + millis(self.clock_read_at.elapsed());
+        let deadline = server_now + millis(self.reply_timeout);
         scripts::mark(&self.instance, keys, marker, millis(ttl), deadline)
     }
 
@@ -248,6 +243,15 @@ pub(super) fn field<'a>(info: &'a str, name: &'static str) -> Result<&'a str, Co
     found.map(str::trim).ok_or(ConnectionError::NoInfo(name))
 }
 
+pub(super) fn number_field(info: &str, name: &'static str) -> Result<u64, ConnectionError> {
+    field(info, name)?.parse().map_err(|_| ConnectionError::NoInfo(name))
+}
+
+/// Returns whether the reply to INFO shows that the server is in cluster mode.
+pub(super) fn is_cluster(info: &str) -> bool {
+    field(info, "cluster_enabled").is_ok_and(|enabled| enabled == "1")
+}
+
 /// Returns whether Redis rejected a command because it is out of memory.
 pub(super) fn is_out_of_memory(error: &redis::RedisError) -> bool {
     error.code() == Some("OOM")
@@ -259,6 +263,6 @@ pub(super) fn value_key(key: &Key) -> Vec<u8> {
     value
 }
 
-fn millis(time: Duration) -> u64 {
+pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

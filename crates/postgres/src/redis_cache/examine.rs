@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use kvstore_storage::OpenError;
-use redis::AsyncConnectionConfig;
+use redis::{AsyncConnectionConfig, Client};
 
 use super::{
     config::CacheConfig,
-    connection::{ConnectionError, field},
+    connection::{ConnectionError, field, is_cluster, number_field},
     reconnect::client,
 };
 
@@ -38,30 +38,29 @@ pub(crate) async fn examine(config: &CacheConfig) -> Result<RedisFacts, OpenErro
     let client = client(config)
         .map_err(OpenError::Cache)?
         .ok_or_else(|| OpenError::Cache("no URL is configured".into()))?;
-    let connection = AsyncConnectionConfig::new()
+
+    let result = tokio::time::timeout(REPLY_TIMEOUT * 2, collect_facts(&client)).await;
+    let facts = result.unwrap_or(Err(ConnectionError::Timeout));
+    facts.map_err(|error| OpenError::Cache(error.to_string()))
+}
+
+async fn collect_facts(client: &Client) -> Result<RedisFacts, ConnectionError> {
+    let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(REPLY_TIMEOUT))
         .set_response_timeout(Some(REPLY_TIMEOUT));
-    let query = async {
-        let mut connection =
-            client.get_multiplexed_async_connection_with_config(&connection).await?;
-        let start = Instant::now();
-        let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
-        let round_trip = start.elapsed();
-        let number =
-            |name| field(&info, name)?.parse::<u64>().map_err(|_| ConnectionError::NoInfo(name));
-        Ok(RedisFacts {
-            version: field(&info, "redis_version")?.to_owned(),
-            role: field(&info, "role")?.to_owned(),
-            is_cluster: field(&info, "cluster_enabled").is_ok_and(|enabled| enabled == "1"),
-            memory_max: number("maxmemory")?,
-            memory_used: number("used_memory")?,
-            policy: field(&info, "maxmemory_policy")?.to_owned(),
-            round_trip,
-        })
-    };
-    let result: Result<RedisFacts, ConnectionError> =
-        tokio::time::timeout(REPLY_TIMEOUT * 2, query)
-            .await
-            .unwrap_or(Err(ConnectionError::Timeout));
-    result.map_err(|error| OpenError::Cache(error.to_string()))
+    let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
+
+    let start = Instant::now();
+    let info: String = redis::cmd("INFO").query_async(&mut connection).await?;
+    let round_trip = start.elapsed();
+
+    Ok(RedisFacts {
+        version: field(&info, "redis_version")?.to_owned(),
+        role: field(&info, "role")?.to_owned(),
+        is_cluster: is_cluster(&info),
+        memory_max: number_field(&info, "maxmemory")?,
+        memory_used: number_field(&info, "used_memory")?,
+        policy: field(&info, "maxmemory_policy")?.to_owned(),
+        round_trip,
+    })
 }

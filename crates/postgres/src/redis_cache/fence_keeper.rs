@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use kvstore_storage::{Fence, FenceAgreement, FenceOperation, NodeId};
+use kvstore_storage::{Fence, FenceAgreement, FenceNode, FenceOperation, NodeId};
 
 use super::{
     connection::CacheConnection,
@@ -30,8 +30,8 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
     };
 
     loop {
-        let reconnected = Arc::clone(&keeper.coordinator.reconnector);
-        let reconnected = reconnected.reconnected.notified();
+        let reconnector = Arc::clone(&keeper.coordinator.reconnector);
+        let reconnected = reconnector.reconnected.notified();
         keeper.step().await;
         keeper.coordinator.metrics.set_state(keeper.coordinator.state());
 
@@ -43,9 +43,8 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
 
 struct FenceKeeper {
     coordinator: Arc<CacheCoordinator>,
-    /// The heartbeat counter of each node that has not yet agreed to reopen the fence, and when the
-    /// counter last changed.
-    last_heartbeats: HashMap<NodeId, (u64, BootInstant)>,
+    /// The last heartbeat of each node that has not yet agreed to reopen the fence.
+    last_heartbeats: HashMap<NodeId, SeenHeartbeat>,
     /// Since when this node has seen the fence open, or `None` if it is closed.
     open_since: Option<BootInstant>,
     /// Since when this node has seen the fence closed, or `None` if it is open.
@@ -56,12 +55,18 @@ struct FenceKeeper {
     has_warned: bool,
 }
 
+/// A node's heartbeat counter, and when this node first saw that value.
+struct SeenHeartbeat {
+    count: u64,
+    since: BootInstant,
+}
+
 impl FenceKeeper {
     /// Runs one maintenance round. Errors from the backing store are ignored, because the lease
     /// then expires on its own and the next round tries again.
     async fn step(&mut self) {
         let coordinator = Arc::clone(&self.coordinator);
-        let closed = coordinator.lease.get().is_none_or(|lease| !lease.fence.open);
+        let is_closed = coordinator.lease.get().is_none_or(|lease| !lease.fence.open);
         let is_heartbeat_due = coordinator
             .since_heartbeat()
             .is_none_or(|age| age > coordinator.times.heartbeat_age_max / 4);
@@ -74,7 +79,7 @@ impl FenceKeeper {
         }
 
         let connection = coordinator.reconnector.current();
-        let needs_heartbeat = is_heartbeat_due || (closed && connection.is_some());
+        let needs_heartbeat = is_heartbeat_due || (is_closed && connection.is_some());
         let operation = if needs_heartbeat {
             FenceOperation::Heartbeat { agreed: coordinator.fencing.agreement() }
         } else {
@@ -93,7 +98,9 @@ impl FenceKeeper {
             }
             return;
         }
-        if self.observe_closed() {
+
+        let may_reopen = self.observe_closed();
+        if may_reopen {
             self.reopen(&connection, &fence).await;
         }
     }
@@ -101,13 +108,11 @@ impl FenceKeeper {
     /// A node without Redis sets no markers for its writes, so the fence must stay closed for as
     /// long as it runs.
     async fn keep_closed(&mut self) {
-        let Ok(fence) =
-            self.coordinator.run_fence_operation(FenceOperation::Heartbeat { agreed: None }).await
-        else {
-            return;
-        };
-        if !self.has_warned && (fence.open || fence.nodes.iter().any(|node| node.agreed.is_some()))
-        {
+        let heartbeat = FenceOperation::Heartbeat { agreed: None };
+        let Ok(fence) = self.coordinator.run_fence_operation(heartbeat).await else { return };
+
+        let others_have_cache = fence.open || fence.nodes.iter().any(|node| node.agreed.is_some());
+        if others_have_cache && !self.has_warned {
             self.has_warned = true;
             tracing::warn!(
                 "other nodes of this store use a Redis cache, which is disabled while this node \
@@ -138,12 +143,9 @@ impl FenceKeeper {
                 return;
             }
         }
-        let Ok(fence) = coordinator
-            .run_fence_operation(FenceOperation::Heartbeat { agreed: Some(agreement.clone()) })
-            .await
-        else {
-            return;
-        };
+
+        let heartbeat = FenceOperation::Heartbeat { agreed: Some(agreement.clone()) };
+        let Ok(fence) = coordinator.run_fence_operation(heartbeat).await else { return };
         if fence.open || fence.epoch != agreement.epoch {
             return;
         }
@@ -151,25 +153,27 @@ impl FenceKeeper {
         let pending_nodes: Vec<_> =
             fence.nodes.iter().filter(|node| node.agreed.as_ref() != Some(&agreement)).collect();
         if pending_nodes.is_empty() {
-            if let Ok(fence) =
-                coordinator.run_fence_operation(FenceOperation::Open(agreement)).await
-                && fence.open
-            {
-                self.observe_open();
-                coordinator.reconnector.log_cache_on();
-            }
-            return;
+            self.open(agreement).await;
+        } else {
+            self.remove_dead_nodes(&pending_nodes).await;
         }
-        let pending_nodes: Vec<_> =
-            pending_nodes.into_iter().map(|node| (node.node, node.heartbeats)).collect();
-        self.remove_dead_nodes(&pending_nodes).await;
+    }
+
+    async fn open(&mut self, agreement: FenceAgreement) {
+        let result = self.coordinator.run_fence_operation(FenceOperation::Open(agreement)).await;
+        if result.is_ok_and(|fence| fence.open) {
+            self.observe_open();
+            self.coordinator.reconnector.log_cache_on();
+        }
     }
 
     /// Sets the markers of writes with an unknown outcome in the new instance, so that their keys
     /// are not cached there either.
     async fn mark_again(&self, connection: &Arc<CacheConnection>, unresolved: &[UnresolvedWrite]) {
         for write in unresolved {
-            if !self.coordinator.mark(connection, &write.keys, &self.coordinator.ids.next()).await {
+            let marker = self.coordinator.ids.next();
+            let is_marked = self.coordinator.mark(connection, &write.keys, &marker).await;
+            if !is_marked {
                 return;
             }
         }
@@ -179,23 +183,24 @@ impl FenceKeeper {
 
     /// Removes nodes whose heartbeats have stopped for so long that none of their writes can still
     /// be in flight.
-    async fn remove_dead_nodes(&mut self, pending_nodes: &[(NodeId, u64)]) {
+    async fn remove_dead_nodes(&mut self, pending_nodes: &[&FenceNode]) {
         let now = BootInstant::now();
-        self.last_heartbeats.retain(|node, _| pending_nodes.iter().any(|(other, _)| other == node));
-        for (node, heartbeats) in pending_nodes {
-            let seen = self.last_heartbeats.entry(*node).or_insert((*heartbeats, now));
-            if seen.0 != *heartbeats {
-                *seen = (*heartbeats, now);
+        self.last_heartbeats
+            .retain(|node, _| pending_nodes.iter().any(|pending| pending.node == *node));
+
+        for &&FenceNode { node, heartbeats, .. } in pending_nodes {
+            let seen = self
+                .last_heartbeats
+                .entry(node)
+                .or_insert(SeenHeartbeat { count: heartbeats, since: now });
+            if seen.count != heartbeats {
+                *seen = SeenHeartbeat { count: heartbeats, since: now };
             }
-            if seen.1.until(now) > self.coordinator.times.node_removal {
+
+            if seen.since.until(now) > self.coordinator.times.node_removal {
                 // The next round shows whether this succeeded.
-                let _ = self
-                    .coordinator
-                    .run_fence_operation(FenceOperation::Remove {
-                        node: *node,
-                        heartbeats: *heartbeats,
-                    })
-                    .await;
+                let removal = FenceOperation::Remove { node, heartbeats };
+                let _ = self.coordinator.run_fence_operation(removal).await;
             }
         }
     }
@@ -210,10 +215,8 @@ impl FenceKeeper {
     /// prevents a flapping Redis from making writes wait for leases after every failure.
     fn observe_closed(&mut self) -> bool {
         if let Some(open_since) = self.open_since.take() {
-            let (min, max) = (
-                Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MIN),
-                Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MAX),
-            );
+            let min = Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MIN);
+            let max = Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MAX);
             let closed_quickly = open_since.elapsed() < max;
             self.reopen_backoff = if closed_quickly {
                 (self.reopen_backoff * 2).clamp(min, max)

@@ -31,6 +31,12 @@ pub(super) enum ProtectionKind {
     FenceClosed,
 }
 
+impl ProtectionKind {
+    fn is_marked_in(&self, instance: &str) -> bool {
+        matches!(self, Self::Marked(marked) if **marked == *instance)
+    }
+}
+
 /// A write with an unknown outcome, which may take effect until `until`.
 #[derive(Debug, Clone)]
 pub(super) struct UnresolvedWrite {
@@ -64,12 +70,19 @@ struct FencingState {
     unresolved_keys: usize,
     /// Writes that did not fit into `unresolved` may take effect until this time.
     untracked_until: Option<BootInstant>,
-    /// Set while this node keeps the fence closed by withholding its agreement. It contains the
-    /// fence's epoch and the time since which the fence is known to be closed.
-    closed: Option<(u64, BootInstant)>,
+    /// Set while this node keeps the fence closed by withholding its agreement.
+    closed: Option<ClosedFence>,
     agreed: Option<FenceAgreement>,
     /// The most recent epoch in which the fence was seen closed, and when that was first seen.
-    seen_closed: Option<(u64, BootInstant)>,
+    seen_closed: Option<ClosedFence>,
+}
+
+/// An epoch in which the fence is closed.
+#[derive(Debug, Clone, Copy)]
+struct ClosedFence {
+    epoch: u64,
+    /// The time since which the fence is known to be closed.
+    since: BootInstant,
 }
 
 /// The result of trying to agree to open the fence.
@@ -112,9 +125,15 @@ impl FenceTracker {
                 .as_ref()
                 .is_none_or(|agreed| agreed.epoch < fence.epoch || *agreed.instance == **instance)
         };
-        let instance_changed = !fence.open && *fence.instance != **instance;
-        let since = state.seen_closed.filter(|_| instance_changed).map(|(_, since)| since);
-        is_effective.then(|| (state.register(ProtectionKind::Marked(Arc::clone(instance))), since))
+        if !is_effective {
+            return None;
+        }
+
+        let has_instance_changed = !fence.open && *fence.instance != **instance;
+        let closed_since =
+            if has_instance_changed { state.seen_closed.map(|seen| seen.since) } else { None };
+        let write = state.register(ProtectionKind::Marked(Arc::clone(instance)));
+        Some((write, closed_since))
     }
 
     /// Registers a write as unprotected, and returns the time since which the fence has been
@@ -125,7 +144,7 @@ impl FenceTracker {
         write: Option<WriteId>,
     ) -> Option<(WriteId, BootInstant)> {
         let mut state = self.state.lock();
-        let (_, since) = state.closed?;
+        let since = state.closed?.since;
         Some((state.set_unprotected(write), since))
     }
 
@@ -138,20 +157,21 @@ impl FenceTracker {
         now: BootInstant,
     ) -> Option<(WriteId, BootInstant)> {
         let mut state = self.state.lock();
-        if fence.open
-            || state.server != Some(fence.server)
-            || state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= fence.epoch)
-        {
+        let has_agreed = state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= fence.epoch);
+        if fence.open || state.server != Some(fence.server) || has_agreed {
             return None;
         }
-        // A fence that is still in its first epoch has never been open, so there are no leases to
-        // wait for.
-        let seen =
-            state.seen_closed.filter(|(epoch, _)| *epoch == fence.epoch).map(|(_, since)| since);
-        let at =
-            if fence.epoch == FIRST_EPOCH { BootInstant::default() } else { seen.unwrap_or(now) };
-        let (_, since) = *state.closed.get_or_insert((fence.epoch, at));
-        Some((state.set_unprotected(write), since))
+
+        let since = match state.seen_closed {
+            // A fence that is still in its first epoch has never been open, so there are no leases
+            // to wait for.
+            _ if fence.epoch == FIRST_EPOCH => BootInstant::default(),
+            Some(seen) if seen.epoch == fence.epoch => seen.since,
+            _ => now,
+        };
+
+        let closed = *state.closed.get_or_insert(ClosedFence { epoch: fence.epoch, since });
+        Some((state.set_unprotected(write), closed.since))
     }
 
     /// Records that this node has closed the fence, and registers the write as unprotected.
@@ -166,8 +186,8 @@ impl FenceTracker {
 
         // If the fence was closed earlier and this node has not agreed since, it has been closed
         // the whole time.
-        let (_, since) = *state.closed.get_or_insert((epoch, at));
-        (state.set_unprotected(write), since)
+        let closed = *state.closed.get_or_insert(ClosedFence { epoch, since: at });
+        (state.set_unprotected(write), closed.since)
     }
 
     /// Records the incarnation of the database server and returns whether it has changed. If so,
@@ -175,9 +195,13 @@ impl FenceTracker {
     /// latest operations.
     pub(super) fn observe_server(&self, server: u64) -> bool {
         let mut state = self.state.lock();
-        let has_changed = state.server.replace(server).is_some_and(|last| last != server);
+        let previous = state.server.replace(server);
+
+        let has_changed = previous.is_some_and(|previous| previous != server);
         if has_changed {
-            (state.closed, state.agreed, state.seen_closed) = (None, None, None);
+            state.closed = None;
+            state.agreed = None;
+            state.seen_closed = None;
         }
         has_changed
     }
@@ -192,13 +216,13 @@ impl FenceTracker {
     /// `closed`, other nodes have opened it without this node's agreement, so `closed` is cleared.
     pub(super) fn observe_fence(&self, fence: &Fence, now: BootInstant) {
         let mut state = self.state.lock();
-        if !fence.open
-            && fence.epoch > FIRST_EPOCH
-            && state.seen_closed.is_none_or(|(epoch, _)| epoch < fence.epoch)
-        {
-            state.seen_closed = Some((fence.epoch, now));
+
+        let is_new_epoch = state.seen_closed.is_none_or(|seen| seen.epoch < fence.epoch);
+        if !fence.open && fence.epoch > FIRST_EPOCH && is_new_epoch {
+            state.seen_closed = Some(ClosedFence { epoch: fence.epoch, since: now });
         }
-        if fence.open && state.closed.is_some_and(|(epoch, _)| epoch < fence.epoch) {
+
+        if fence.open && state.closed.is_some_and(|closed| closed.epoch < fence.epoch) {
             state.closed = None;
         }
     }
@@ -231,26 +255,28 @@ impl FenceTracker {
 
     pub(super) fn agree(&self, agreement: &FenceAgreement, now: BootInstant) -> AgreementResult {
         let mut state = self.state.lock();
-        let is_in_instance = |protection: &ProtectionKind| matches!(protection, ProtectionKind::Marked(instance) if **instance == *agreement.instance);
+
         // An agreement for an epoch must never change, because markers set since then are in the
         // agreed instance.
-        if state
-            .agreed
-            .as_ref()
-            .is_some_and(|agreed| agreed.epoch >= agreement.epoch && agreed != agreement)
+        if let Some(agreed) = &state.agreed
+            && agreed.epoch >= agreement.epoch
+            && agreed != agreement
         {
             return AgreementResult::AgreedToOtherInstance;
         }
 
         state.prune_expired(now);
-        if !state.in_flight.values().all(is_in_instance) || state.untracked_until.is_some() {
+        let instance = &*agreement.instance;
+        let are_all_marked =
+            state.in_flight.values().all(|protection| protection.is_marked_in(instance));
+        if !are_all_marked || state.untracked_until.is_some() {
             return AgreementResult::NotYet;
         }
 
         let elsewhere: Vec<_> = state
             .unresolved
             .iter()
-            .filter(|write| !is_in_instance(&write.protection))
+            .filter(|write| !write.protection.is_marked_in(instance))
             .cloned()
             .collect();
         if !elsewhere.is_empty() {
@@ -291,7 +317,9 @@ impl FencingState {
         let mut pruned_keys = 0;
         self.unresolved.retain(|write| {
             let may_take_effect = write.until > now;
-            pruned_keys += if may_take_effect { 0 } else { write.keys.len() };
+            if !may_take_effect {
+                pruned_keys += write.keys.len();
+            }
             may_take_effect
         });
 

@@ -44,8 +44,9 @@ impl FenceLease {
         times: &CacheTimes,
         now: BootInstant,
     ) -> bool {
-        let ours = payload.store == self.fence.store && payload.epoch == self.fence.epoch;
-        ours && self.is_valid(connection, times, now)
+        let is_same_epoch = payload.store == self.fence.store && payload.epoch == self.fence.epoch;
+        is_same_epoch
+            && self.is_valid(connection, times, now)
             && payload.entry.as_ref().is_none_or(|entry| self.is_alive(entry, times, now))
     }
 
@@ -54,12 +55,12 @@ impl FenceLease {
     /// back.
     pub(super) fn cache_ttl(&self, expires_at: Option<Timestamp>, now: BootInstant) -> Duration {
         let max_ttl = Duration::from_secs(CACHE_ENTRY_SECONDS);
-        expires_at.map_or(max_ttl, |at| {
-            let remaining = at.as_micros().saturating_sub(self.fence.now.as_micros());
-            Duration::from_micros(u64::try_from(remaining).unwrap_or(0))
-                .saturating_sub(self.requested_at.until(now))
-                .min(max_ttl)
-        })
+        let Some(expires_at) = expires_at else { return max_ttl };
+
+        // The difference is negative if the entry had already expired when the fence was read.
+        let micros = expires_at.as_micros().saturating_sub(self.fence.now.as_micros());
+        let remaining = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
+        remaining.saturating_sub(self.requested_at.until(now)).min(max_ttl)
     }
 
     /// Returns whether an entry has certainly not expired. It compares the expiry with an estimate
@@ -70,6 +71,17 @@ impl FenceLease {
         let latest =
             self.fence.now.as_micros().saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
         entry.header.is_live(Timestamp::from_micros(latest))
+    }
+
+    /// Returns whether this lease is more recent than a reading requested at `requested_at`.
+    fn is_newer_than(&self, fence: &Fence, requested_at: BootInstant) -> bool {
+        if self.fence.server == fence.server {
+            (self.fence.epoch, self.requested_at) > (fence.epoch, requested_at)
+        } else {
+            // Epochs of different server incarnations are not comparable, so compare the request
+            // times instead.
+            self.requested_at > requested_at
+        }
     }
 }
 
@@ -84,17 +96,15 @@ impl LastLease {
     /// Records a reading of the fence, unless a more recent one has been recorded concurrently.
     /// `joins` is true if the operation that returned the reading registered this node.
     pub(super) fn update(&self, fence: &Fence, requested_at: BootInstant, joins: bool) {
-        let lease =
-            |has_joined| Arc::new(FenceLease { fence: fence.clone(), requested_at, has_joined });
-        self.0.rcu(|last| match last {
-            Some(last) if last.fence.server == fence.server => {
-                let is_older = (last.fence.epoch, last.requested_at) > (fence.epoch, requested_at);
-                Some(if is_older { Arc::clone(last) } else { lease(joins || last.has_joined) })
-            }
-            // Epochs of different server incarnations are not comparable, so compare the request
-            // times instead.
-            Some(last) if last.requested_at > requested_at => Some(Arc::clone(last)),
-            _ => Some(lease(joins)),
+        self.0.rcu(|last| {
+            let has_joined = match last {
+                Some(last) if last.is_newer_than(fence, requested_at) => {
+                    return Some(Arc::clone(last));
+                }
+                Some(last) if last.fence.server == fence.server => joins || last.has_joined,
+                _ => joins,
+            };
+            Some(Arc::new(FenceLease { fence: fence.clone(), requested_at, has_joined }))
         });
     }
 }

@@ -59,19 +59,18 @@ impl Default for CacheMetrics {
 impl CacheMetrics {
     /// Returns no-op metrics for a node without a cache.
     pub(super) fn none() -> Self {
-        let (counter, gauge) = (Counter::noop, Gauge::noop);
         Self {
-            hits: counter(),
-            misses: counter(),
-            bypassed: counter(),
-            fills: counter(),
-            fills_rejected: counter(),
-            errors: counter(),
-            audited_hits: counter(),
-            mismatches: counter(),
-            closings: counter(),
-            epoch: gauge(),
-            state: gauge(),
+            hits: Counter::noop(),
+            misses: Counter::noop(),
+            bypassed: Counter::noop(),
+            fills: Counter::noop(),
+            fills_rejected: Counter::noop(),
+            errors: Counter::noop(),
+            audited_hits: Counter::noop(),
+            mismatches: Counter::noop(),
+            closings: Counter::noop(),
+            epoch: Gauge::noop(),
+            state: Gauge::noop(),
         }
     }
 

@@ -20,6 +20,8 @@ const CRC_OFFSET: usize = 1;
 const KIND_OFFSET: usize = 5;
 /// The size of the format byte, checksum, kind, identity and epoch.
 const PREFIX_BYTES: usize = 1 + 4 + 1 + 8 + 8;
+/// The initial capacity for an entry's header and media type.
+const METADATA_BYTES_ESTIMATE: usize = 64;
 
 /// The cached result of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,12 +49,14 @@ pub(super) fn encode(
     epoch: u64,
     entry: Option<(&Entry, &Bytes)>,
 ) -> Vec<u8> {
-    let mut out = Vec::with_capacity(PREFIX_BYTES + 64 + entry.map_or(0, |(_, value)| value.len()));
     let kind = match entry {
         None => ABSENT,
         Some((Entry { media_type: None, .. }, _)) => PRESENT,
         Some(_) => TYPED,
     };
+
+    let value_len = entry.map_or(0, |(_, value)| value.len());
+    let mut out = Vec::with_capacity(PREFIX_BYTES + METADATA_BYTES_ESTIMATE + value_len);
     out.extend_from_slice(&[FORMAT, 0, 0, 0, 0, kind]);
     out.extend_from_slice(&store.to_le_bytes());
     out.extend_from_slice(&epoch.to_le_bytes());
@@ -67,10 +71,11 @@ pub(super) fn encode(
         }
         out.extend_from_slice(value);
     }
-    let sum = checksum(key, out.get(KIND_OFFSET..).unwrap_or_default());
-    for (slot, byte) in out.iter_mut().skip(CRC_OFFSET).zip(sum.to_le_bytes()) {
-        *slot = byte;
-    }
+
+    // The prefix was written above, so both offsets are within `out`.
+    let (start, checked) = out.split_at_mut(KIND_OFFSET);
+    let (_, sum) = start.split_at_mut(CRC_OFFSET);
+    sum.copy_from_slice(&checksum(key, checked).to_le_bytes());
     out
 }
 
@@ -92,34 +97,43 @@ impl CachePayload {
 
         let (kind, rest) = rest.split_first().ok_or(PayloadError::Corrupt)?;
         let (store, rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
-        let (epoch, mut rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
+        let (epoch, rest) = rest.split_first_chunk::<8>().ok_or(PayloadError::Corrupt)?;
+
         let entry = match *kind {
             ABSENT if rest.is_empty() => None,
-            PRESENT | TYPED => {
-                let header = Header::decode(&mut rest).map_err(|_| PayloadError::Corrupt)?;
-                let stored_type = if *kind == TYPED {
-                    Some(take_media_type(&mut rest).ok_or(PayloadError::Corrupt)?)
-                } else {
-                    None
-                };
-                if header.value_len != rest.len() as u64 {
-                    return Err(PayloadError::Corrupt);
-                }
-                let media_type = stored_type
-                    .map(|stored_type| media_type_of(stored_type, header.revision, Some(rest)))
-                    .transpose();
-                let media_type = media_type.map_err(|_| PayloadError::Corrupt)?.flatten();
-                Some(Entry {
-                    key: key.clone(),
-                    header,
-                    media_type,
-                    value: Some(bytes.slice_ref(rest)),
-                })
-            }
+            PRESENT | TYPED => Some(decode_entry(key, *kind, bytes, rest)?),
             _ => return Err(PayloadError::Corrupt),
         };
         Ok(Self { store: u64::from_le_bytes(*store), epoch: u64::from_le_bytes(*epoch), entry })
     }
+}
+
+/// Decodes the entry in `rest`, which is the part of `payload` after the prefix. The entry's value
+/// shares the memory of `payload`.
+fn decode_entry(
+    key: &Key,
+    kind: u8,
+    payload: &Bytes,
+    mut rest: &[u8],
+) -> Result<Entry, PayloadError> {
+    let header = Header::decode(&mut rest).map_err(|_| PayloadError::Corrupt)?;
+    let stored_type = if kind == TYPED {
+        Some(take_media_type(&mut rest).ok_or(PayloadError::Corrupt)?)
+    } else {
+        None
+    };
+
+    let value = rest;
+    if header.value_len != value.len() as u64 {
+        return Err(PayloadError::Corrupt);
+    }
+
+    let media_type = match stored_type {
+        Some(stored_type) => media_type_of(stored_type, header.revision, Some(value))
+            .map_err(|_| PayloadError::Corrupt)?,
+        None => None,
+    };
+    Ok(Entry { key: key.clone(), header, media_type, value: Some(payload.slice_ref(value)) })
 }
 
 fn take_media_type<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {

@@ -32,29 +32,26 @@ fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
     let info = url.into_connection_info().map_err(|error| error.to_string())?;
     let tcp = info.tcp_settings().clone().set_nodelay(true);
     let info = info.set_tcp_settings(tcp);
-    let tls_is_insecure = match info.addr() {
-        ConnectionAddr::TcpTls { insecure, .. } => Some(*insecure),
-        _ => None,
-    };
-    match (tls_is_insecure, &config.ca_file) {
-        (Some(true), _) => {
+
+    match (info.addr(), &config.ca_file) {
+        (ConnectionAddr::TcpTls { insecure: true, .. }, _) => {
             Err("#insecure is not supported because it disables server verification; specify the \
                 server's CA certificate with --redis-ca-file"
                 .into())
         }
-        (None, Some(_)) => {
-            Err("--redis-ca-file is set, but the URL does not start with rediss://".into())
-        }
-        (Some(false), Some(path)) => {
+        (ConnectionAddr::TcpTls { .. }, Some(path)) => {
             let certificates =
                 TlsCertificates { client_tls: None, root_cert: Some(tls::read_ca_pem(path)?) };
             Client::build_with_tls(info, certificates).map_err(|error| error.to_string())
         }
-        (Some(false), None) => {
+        (ConnectionAddr::TcpTls { .. }, None) => {
             tls::load_system_roots()?;
             Client::open(info).map_err(|error| error.to_string())
         }
-        (None, None) => Client::open(info).map_err(|error| error.to_string()),
+        (_, Some(_)) => {
+            Err("--redis-ca-file is set, but the URL does not start with rediss://".into())
+        }
+        (_, None) => Client::open(info).map_err(|error| error.to_string()),
     }
 }
 
@@ -109,7 +106,8 @@ impl Reconnector {
     /// Returns the latency of the last health check, if there has been one.
     pub(super) fn latency(&self) -> Option<Duration> {
         let micros = self.latency_micros.load(Ordering::Relaxed);
-        self.current.load().as_ref().filter(|_| micros > 0).map(|_| Duration::from_micros(micros))
+        let is_connected = self.current.load().is_some();
+        (is_connected && micros > 0).then(|| Duration::from_micros(micros))
     }
 
     /// Returns the reply, or discards the connection and returns `None` if the command failed.
@@ -118,7 +116,13 @@ impl Reconnector {
         connection: &Arc<CacheConnection>,
         reply: RedisResult<T>,
     ) -> Option<T> {
-        reply.map_err(|error| self.disconnect(connection, &error.to_string())).ok()
+        match reply {
+            Ok(reply) => Some(reply),
+            Err(error) => {
+                self.disconnect(connection, &error.to_string());
+                None
+            }
+        }
     }
 
     /// Discards `connection` for all requests, if it is still the current one.
@@ -132,7 +136,8 @@ impl Reconnector {
     }
 
     fn log_cache_off(&self, reason: &str) {
-        if self.last_logged.swap(LOGGED_OFF, Ordering::Relaxed) != LOGGED_OFF {
+        let last_logged = self.last_logged.swap(LOGGED_OFF, Ordering::Relaxed);
+        if last_logged != LOGGED_OFF {
             tracing::warn!(
                 reason,
                 "the cache is off because Redis is unavailable; requests go to the database until \
@@ -143,7 +148,8 @@ impl Reconnector {
 
     /// Logs that the cache is on, unless that was the last state logged.
     pub(super) fn log_cache_on(&self) {
-        if self.last_logged.swap(LOGGED_ON, Ordering::Relaxed) != LOGGED_ON {
+        let last_logged = self.last_logged.swap(LOGGED_ON, Ordering::Relaxed);
+        if last_logged != LOGGED_ON {
             tracing::info!("the cache is on");
         }
     }
@@ -165,13 +171,11 @@ impl Reconnector {
                 }
                 continue;
             };
-            if tokio::time::timeout(
-                Duration::from_millis(CACHE_PING_MS),
-                self.disconnected.notified(),
-            )
-            .await
-            .is_err()
-            {
+
+            let ping_interval = Duration::from_millis(CACHE_PING_MS);
+            let disconnected =
+                tokio::time::timeout(ping_interval, self.disconnected.notified()).await;
+            if disconnected.is_err() {
                 self.health_check(&connection).await;
             }
         }
@@ -200,10 +204,11 @@ impl Reconnector {
         };
 
         match result {
-            Ok(()) => self.latency_micros.store(
-                u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX).max(1),
-                Ordering::Relaxed,
-            ),
+            Ok(()) => {
+                // Store at least 1, because 0 means that there has been no health check.
+                let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX).max(1);
+                self.latency_micros.store(micros, Ordering::Relaxed);
+            }
             Err(error) => self.disconnect(connection, &error.to_string()),
         }
     }

@@ -5,10 +5,9 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use kvstore_types::{Consistency, Entry, Key, Projection};
+use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
 use super::{background_ops::CacheTask, payload::CachePayload, write_guard::CacheCoordinator};
-use crate::boot_instant::BootInstant;
 
 /// Counts cache hits and selects the ones to verify.
 pub(super) struct SampledAudit {
@@ -28,8 +27,12 @@ impl SampledAudit {
         key: &Key,
         payload: &CachePayload,
     ) {
-        if self.one_in > 0 && self.hits.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.one_in)
-        {
+        if self.one_in == 0 {
+            return;
+        }
+
+        let earlier_hits = self.hits.fetch_add(1, Ordering::Relaxed);
+        if earlier_hits.is_multiple_of(self.one_in) {
             tokio::spawn(compare(Arc::clone(coordinator), key.clone(), payload.clone()));
         }
     }
@@ -47,24 +50,28 @@ async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: CachePay
     if stored == payload.entry {
         return;
     }
-    let revision = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.header.revision);
+
     // The key may have been written after the hit, so this is only a bug if the cache still serves
     // the old revision.
-    if revision(&stored) != revision(&payload.entry)
-        && !is_still_served(&coordinator, &key, &payload).await
-    {
+    let cached_revision = revision_of(payload.entry.as_ref());
+    let stored_revision = revision_of(stored.as_ref());
+    if stored_revision != cached_revision && !is_still_served(&coordinator, &key, &payload).await {
         return;
     }
 
     coordinator.metrics.mismatches.increment(1);
     tracing::error!(
         key = ?key,
-        cached = ?revision(&payload.entry),
-        stored = ?revision(&stored),
+        cached = ?cached_revision,
+        stored = ?stored_revision,
         "a cached entry did not match the database and has been evicted; report this bug, and run \
          without REDIS_URL"
     );
     coordinator.background_ops.enqueue(CacheTask::Evict(key));
+}
+
+fn revision_of(entry: Option<&Entry>) -> Option<Revision> {
+    entry.map(|entry| entry.header.revision)
 }
 
 /// Returns whether a read that starts now would be served this payload.
@@ -73,14 +80,13 @@ async fn is_still_served(
     key: &Key,
     payload: &CachePayload,
 ) -> bool {
-    let (Some(connection), Some(_)) = (coordinator.reconnector.current(), coordinator.lease.get())
-    else {
+    let Some(connection) = coordinator.reconnector.current() else { return false };
+    if coordinator.lease.get().is_none() {
         return false;
-    };
+    }
+
     let Ok(Some(bytes)) = connection.get(key).await else { return false };
     let Ok(found) = CachePayload::decode(key, &bytes) else { return false };
-    found == *payload
-        && coordinator.lease.get().is_some_and(|lease| {
-            lease.is_current(&found, &connection, &coordinator.times, BootInstant::now())
-        })
+
+    found == *payload && coordinator.is_current(&found, &connection)
 }

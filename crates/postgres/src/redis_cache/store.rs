@@ -18,7 +18,7 @@ use kvstore_types::{
 use tokio::task::AbortHandle;
 
 use super::{
-    background_ops::{BackgroundOps, CacheTask},
+    background_ops::{BackgroundOps, CacheFill, CacheTask},
     config::CacheConfig,
     connection::CacheConnection,
     fence_keeper,
@@ -55,11 +55,12 @@ impl CachedStore {
         let reconnector = Arc::new(Reconnector::new(config, Arc::clone(&ids), metrics.clone())?);
         let (background_ops, worker) =
             BackgroundOps::new(Arc::clone(&reconnector), metrics.clone());
-        let redis_handles = (Arc::clone(&reconnector), background_ops);
+
         let coordinator = Arc::new(CacheCoordinator::new(
             backing_store,
             config.times,
-            redis_handles,
+            Arc::clone(&reconnector),
+            background_ops,
             ids,
             metrics,
         ));
@@ -114,15 +115,16 @@ impl CachedStore {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
-        let CacheCoordinator { lease, times, metrics, .. } = &*self.coordinator;
-        if !lease.get().is_some_and(|lease| lease.is_valid(connection, times, BootInstant::now())) {
+        let CacheCoordinator { lease, metrics, .. } = &*self.coordinator;
+        if !self.coordinator.has_valid_lease(connection) {
             metrics.bypassed.increment(1);
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         }
+
+        // Check the lease again once the reply has arrived, instead of relying on the earlier
+        // check.
         if let Some(CacheLookup::Payload(payload)) = self.look_up(connection, key).await
-            // Check the lease again now that the reply has arrived, instead of relying on the
-            // earlier check.
-            && lease.get().is_some_and(|lease| lease.is_current(&payload, connection, times, BootInstant::now()))
+            && self.coordinator.is_current(&payload, connection)
         {
             metrics.hits.increment(1);
             self.audit.sample(&self.coordinator, key, &payload);
@@ -179,19 +181,16 @@ impl CachedStore {
             }
             Some(_) => return,
         };
-        let ttl = lease
-            .cache_ttl(found.and_then(|(entry, _)| entry.header.expires_at), BootInstant::now());
+
+        let expires_at = found.and_then(|(entry, _)| entry.header.expires_at);
+        let ttl = lease.cache_ttl(expires_at, BootInstant::now());
         if ttl < Duration::from_millis(1) {
             return;
         }
 
         let payload = payload::encode(key, lease.fence.store, lease.fence.epoch, found);
-        self.coordinator.background_ops.enqueue(CacheTask::Fill {
-            key: key.clone(),
-            payload,
-            token,
-            ttl,
-        });
+        let fill = CacheFill { key: key.clone(), payload, token, ttl };
+        self.coordinator.background_ops.enqueue(CacheTask::Fill(fill));
     }
 
     /// Protects the cache against a write of these keys.
@@ -206,6 +205,12 @@ impl CachedStore {
             Arc::default()
         };
         Ok(Box::new(self.coordinator.prepare_write(keys).await?))
+    }
+
+    fn abort_tasks(&self) {
+        for task in &self.tasks {
+            task.abort();
+        }
     }
 }
 
@@ -302,15 +307,12 @@ impl Store for CachedStore {
     }
 
     fn status(&self) -> StoreStatus {
-        let cache = || CacheStatus {
+        let cache = self.coordinator.reconnector.has_redis().then(|| CacheStatus {
             backend: "redis",
             state: self.coordinator.state().as_str(),
             latency: self.coordinator.reconnector.latency(),
-        };
-        StoreStatus {
-            cache: self.coordinator.reconnector.has_redis().then(cache),
-            ..self.backing_store().status()
-        }
+        });
+        StoreStatus { cache, ..self.backing_store().status() }
     }
 
     async fn probe(&self) -> Result<Duration, StoreError> {
@@ -322,7 +324,8 @@ impl Store for CachedStore {
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        self.abort_tasks();
+
         // Shut down the backing store first, because markers can only be removed and this node can
         // only leave the fence after the last writes have finished.
         let result = self.backing_store().shutdown().await;
@@ -338,6 +341,6 @@ impl Store for CachedStore {
 
 impl Drop for CachedStore {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(AbortHandle::abort);
+        self.abort_tasks();
     }
 }

@@ -23,6 +23,7 @@ use super::{
     id_generator::IdGenerator,
     lease::{FenceLease, LastLease},
     metrics::{CacheMetrics, CacheState},
+    payload::CachePayload,
     reconnect::Reconnector,
     scripts::ScriptReply,
 };
@@ -30,6 +31,11 @@ use crate::{
     boot_instant::BootInstant,
     redis_cache::limits::{CACHE_FENCE_OPERATION_MS_MAX, CACHE_MARK_KEYS_MAX},
 };
+
+/// How often a write tries to join the fence. Several attempts are allowed, because the first
+/// heartbeat to a new server does not count as joining if it carries an agreement that was meant
+/// for the previous server.
+const JOIN_ATTEMPTS_MAX: usize = 3;
 
 /// The per-node state that keeps the cache consistent with writes.
 pub(super) struct CacheCoordinator {
@@ -51,7 +57,8 @@ impl CacheCoordinator {
     pub(super) fn new(
         backing_store: Arc<dyn BackingStore>,
         times: CacheTimes,
-        (reconnector, background_ops): (Arc<Reconnector>, BackgroundOps),
+        reconnector: Arc<Reconnector>,
+        background_ops: BackgroundOps,
         ids: Arc<IdGenerator>,
         metrics: CacheMetrics,
     ) -> Self {
@@ -75,23 +82,8 @@ impl CacheCoordinator {
         operation: FenceOperation,
     ) -> Result<Fence, StoreError> {
         let requested_at = BootInstant::now();
-        let limit = Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX);
-        let fence =
-            match tokio::time::timeout(limit, self.backing_store.fence(self.ids.node, &operation))
-                .await
-            {
-                Ok(Ok(fence)) => fence,
-                // Report an unknown outcome as a rejection, because a fence operation is always
-                // safe to retry and is not the client's write.
-                Ok(Err(StoreError::Unknown(rejection))) => {
-                    return Err(rejection.reason.caused_by(rejection.cause.unwrap_or_default()));
-                }
-                Ok(Err(error)) => return Err(error),
-                Err(_) => {
-                    return Err(RejectionReason::DatabaseUnavailable
-                        .caused_by("timed out accessing the cache fence"));
-                }
-            };
+        let fence = self.send_fence_operation(&operation).await?;
+
         let is_other_server = self.fencing.observe_server(fence.server);
         if is_other_server {
             *self.last_heartbeat.lock() = None;
@@ -107,18 +99,37 @@ impl CacheCoordinator {
             _ => false,
         };
         if has_joined {
-            // After a long gap, the other nodes may have removed this node and opened the fence
-            // without it.
-            if self.since_heartbeat().is_none_or(|age| age > self.times.heartbeat_age_max) {
-                self.fencing.record_lapse();
-            }
-            *self.last_heartbeat.lock() = Some(requested_at);
+            self.record_heartbeat(requested_at);
         }
 
         self.fencing.observe_fence(&fence, BootInstant::now());
         self.metrics.set_epoch(fence.epoch);
         self.lease.update(&fence, requested_at, has_joined);
         Ok(fence)
+    }
+
+    async fn send_fence_operation(&self, operation: &FenceOperation) -> Result<Fence, StoreError> {
+        let limit = Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX);
+        let request = self.backing_store.fence(self.ids.node, operation);
+
+        match tokio::time::timeout(limit, request).await {
+            // Report an unknown outcome as a rejection, because a fence operation is always safe to
+            // retry and is not the client's write.
+            Ok(Err(StoreError::Unknown(rejection))) => {
+                Err(rejection.reason.caused_by(rejection.cause.unwrap_or_default()))
+            }
+            Ok(result) => result,
+            Err(_) => Err(fence_timeout_error()),
+        }
+    }
+
+    fn record_heartbeat(&self, sent_at: BootInstant) {
+        // After a long gap, the other nodes may have removed this node and opened the fence without
+        // it.
+        if !self.has_recent_heartbeat() {
+            self.fencing.record_lapse();
+        }
+        *self.last_heartbeat.lock() = Some(sent_at);
     }
 
     /// Removes this node from the fence if it has no in-flight writes. If that fails, the other
@@ -133,55 +144,59 @@ impl CacheCoordinator {
     /// Returns the current state of the cache.
     pub(super) fn state(&self) -> CacheState {
         let Some(connection) = self.reconnector.current() else { return CacheState::Off };
-        let is_valid = self
-            .lease
-            .get()
-            .is_some_and(|lease| lease.is_valid(&connection, &self.times, BootInstant::now()));
-        if is_valid { CacheState::On } else { CacheState::FenceClosed }
+        if self.has_valid_lease(&connection) { CacheState::On } else { CacheState::FenceClosed }
+    }
+
+    /// Returns whether the latest lease allows this node to serve hits from `connection` now.
+    pub(super) fn has_valid_lease(&self, connection: &CacheConnection) -> bool {
+        let Some(lease) = self.lease.get() else { return false };
+        lease.is_valid(connection, &self.times, BootInstant::now())
+    }
+
+    /// Returns whether the latest lease guarantees that `payload` is up to date now.
+    pub(super) fn is_current(&self, payload: &CachePayload, connection: &CacheConnection) -> bool {
+        let Some(lease) = self.lease.get() else { return false };
+        lease.is_current(payload, connection, &self.times, BootInstant::now())
     }
 
     pub(super) fn since_heartbeat(&self) -> Option<Duration> {
         self.last_heartbeat.lock().map(BootInstant::elapsed)
     }
 
+    fn has_recent_heartbeat(&self) -> bool {
+        self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
+    }
+
     /// Ensures that this node has joined the fence, and returns the latest lease.
     async fn ensure_joined(&self) -> Result<Arc<FenceLease>, StoreError> {
-        let fresh = || {
-            self.lease.get().filter(|lease| {
-                lease.has_joined
-                    && self.since_heartbeat().is_some_and(|age| age <= self.times.heartbeat_age_max)
-            })
-        };
-        // Allow several attempts, because the first heartbeat to a new server does not count as
-        // joining if it carries an agreement that was meant for the previous server.
-        for _ in 0..3 {
-            if let Some(lease) = fresh() {
+        for _ in 0..JOIN_ATTEMPTS_MAX {
+            if let Some(lease) = self.lease_if_joined() {
                 return Ok(lease);
             }
+
+            // Another write may have joined the fence while this one waited for the lock.
             let _lock = self.lock_fence().await?;
-            if fresh().is_none() {
-                self.run_fence_operation(FenceOperation::Heartbeat {
-                    agreed: self.fencing.agreement(),
-                })
-                .await?;
+            if self.lease_if_joined().is_none() {
+                let heartbeat = FenceOperation::Heartbeat { agreed: self.fencing.agreement() };
+                self.run_fence_operation(heartbeat).await?;
             }
         }
 
         Err(RejectionReason::DatabaseUnavailable.caused_by("the database server keeps changing"))
     }
 
+    /// Returns the latest lease if this node has joined the fence and its last heartbeat is recent.
+    fn lease_if_joined(&self) -> Option<Arc<FenceLease>> {
+        let lease = self.lease.get()?;
+        (lease.has_joined && self.has_recent_heartbeat()).then_some(lease)
+    }
+
     /// Acquires the lock for a fence operation that concurrent writes share. The wait has a
     /// timeout. Without one, if the backing store stopped responding, each queued write would have
     /// to wait for the operations of all earlier writes to time out.
     async fn lock_fence(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, StoreError> {
-        let waited = tokio::time::timeout(
-            Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX),
-            self.fence_lock.lock(),
-        )
-        .await;
-        waited.map_err(|_| {
-            RejectionReason::DatabaseUnavailable.caused_by("timed out accessing the cache fence")
-        })
+        let limit = Duration::from_millis(CACHE_FENCE_OPERATION_MS_MAX);
+        tokio::time::timeout(limit, self.fence_lock.lock()).await.map_err(|_| fence_timeout_error())
     }
 
     /// Prevents the cache from serving the old data of `keys`. A write may reach the backing store
@@ -203,15 +218,18 @@ impl CacheCoordinator {
 
         let mark: Arc<str> = self.ids.next().into();
         let mut pending_write = self.pending_write(write, keys, Some(Arc::clone(&mark)));
-        if self.mark(&connection, &pending_write.keys, &mark).await {
+        let is_marked = self.mark(&connection, &pending_write.keys, &mark).await;
+        if is_marked {
             if let Some(closed_since) = closed_since {
                 self.wait_for_leases(closed_since).await;
             }
             return Ok(pending_write);
         }
-        let since;
-        (pending_write.write, since) = self.ensure_closed(Some(write)).await?;
-        self.wait_for_leases(since).await;
+
+        // The markers are not confirmed, so only a closed fence can protect the write.
+        let (unprotected, closed_since) = self.ensure_closed(Some(write)).await?;
+        pending_write.write = unprotected;
+        self.wait_for_leases(closed_since).await;
         Ok(pending_write)
     }
 
@@ -242,6 +260,8 @@ impl CacheCoordinator {
     }
 
     /// Closes the fence, unless it is already closed and this node has not agreed to open it since.
+    /// Registers `write`, or a new write, as unprotected. Returns its ID and the time since which
+    /// the fence has been closed.
     pub(super) async fn ensure_closed(
         &self,
         write: Option<WriteId>,
@@ -256,11 +276,12 @@ impl CacheCoordinator {
         }
 
         // A node that has not joined cannot rely on another node having closed the fence.
-        let joined_lease =
-            self.lease.get().filter(|lease| lease.has_joined && self.since_heartbeat().is_some());
-        if let Some(registered) = joined_lease.and_then(|lease| {
-            self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
-        }) {
+        if let Some(lease) = self.lease.get()
+            && lease.has_joined
+            && self.since_heartbeat().is_some()
+            && let Some(registered) =
+                self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
+        {
             return Ok(registered);
         }
 
@@ -272,9 +293,11 @@ impl CacheCoordinator {
     /// Waits until every lease that was granted before the fence was closed has expired.
     async fn wait_for_leases(&self, since: BootInstant) {
         let needed = self.times.lease + self.times.lease_margin;
-        while let Some(remaining) =
-            needed.checked_sub(since.elapsed()).filter(|remaining| !remaining.is_zero())
-        {
+        loop {
+            let remaining = needed.saturating_sub(since.elapsed());
+            if remaining.is_zero() {
+                return;
+            }
             tokio::time::sleep(remaining).await;
         }
     }
@@ -346,12 +369,8 @@ impl Drop for PendingCacheWrite {
         let CacheCoordinator { fencing, background_ops, times, .. } = &*self.coordinator;
         if *self.may_take_effect.get_mut() {
             let now = BootInstant::now();
-            fencing.record_unknown(
-                self.write,
-                Arc::clone(&self.keys),
-                now.after(times.marker_ttl),
-                now,
-            );
+            let until = now.after(times.marker_ttl);
+            fencing.record_unknown(self.write, Arc::clone(&self.keys), until, now);
             return;
         }
 
@@ -360,4 +379,8 @@ impl Drop for PendingCacheWrite {
             background_ops.unmark(Arc::clone(&self.keys), mark);
         }
     }
+}
+
+fn fence_timeout_error() -> StoreError {
+    RejectionReason::DatabaseUnavailable.caused_by("timed out accessing the cache fence")
 }

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use kvstore_storage::{RejectionReason, StoreError, long_work};
-use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Revision};
+use kvstore_types::{ChangeEvent, Entry, FeedCursor, FeedQuery, Key, Revision};
 use tokio::time::timeout;
 use tokio_postgres::{Row, types::ToSql};
 
@@ -21,6 +21,11 @@ const IS_EXPIRY: usize = AFTER_HEADER;
 const POSITION: usize = AFTER_HEADER + 1;
 const VALUE: usize = AFTER_HEADER + 2;
 
+/// The columns of `feed_advance.sql`. The commit's timestamp follows its position.
+const END_IS_ON: usize = 0;
+const END_POSITION: usize = 1;
+const END_TOTAL_BYTES: usize = 3;
+
 /// The last commit of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LogEnd {
@@ -33,6 +38,33 @@ pub(super) struct LogEnd {
 pub(super) struct MissingValue<'a> {
     pub(super) commit: CommitId,
     pub(super) entry: &'a mut Entry,
+}
+
+/// Identifies a put in the change log.
+#[derive(PartialEq, Eq, Hash)]
+struct PutId {
+    position: u64,
+    key: Key,
+    revision: u64,
+}
+
+impl PutId {
+    fn of(put: &MissingValue<'_>) -> Self {
+        Self {
+            position: put.commit.position,
+            key: put.entry.key.clone(),
+            revision: put.entry.header.revision.0,
+        }
+    }
+
+    /// Reads the ID from a row of `feed_values.sql`.
+    fn from_row(row: &Row) -> Result<Self, StoreError> {
+        Ok(Self {
+            position: rows::number(row, 4)?,
+            key: rows::key(row)?,
+            revision: rows::number(row, 3)?,
+        })
+    }
 }
 
 impl PostgresState {
@@ -64,26 +96,37 @@ impl PostgresState {
             None => {
                 retried!(self, pooled => pooled.with_timeouts(pooled.query_one(&pooled.statements.feed_advance, &[])))?
             }
-            Some(limit) => {
-                let mut pooled = self.pool.get().await?;
-                pooled.mark_in_transaction();
-                let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
-                let advance = pooled.query_one(&pooled.statements.feed_advance, &[]);
-                let advance = pooled.with_settings(TransactionKind::Write, &settings, advance);
-                let result = timeout(limit, advance).await;
-                pooled.mark_finished();
-                pooled.check_result(result).map_err(QueryError::into_store_error)?
-            }
+            Some(limit) => self.advance_log_within(limit).await?,
         };
-        let is_on = rows::column(&row, 0)?;
+
+        let is_on = rows::column(&row, END_IS_ON)?;
         self.pool.record_feed_on(is_on);
         if !is_on {
             return Err(self.no_feed_error());
         }
-        if rows::column::<Option<i64>>(&row, 1)?.is_none() {
+
+        if rows::column::<Option<i64>>(&row, END_POSITION)?.is_none() {
             return Err(RejectionReason::DatabaseReadOnly.into());
         }
-        Ok(LogEnd { id: commit_id(&row, 1)?, total_bytes: rows::number(&row, 3)? })
+
+        Ok(LogEnd {
+            id: commit_id(&row, END_POSITION)?,
+            total_bytes: rows::number(&row, END_TOTAL_BYTES)?,
+        })
+    }
+
+    /// Runs `feed_advance.sql` with `limit` as both its statement timeout and its response timeout.
+    async fn advance_log_within(&self, limit: Duration) -> Result<Row, StoreError> {
+        let mut pooled = self.pool.get().await?;
+        pooled.mark_in_transaction();
+
+        let settings = format!("SET LOCAL statement_timeout = {}", limit.as_millis());
+        let advance = pooled.query_one(&pooled.statements.feed_advance, &[]);
+        let advance = pooled.with_settings(TransactionKind::Write, &settings, advance);
+        let result = timeout(limit, advance).await;
+
+        pooled.mark_finished();
+        pooled.check_result(result).map_err(QueryError::into_store_error)
     }
 
     /// Reads the commits after the query's cursor, up to position `until`, with their matching
@@ -96,10 +139,12 @@ impl PostgresState {
         value_prefixes: &[Box<str>],
     ) -> Result<Segment, StoreError> {
         let FeedCursor { record, changes: revision, .. } = query.after;
-        let (after, until, revision) = (bigint(record), bigint(until), bigint(revision));
+        let after = bigint(record);
+        let until = bigint(until);
+        let revision = bigint(revision);
         // PostgreSQL rejects strings that contain a NUL character. No key contains one, so replace
         // such a prefix with SQL NULL, which matches no key.
-        let prefix = Some(&*query.prefix).filter(|prefix| !prefix.contains('\0'));
+        let prefix = if query.prefix.contains('\0') { None } else { Some(&*query.prefix) };
         let limit = bigint(query.limit as u64);
 
         let range: [&(dyn ToSql + Sync); 2] = [&after, &until];
@@ -113,24 +158,8 @@ impl PostgresState {
         }))?;
 
         let is_long = change_rows.len() >= long_work::ITEMS_MIN;
-        long_work::run(|| is_long, async {
-            let mut segment = empty_segment(&commit_rows, record)?;
-            let mut used = 0;
-            for row in &change_rows {
-                let index = rows::number(row, POSITION)?.saturating_sub(record + 1);
-                used = usize::try_from(index).unwrap_or(usize::MAX);
-                let commit = segment.commits.get_mut(used).ok_or(StoreError::Purged)?;
-                commit.changes.push(logged_change(row)?);
-            }
-            if change_rows.len() >= query.limit {
-                segment.commits.truncate(used + 1);
-            }
-            for commit in &mut segment.commits {
-                commit.changes.sort_unstable_by(|left, right| left.order().cmp(&right.order()));
-            }
-            Ok(segment)
-        })
-        .await
+        let build = async { build_segment(query, &commit_rows, &change_rows) };
+        long_work::run(|| is_long, build).await
     }
 
     /// Reads the values of puts, which must be in commit order.
@@ -142,12 +171,11 @@ impl PostgresState {
         commits.dedup();
         let (positions, stamps): (Vec<_>, Vec<_>) =
             commits.iter().map(|id| (bigint(id.position), bigint(id.stamp))).unzip();
-        let id = |put: &MissingValue<'_>| {
-            (put.commit.position, put.entry.key.clone(), put.entry.header.revision.0)
-        };
-        let ids: Vec<_> = missing.iter().map(id).collect();
+
+        let ids: Vec<_> = missing.iter().map(PutId::of).collect();
         let (keys, revisions): (Vec<_>, Vec<_>) =
-            ids.iter().map(|(_, key, revision)| (key.as_str(), bigint(*revision))).unzip();
+            ids.iter().map(|id| (id.key.as_str(), bigint(id.revision))).unzip();
+
         let parameters: [&(dyn ToSql + Sync); 4] = [&positions, &stamps, &keys, &revisions];
         let rows = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Snapshot,
@@ -157,8 +185,7 @@ impl PostgresState {
         let mut entries: HashMap<_, _> =
             ids.into_iter().zip(missing.into_iter().map(|put| put.entry)).collect();
         for row in rows {
-            let id = (rows::number(&row, 4)?, rows::key(&row)?, rows::number(&row, 3)?);
-            if let Some(entry) = entries.remove(&id) {
+            if let Some(entry) = entries.remove(&PutId::from_row(&row)?) {
                 rows::add_value(entry, &row)?;
             }
         }
@@ -170,6 +197,43 @@ impl PostgresState {
 
 fn commit_id(row: &Row, column: usize) -> Result<CommitId, StoreError> {
     Ok(CommitId { position: rows::number(row, column)?, stamp: rows::number(row, column + 1)? })
+}
+
+/// Builds a segment from the rows of `feed_commits.sql` and `feed_changes.sql`.
+fn build_segment(
+    query: &FeedQuery,
+    commit_rows: &[Row],
+    change_rows: &[Row],
+) -> Result<Segment, StoreError> {
+    let start = query.after.record;
+    let mut segment = empty_segment(commit_rows, start)?;
+
+    let mut last_index = 0;
+    for row in change_rows {
+        last_index = commit_index(rows::number(row, POSITION)?, start)?;
+        let commit = segment.commits.get_mut(last_index).ok_or(StoreError::Purged)?;
+        commit.changes.push(logged_change(row)?);
+    }
+
+    // If the limit was reached, the changes of later commits have not been read.
+    if change_rows.len() >= query.limit {
+        segment.commits.truncate(last_index + 1);
+    }
+
+    for commit in &mut segment.commits {
+        commit.changes.sort_unstable_by(|left, right| left.order().cmp(&right.order()));
+    }
+    Ok(segment)
+}
+
+/// Returns the index of the commit at `position` among the commits that follow position `start`.
+fn commit_index(position: u64, start: u64) -> Result<usize, StoreError> {
+    if position <= start {
+        return Err(StoreError::Corrupt(format!(
+            "the change log returned commit {position} instead of one after {start}"
+        )));
+    }
+    Ok(usize::try_from(position - start - 1).unwrap_or(usize::MAX))
 }
 
 /// Builds a segment without changes from the rows of `feed_commits.sql`, which must be consecutive
@@ -186,7 +250,8 @@ fn empty_segment(rows: &[Row], start: u64) -> Result<Segment, StoreError> {
 }
 
 fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
-    let (key, is_removal) = (rows::key(row)?, rows::column(row, 1)?);
+    let key = rows::key(row)?;
+    let is_removal = rows::column(row, 1)?;
     if is_removal {
         let revision = Revision(rows::number(row, 3)?);
         let event = if rows::column(row, IS_EXPIRY)? {

@@ -91,26 +91,26 @@ impl<'a> FeedPageBuilder<'a> {
 
     fn is_full(&self) -> bool {
         let bytes_max = (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8);
-        !self.changes.is_empty()
-            && (self.changes.len() >= self.query.limit || self.reservation.bytes() >= bytes_max)
+        let is_at_limit =
+            self.changes.len() >= self.query.limit || self.reservation.bytes() >= bytes_max;
+        !self.changes.is_empty() && is_at_limit
     }
 
     /// Reserves memory for changes. The reservation is capped at three quarters of the budget, so
     /// that even a very large batch can be read while some of the budget is in use.
     fn reserve<'c>(&mut self, changes: impl Iterator<Item = &'c LoggedChange>) -> bool {
-        let size = |change: &LoggedChange| {
-            let value_bytes = match &change.event {
-                ChangeEvent::Put(entry) if needs_value(self.query, change) => {
-                    entry.header.value_len
-                }
-                _ => 0,
-            };
-            value_bytes + (change.event.key().as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64
-        };
+        let needed: u64 = changes.map(|change| bytes_to_reserve(self.query, change)).sum();
         let available = (self.budget_bytes / 4 * 3).saturating_sub(self.reservation.bytes());
-        let bytes = changes.map(size).sum::<u64>().min(available);
-        self.reservation.grow(bytes)
+        self.reservation.grow(needed.min(available))
     }
+}
+
+fn bytes_to_reserve(query: &FeedQuery, change: &LoggedChange) -> u64 {
+    let value_bytes = match &change.event {
+        ChangeEvent::Put(entry) if needs_value(query, change) => entry.header.value_len,
+        _ => 0,
+    };
+    value_bytes + (change.event.key().as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64
 }
 
 fn needs_value(query: &FeedQuery, change: &LoggedChange) -> bool {

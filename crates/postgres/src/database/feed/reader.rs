@@ -44,7 +44,8 @@ impl ChangeFeed {
     pub(in crate::database) fn start(shared: &Arc<PostgresState>) -> Self {
         let tail = Arc::new(RecentChanges::new());
         let task = BackgroundTask::spawn({
-            let (tail, shared) = (Arc::clone(&tail), Arc::clone(shared));
+            let tail = Arc::clone(&tail);
+            let shared = Arc::clone(shared);
             async move { tail.run(&shared).await }
         });
 
@@ -77,8 +78,10 @@ impl ChangeFeed {
         mut query: FeedQuery,
         wait: Duration,
     ) -> Result<ReservedRead<FeedPage>, StoreError> {
-        let (started_at, call) = (Instant::now(), self.tail.next_call());
-        let _follower = (!wait.is_zero()).then(|| self.tail.follow(&query));
+        let started_at = Instant::now();
+        let call = self.tail.next_call();
+        let _follower = if wait.is_zero() { None } else { Some(self.tail.follow(&query)) };
+
         // If numbering fails, the commits that were numbered before can still be served.
         let mut numbered =
             if wait.is_zero() { Some(self.tail.end(call).await.map(drop)) } else { None };
@@ -137,9 +140,9 @@ impl ChangeFeed {
     ) -> Result<Option<FeedPageBuilder<'a>>, StoreError> {
         let segments: Vec<Arc<RecentSegment>> = {
             let segments = &self.tail.recent.borrow().segments;
-            let started =
-                |recent: &Arc<RecentSegment>| recent.segment.start.position <= query.after.record;
-            let Some(first) = segments.partition_point(started).checked_sub(1) else {
+            let started = segments
+                .partition_point(|recent| recent.segment.start.position <= query.after.record);
+            let Some(first) = started.checked_sub(1) else {
                 return Ok(None);
             };
             segments.range(first..).cloned().collect()
@@ -169,7 +172,8 @@ impl ChangeFeed {
         let segment = self.shared.read_segment(query, until, &[]).await?;
 
         let mut page = FeedPageBuilder::new(query, &self.budget);
-        page.add(segment.after(&query.after).ok_or(StoreError::Purged)?)?;
+        let commits = segment.after(&query.after).ok_or(StoreError::Purged)?;
+        page.add(commits)?;
         Ok((page, segment.end().position == until))
     }
 

@@ -80,11 +80,16 @@ impl Segment {
     /// Returns the commits that are wholly or partly after the cursor, or `None` if the cursor does
     /// not point into this segment.
     pub(super) fn after(&self, cursor: &FeedCursor) -> Option<&[Commit]> {
-        let read = usize::try_from(cursor.record.checked_sub(self.start.position)?).ok()?;
-        let (read, unread) = self.commits.split_at_checked(read)?;
-        let is_same_history = read.last().map_or(self.start, |commit| commit.id)
-            == CommitId::before(cursor)
-            && unread.first().map_or(cursor.changes == 0, |next| next.id.continues(cursor));
+        let read_count = usize::try_from(cursor.record.checked_sub(self.start.position)?).ok()?;
+        let (read, unread) = self.commits.split_at_checked(read_count)?;
+
+        let last_read = read.last().map_or(self.start, |commit| commit.id);
+        let can_resume = match unread.first() {
+            Some(next) => next.id.continues(cursor),
+            None => cursor.changes == 0,
+        };
+
+        let is_same_history = last_read == CommitId::before(cursor) && can_resume;
         is_same_history.then_some(unread)
     }
 }

@@ -46,13 +46,8 @@ pub(super) struct RecentSegment {
 impl RecentSegment {
     fn new(segment: Segment) -> Self {
         let changes = segment.commits.iter().flat_map(|commit| &commit.changes);
-        let size = |change: &LoggedChange| {
-            let value =
-                if let ChangeEvent::Put(entry) = &change.event { &entry.value } else { &None };
-            let value_bytes = value.as_ref().map_or(0, |value| value.len());
-            (size_of::<LoggedChange>() + change.event.key().as_bytes().len() + value_bytes) as u64
-        };
-        let bytes = changes.clone().map(size).sum();
+        let bytes = changes.clone().map(bytes_in_memory).sum();
+
         let mut sorted_keys: Vec<_> = changes.map(|change| change.event.key().clone()).collect();
         sorted_keys.sort_unstable();
 
@@ -65,11 +60,32 @@ impl RecentSegment {
     }
 }
 
+fn bytes_in_memory(change: &LoggedChange) -> u64 {
+    let value_bytes = match &change.event {
+        ChangeEvent::Put(entry) => entry.value.as_ref().map_or(0, |value| value.len()),
+        ChangeEvent::Deleted { .. } | ChangeEvent::Expired { .. } => 0,
+    };
+    (size_of::<LoggedChange>() + change.event.key().as_bytes().len() + value_bytes) as u64
+}
+
 #[derive(Default)]
 pub(super) struct RecentCommits {
     /// Consecutive segments, oldest first.
     pub(super) segments: VecDeque<Arc<RecentSegment>>,
     pub(super) is_stopped: bool,
+}
+
+impl RecentCommits {
+    /// Removes the oldest segments until the limits are met, but always keeps the newest one.
+    fn evict_oldest(&mut self) {
+        let mut bytes: u64 = self.segments.iter().map(|recent| recent.bytes).sum();
+        while self.segments.len() > 1
+            && (bytes > FEED_RECENT_BYTES_MAX || self.segments.len() > FEED_RECENT_SEGMENTS_MAX)
+        {
+            let Some(oldest) = self.segments.pop_front() else { break };
+            bytes -= oldest.bytes;
+        }
+    }
 }
 
 /// The readers that are waiting for changes.
@@ -92,11 +108,14 @@ impl WaitingReaders {
 type ReadersByPrefix = HashMap<Option<Box<str>>, WaitingReaders>;
 
 /// Keeps the task polling until it is dropped.
-pub(super) struct WaitingReaderGuard<'a>(&'a Mutex<ReadersByPrefix>, Option<Box<str>>);
+pub(super) struct WaitingReaderGuard<'a> {
+    readers: &'a Mutex<ReadersByPrefix>,
+    prefix: Option<Box<str>>,
+}
 
 impl Drop for WaitingReaderGuard<'_> {
     fn drop(&mut self) {
-        if let Some(readers) = self.0.lock().get_mut(&self.1) {
+        if let Some(readers) = self.readers.lock().get_mut(&self.prefix) {
             readers.count -= 1;
             readers.last_left_at = Some(Instant::now());
         }
@@ -168,7 +187,7 @@ impl RecentChanges {
         }
 
         waiting_readers.entry(prefix.clone()).or_default().count += 1;
-        WaitingReaderGuard(&self.waiting_readers, prefix)
+        WaitingReaderGuard { readers: &self.waiting_readers, prefix }
     }
 
     /// Forgets the readers that have left, and returns whether any remain.
@@ -220,22 +239,35 @@ impl RecentChanges {
                     self.recent.send_modify(|recent| recent.segments.clear());
                 }
             }
-            self.last_call.send_if_modified(|last| {
-                let is_newer = call > last.0;
-                if is_newer {
-                    *last = (call, result);
-                }
-                is_newer
-            });
-            let requested = self.call_requested.notified();
-            if is_polling {
-                let _ =
-                    timeout_at(started_at + Duration::from_millis(FEED_POLL_MS), requested).await;
-            } else {
-                requested.await;
-            }
-            sleep_until(started_at + Duration::from_millis(FEED_CALL_INTERVAL_MS_MIN)).await;
+
+            self.publish_result(call, result);
+            self.wait_for_next_call(started_at, is_polling).await;
         }
+    }
+
+    /// Passes the result of a call to those who wait for it, unless the task has been stopped.
+    fn publish_result(&self, call: CallNumber, result: Result<LogEnd, StoreError>) {
+        self.last_call.send_if_modified(|last| {
+            let is_newer = call > last.0;
+            if is_newer {
+                *last = (call, result);
+            }
+            is_newer
+        });
+    }
+
+    /// Waits until a call is requested or the next poll is due, and at least for the minimum
+    /// interval between calls.
+    async fn wait_for_next_call(&self, last_started_at: Instant, is_polling: bool) {
+        let requested = self.call_requested.notified();
+        if is_polling {
+            let next_poll = last_started_at + Duration::from_millis(FEED_POLL_MS);
+            let _ = timeout_at(next_poll, requested).await;
+        } else {
+            requested.await;
+        }
+
+        sleep_until(last_started_at + Duration::from_millis(FEED_CALL_INTERVAL_MS_MIN)).await;
     }
 
     /// Adds the commits from `from` to `end` to the recent ones. If that is not possible, the recent
@@ -245,19 +277,17 @@ impl RecentChanges {
             Some(from) => read_recent(shared, from, end, &self.value_prefixes()).await,
             None => None,
         };
-        self.recent.send_modify(|RecentCommits { segments, .. }| {
-            let segment = segment.unwrap_or_else(|| {
-                segments.clear();
-                RecentSegment::new(Segment { start: end.id, commits: Vec::new() })
-            });
-            segments.push_back(Arc::new(segment));
-            let mut bytes: u64 = segments.iter().map(|recent| recent.bytes).sum();
-            while (bytes > FEED_RECENT_BYTES_MAX || segments.len() > FEED_RECENT_SEGMENTS_MAX)
-                && segments.len() > 1
-                && let Some(oldest) = segments.pop_front()
-            {
-                bytes -= oldest.bytes;
-            }
+
+        self.recent.send_modify(|recent| {
+            let segment = match segment {
+                Some(segment) => segment,
+                None => {
+                    recent.segments.clear();
+                    RecentSegment::new(Segment { start: end.id, commits: Vec::new() })
+                }
+            };
+            recent.segments.push_back(Arc::new(segment));
+            recent.evict_oldest();
         });
     }
 }
@@ -292,6 +322,8 @@ async fn read_recent(
     value_prefixes: &[Box<str>],
 ) -> Option<RecentSegment> {
     let is_small = end.total_bytes.checked_sub(from.total_bytes)? <= FEED_RECENT_BYTES_MAX;
+    let value_prefixes = if is_small { value_prefixes } else { &[] };
+
     let query = FeedQuery {
         after: from.id.end(),
         prefix: "".into(),
@@ -299,9 +331,8 @@ async fn read_recent(
         projection: Projection::Header,
     };
     let until = end.id.position.min(from.id.position + FEED_POLL_CHANGES_MAX as u64);
-    let segment = shared
-        .read_segment(&query, until, if is_small { value_prefixes } else { &[] })
-        .await
-        .ok()?;
-    (segment.start == from.id && segment.end() == end.id).then(|| RecentSegment::new(segment))
+    let segment = shared.read_segment(&query, until, value_prefixes).await.ok()?;
+
+    let is_complete = segment.start == from.id && segment.end() == end.id;
+    is_complete.then(|| RecentSegment::new(segment))
 }

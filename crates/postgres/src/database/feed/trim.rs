@@ -41,15 +41,17 @@ impl FeedTrimmer {
         feed: &ChangeFeed,
         retention: FeedRetention,
     ) -> Self {
-        let (shared, tail) = (Arc::clone(shared), Arc::clone(&feed.tail));
+        let shared = Arc::clone(shared);
+        let tail = Arc::clone(&feed.tail);
         Self { shared, tail, retention, rounds: 0, trimmed_end: 0, first_kept: 0 }
     }
 
     /// Deletes some of the oldest commits, and returns whether more must be deleted.
     async fn trim(&mut self) -> Result<bool, StoreError> {
-        let (age, bytes) = (micros(self.retention.age), bigint(self.retention.bytes));
-        let (commits_max, bytes_max) =
-            (bigint(FEED_STATEMENT_COMMITS_MAX), bigint(FEED_TRIM_BYTES_MAX));
+        let age = micros(self.retention.age);
+        let bytes = bigint(self.retention.bytes);
+        let commits_max = bigint(FEED_STATEMENT_COMMITS_MAX);
+        let bytes_max = bigint(FEED_TRIM_BYTES_MAX);
         let parameters: [&(dyn ToSql + Sync); 5] =
             [&self.first_kept, &age, &bytes, &commits_max, &bytes_max];
 
@@ -91,9 +93,9 @@ impl PeriodicJob for FeedTrimmer {
             self.first_kept = 0;
             self.publish_age().await?;
         }
-        if (is_full_check || end != self.trimmed_end)
-            && !self.shared.pool.availability().is_read_only()
-        {
+
+        let is_due = is_full_check || end != self.trimmed_end;
+        if is_due && !self.shared.pool.availability().is_read_only() {
             // After a failure, the next round tries again even if the log has not grown.
             self.trimmed_end = 0;
             while self.trim().await? {}

@@ -1,0 +1,243 @@
+//! Reads the snapshot against which a commit group is evaluated.
+//!
+//! One round trip of pipelined statements reads the rows, the idempotency records and the clock,
+//! and allocates revisions. If the group patches values, another round trip reads those values.
+
+use std::collections::HashMap;
+
+use futures_util::future::try_join_all;
+use kvstore_storage::{StoreError, long_work};
+use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
+use tokio_postgres::{Error, Row, types::ToSql};
+
+use super::{
+    commit::roll_back_after_error,
+    connection::{DatabaseConnection, with_response_timeout},
+    error::{AttemptFailure, conflict},
+    plan::DatabaseSnapshot,
+    pool::{PooledConnection, roll_back},
+    pooling::TransactionKind,
+    rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint, micros},
+    shared::{PostgresState, RevisionSource},
+};
+
+/// The column of `allocate_revisions.sql` that contains the new revisions.
+const ALLOCATED_REVISIONS: usize = 4;
+
+/// The locks that a group acquires before it reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LockMode {
+    /// No locks. The first writer to commit wins.
+    Optimistic,
+    /// Locks on the group's rows, so that no other writer can commit first.
+    Rows,
+}
+
+impl PostgresState {
+    /// Reads the state that a group depends on. Rows are read before idempotency records and the
+    /// clock. This guarantees that a missing record was also missing when the rows were read, and
+    /// that newly allocated revisions are higher than those of the rows.
+    pub(super) async fn snapshot(
+        &self,
+        batches: &[&WriteBatch],
+        lock_mode: LockMode,
+    ) -> Result<(PooledConnection, DatabaseSnapshot), AttemptFailure> {
+        let request = SnapshotRequest::new(batches);
+
+        let mut pooled = self.pool.get().await.map_err(AttemptFailure::Final)?;
+        if lock_mode == LockMode::Rows {
+            pooled.mark_in_transaction();
+        }
+
+        let result = with_response_timeout(request.send(&pooled, lock_mode)).await;
+        let response = match pooled.check_result(result) {
+            Ok(response) => response,
+            Err(error) => return Err(roll_back_after_error(pooled, error).await),
+        };
+
+        let is_long = response.headers.len() >= long_work::ITEMS_MIN;
+        let build = async { self.build_snapshot(&response) };
+        let mut snapshot =
+            long_work::run(|| is_long, build).await.map_err(AttemptFailure::Final)?;
+
+        let greatest = snapshot.rows.values().map(|stored| stored.header.revision).max();
+        if self.may_reissue_revisions(&snapshot, greatest, &response.allocation)? {
+            if pooled.in_transaction() {
+                roll_back(pooled).await;
+            } else {
+                drop(pooled);
+            }
+
+            // The allocated revisions may have been issued before, so advance the sequence and
+            // retry. That does not help if the shared sequence is high enough but this session
+            // still draws lower values from its sequence cache. In that case, a later attempt with
+            // `LockMode::Rows` succeeds, because that mode also runs DISCARD SEQUENCES.
+            self.advance_revisions(greatest.unwrap_or_default()).await?;
+            return Err(conflict());
+        }
+
+        match self.patched_values(&mut pooled, batches, &snapshot.rows).await {
+            Ok(values) => snapshot.values = values,
+            Err(failure) => {
+                // Do not wait for a rollback after `AttemptFailure::Final`, because the database
+                // may have stopped responding. Dropping the connection ends the transaction.
+                if pooled.in_transaction() && !matches!(failure, AttemptFailure::Final(_)) {
+                    roll_back(pooled).await;
+                }
+                return Err(failure);
+            }
+        }
+
+        Ok((pooled, snapshot))
+    }
+
+    fn build_snapshot(&self, response: &SnapshotResponse) -> Result<DatabaseSnapshot, StoreError> {
+        let SnapshotResponse { headers, records, allocation } = response;
+
+        let clock: i64 = rows::column(allocation, CLOCK_MICROS)?;
+        let now = self.time.read(allocation, CLOCK_MICROS)?;
+        let server = rows::number(allocation, CLOCK_SERVER)?;
+        self.record_server(server);
+
+        let revisions = sorted_revisions(allocation)?;
+        let rows = rows::stored_by_key(headers)?;
+        let records = records.iter().map(idempotency_record).collect::<Result<_, _>>()?;
+
+        Ok(DatabaseSnapshot {
+            now,
+            rows,
+            values: HashMap::new(),
+            records,
+            revisions,
+            server,
+            latest_arrival: clock.saturating_add(micros(self.arrival_max)),
+        })
+    }
+
+    /// Returns whether the snapshot's new revisions may have been issued before. This is the case
+    /// if one of them does not exceed `greatest_stored`, or if their source is not verified yet.
+    fn may_reissue_revisions(
+        &self,
+        snapshot: &DatabaseSnapshot,
+        greatest_stored: Option<Revision>,
+        allocation: &Row,
+    ) -> Result<bool, AttemptFailure> {
+        let lowest_allocated = snapshot.revisions.iter().min().copied();
+        if lowest_allocated <= greatest_stored {
+            return Ok(true);
+        }
+
+        let source = RevisionSource::from_row(allocation).map_err(AttemptFailure::Final)?;
+        Ok(!self.is_verified_source(source))
+    }
+}
+
+/// The parameters of the statements that read a snapshot.
+struct SnapshotRequest<'a> {
+    /// The keys of all batches, sorted and without duplicates.
+    keys: Vec<&'a str>,
+    idempotency_keys: Vec<&'a str>,
+    /// The number of revisions to allocate, which is one for each batch.
+    revision_count: i64,
+}
+
+/// The rows that those statements return.
+struct SnapshotResponse {
+    headers: Vec<Row>,
+    records: Vec<Row>,
+    /// The row of `allocate_revisions.sql`, which also contains a clock reading.
+    allocation: Row,
+}
+
+impl<'a> SnapshotRequest<'a> {
+    fn new(batches: &[&'a WriteBatch]) -> Self {
+        let items = batches.iter().flat_map(|batch| batch.items());
+        let mut keys: Vec<_> = items.map(|item| item.key.as_str()).collect();
+        keys.sort_unstable();
+        keys.dedup();
+
+        let idempotency_keys = batches
+            .iter()
+            .filter_map(|batch| batch.idempotency())
+            .map(|(key, _)| key.as_str())
+            .collect();
+
+        Self { keys, idempotency_keys, revision_count: bigint(batches.len() as u64) }
+    }
+
+    /// Pipelines the statements. They are sent in the order in which `try_join!` lists them.
+    async fn send(
+        &self,
+        connection: &DatabaseConnection,
+        lock_mode: LockMode,
+    ) -> Result<SnapshotResponse, Error> {
+        let statements = &*connection.statements;
+        let read_headers = statements.headers.for_keys(self.keys.len());
+        let keys: [&(dyn ToSql + Sync); 1] = [&self.keys];
+        let revision_count: [&(dyn ToSql + Sync); 1] = [&self.revision_count];
+
+        let ((), headers, records, allocation) = tokio::try_join!(
+            biased;
+            self.acquire_locks(connection, lock_mode),
+            connection.query(&read_headers, &keys),
+            self.read_records(connection),
+            connection.query_one(&statements.allocate_revisions, &revision_count)
+        )?;
+        Ok(SnapshotResponse { headers, records, allocation })
+    }
+
+    /// Begins a transaction and locks the rows, unless the group is optimistic.
+    async fn acquire_locks(
+        &self,
+        connection: &DatabaseConnection,
+        lock_mode: LockMode,
+    ) -> Result<(), Error> {
+        if lock_mode == LockMode::Optimistic {
+            return Ok(());
+        }
+
+        let begin = connection.begin_transaction(TransactionKind::Write);
+        // If an operator has enabled caching for the revision sequence, the revisions that this
+        // session has cached may be too low.
+        let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
+        tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &self.keys)).map(drop)
+    }
+
+    async fn read_records(&self, connection: &DatabaseConnection) -> Result<Vec<Row>, Error> {
+        if self.idempotency_keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        connection.query(&connection.statements.read_idempotency, &[&self.idempotency_keys]).await
+    }
+}
+
+/// Locks rows in key order, like every other writer, to avoid deadlocks.
+async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
+    let statements = &connection.statements;
+    if !connection.is_distributed {
+        let lock = statements.lock_rows.for_keys(keys.len());
+        return connection.execute(&lock, &[&keys]).await.map(drop);
+    }
+
+    // One statement can only lock rows in a single shard.
+    let locks =
+        keys.iter().map(|key| async { connection.execute(&statements.lock_row, &[key]).await });
+    try_join_all(locks).await.map(drop)
+}
+
+fn sorted_revisions(allocation: &Row) -> Result<Vec<Revision>, StoreError> {
+    let numbers: Vec<i64> = rows::column(allocation, ALLOCATED_REVISIONS)?;
+    let mut revisions: Vec<_> =
+        numbers.into_iter().map(|number| Revision(number.unsigned_abs())).collect();
+    revisions.sort_unstable();
+    Ok(revisions)
+}
+
+/// Decodes a row of `read_idempotency.sql` into an idempotency key and its record.
+fn idempotency_record(row: &Row) -> Result<(String, IdempotencyRecord), StoreError> {
+    let encoded = rows::column(row, 1)?;
+    let key = rows::column(row, 0)?;
+    let record = IdempotencyRecord::decode(encoded)
+        .map_err(|error| StoreError::Corrupt(format!("an idempotency record: {error}")))?;
+    Ok((key, record))
+}
