@@ -27,6 +27,7 @@ pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes])
     if operations.iter().any(BitfieldOperation::writes) {
         return Err(CommandError::text("ERR BITFIELD_RO only supports the GET subcommand"));
     }
+
     execute(context, name, &operations)
 }
 
@@ -39,6 +40,7 @@ pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
         Some(Some(bit @ (0 | 1))) => BitfieldAction::Set(bit),
         Some(_) => return Err(CommandError::text("ERR bit is not an integer or out of range")),
     };
+
     let operation = BitfieldOperation { field, action, overflow: BitfieldOverflow::Wrap };
     match execute(context, name, &[operation])? {
         Reply::Array(mut bits) => bits.pop().ok_or(SYNTAX),
@@ -54,13 +56,16 @@ fn execute(
     let key = context.key(name)?;
     let previous = read_string(context, &key)?.unwrap_or_default();
     context.charge(operations.len() * size_of::<Reply>())?;
+
     let writes = operations.iter().filter(|operation| operation.writes());
     let Some(end) = writes.map(|operation| operation.field.end_byte()).max() else {
         let values = operations.iter().map(|operation| operation.field.read(&previous.bytes));
         return Ok(Reply::Array(values.map(Reply::Integer).collect()));
     };
+
     // The command needs write permission even if it turns out to change nothing.
     context.view.contains(&key, Permission::Write)?;
+
     let length = previous.bytes.len().max(end);
     if length > context.node.service.limits().value_bytes_max {
         return Err(CommandError::string_too_large());
@@ -68,11 +73,13 @@ fn execute(
     if length - previous.bytes.len() > INLINE_PADDING_BYTES_MAX {
         context.view.require_thread()?;
     }
+
     // As in Redis, the string grows even if `OVERFLOW FAIL` then prevents the write.
     let mut bytes = Vec::with_capacity(length);
     bytes.extend_from_slice(&previous.bytes);
     bytes.resize(length, 0);
     let replies = operations.iter().map(|operation| operation.apply(&mut bytes)).collect();
+
     if bytes != previous.bytes {
         // The edited value may no longer be valid JSON, and it must not be treated as a hash.
         let media_type = previous.media_type.clone().filter(|_| !is_json(&previous));
@@ -108,6 +115,7 @@ fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<BitfieldOperation>, C
         operations.push(BitfieldOperation { field, action, overflow });
         arguments = rest;
     }
+
     Ok(operations)
 }
 
@@ -142,6 +150,7 @@ impl BitfieldOperation {
     fn apply(&self, bytes: &mut [u8]) -> Reply {
         let (field, previous) = (self.field, self.field.read(bytes));
         let (min, max) = field.range();
+
         let wanted = match self.action {
             BitfieldAction::Get => return Reply::Integer(previous),
             // Redis treats a negative number as too large, not too small, if the field is unsigned
@@ -154,12 +163,14 @@ impl BitfieldOperation {
             BitfieldAction::Set(number) => i128::from(number),
             BitfieldAction::Add(increment) => i128::from(previous) + i128::from(increment),
         };
+
         let nearest = wanted.clamp(min.into(), max.into());
         match self.overflow {
             BitfieldOverflow::Fail if nearest != wanted => return Reply::Null,
             BitfieldOverflow::Fail | BitfieldOverflow::Saturate => field.write(bytes, nearest),
             BitfieldOverflow::Wrap => field.write(bytes, wanted),
         }
+
         let is_set = matches!(self.action, BitfieldAction::Set(_));
         Reply::Integer(if is_set { previous } else { field.read(bytes) })
     }
@@ -189,6 +200,7 @@ impl Bitfield {
                 ));
             }
         };
+
         let offset = match offset {
             [b'#', index @ ..] => count(index).and_then(|index| index.checked_mul(width)),
             _ => count(offset),

@@ -20,6 +20,7 @@ pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let Some(value) = read_string(context, &context.key(name)?)? else {
         return Ok(Reply::Integer(0));
     };
+
     let (start, end) = match options {
         [] => (0, -1),
         [start, end] | [start, end, _] => (parse_integer(start)?, parse_integer(end)?),
@@ -38,9 +39,11 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let bit @ (0 | 1) = parse_integer(bit)? else {
         return Err(CommandError::text("ERR The bit argument must be 1 or 0."));
     };
+
     let Some(value) = read_string(context, &context.key(name)?)? else {
         return Ok(Reply::Integer(-bit));
     };
+
     if options.len() > 3 {
         return Err(SYNTAX);
     }

@@ -52,9 +52,11 @@ fn authenticate(
         Err(AuthenticationFailure::Unknown) => return Err(WRONG_PASSWORD),
         caller => caller?,
     };
+
     if user != b"default" && user != caller.name().as_bytes() {
         return Err(WRONG_PASSWORD);
     }
+
     // A server without tokens accepts any password and does not store it.
     context.settings_mut().token =
         context.node.service.token_cache().has_root().then(|| password.into());
@@ -120,6 +122,7 @@ pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         context.settings_mut().name = name;
     }
     context.settings_mut().version = version;
+
     Ok(Reply::map([
         ("server", Reply::bulk("redis")),
         ("version", Reply::bulk(REDIS_VERSION)),
@@ -153,9 +156,11 @@ fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError>
     if text.len() > CLIENT_NAME_BYTES_MAX {
         return Err(invalid(&format!("be longer than {CLIENT_NAME_BYTES_MAX} bytes")));
     }
+
     if !text.iter().all(u8::is_ascii_graphic) {
         return Err(invalid("contain spaces, newlines or special characters."));
     }
+
     Ok(String::from_utf8_lossy(text).into())
 }
 
@@ -170,6 +175,7 @@ fn parse_on_off(argument: &[u8]) -> Result<bool, CommandError> {
 pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let client = context.settings_mut();
+
     match (keyword(subcommand).as_str(), arguments) {
         ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
         ("info", []) => return Ok(Reply::text(context.client.info_line(context.node.address))),
@@ -204,5 +210,6 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("no-touch", [mode]) => drop(parse_on_off(mode)?),
         _ => return CLIENT.other(subcommand, arguments.len()),
     }
+
     Ok(Reply::OK)
 }

@@ -65,6 +65,7 @@ pub(super) fn remove_members(
     arguments: &[Bytes],
 ) -> CommandResult {
     let (name, members) = arguments.split_first().ok_or(SYNTAX)?;
+
     update(context, name, kind, |context, collection| {
         let mut removed = 0_u64;
         for (index, member) in members.iter().enumerate() {
@@ -92,15 +93,18 @@ pub(super) fn replies_while(
         if element.payload.len() > INLINE_VALUE_BYTES_MAX {
             element.payload = detached(element.payload);
         }
+
         visited = visited.wrapping_add(1);
         if visited.is_multiple_of(64) {
             deadline.check()?;
         }
+
         let before = replies.len();
         let continues = add(element, &mut replies)?;
         let bytes = replies.iter().skip(before).map(Reply::memory_bytes).sum();
         state.meter.add(&node.reply_budget, bytes).map(|()| continues)
     })?;
+
     Ok(replies)
 }
 
@@ -180,6 +184,7 @@ pub(super) fn remove_range(
         }
         _ => range,
     };
+
     collection.remove(context.view, range.clone())?;
     Ok(range.end.saturating_sub(range.start))
 }
@@ -271,6 +276,7 @@ pub(super) fn scan(
     if options.type_name.is_some() {
         return Err(SYNTAX);
     }
+
     let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
     let ((elements, next), mut replies) =
         (collection.scan(context.view, cursor, count)?, Vec::new());
@@ -289,6 +295,7 @@ pub(super) fn scan(
             replies.extend(strings.into_iter().map(Reply::Bulk));
         }
     }
+
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }
 
@@ -330,6 +337,7 @@ pub(super) fn store(
     elements: impl IntoIterator<Item = Element>,
 ) -> CommandResult {
     context.view.delete(&context.key(name)?)?;
+
     update(context, name, kind, |context, collection| {
         for element in elements {
             context.check_deadline()?;
@@ -350,10 +358,12 @@ pub(super) fn random_ranks(
     } else {
         length.min(count.unsigned_abs())
     };
+
     if wanted > (REPLIES_BYTES_MAX / size_of::<Reply>()) as u64 {
         return Err(REPLY_TOO_LARGE);
     }
     context.charge(wanted as usize * size_of::<u64>())?;
+
     Ok(if count < 0 {
         (0..wanted).map(|_| rand::random_range(0..length)).collect()
     } else {
@@ -373,6 +383,7 @@ pub(super) struct RandomSample {
 impl RandomSample {
     pub(super) fn parse(arguments: &[Bytes], option: &str) -> Result<Self, CommandError> {
         let count = arguments.first().map(|count| parse_signed(count)).transpose()?;
+
         match arguments {
             [] | [_] => Ok(Self { count, columns: 1 }),
             [_, given] if keyword(given) == option => {
@@ -408,6 +419,7 @@ impl RandomSample {
                 replies.push(reply);
             }
         }
+
         Ok(self.reply(replies))
     }
 

@@ -50,9 +50,11 @@ pub(super) fn increment(
 ) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let delta = delta(sign, arguments)?;
+
     let key = context.key(name)?;
     let current = counter(context, &key)?;
     let sum = parse_integer(digits(&current))?.checked_add(delta).ok_or(OVERFLOW)?;
+
     // Unlike a vector, an owner needs no second allocation when the value is shared.
     let digits = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
     let bytes = Bytes::from_owner(digits);
@@ -67,6 +69,7 @@ pub(super) fn incrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes])
     let (number, delta) =
         Float::parse(digits(&current)).zip(Float::parse(delta)).ok_or(NOT_FLOAT)?;
     let sum = number.plus(delta).ok_or(NOT_FINITE)?;
+
     let stored = if is_json(&current) { json_number(&sum) } else { sum.clone() };
     context.view.put(&key, TransactionValue { bytes: stored.into(), ..current })?;
     Ok(Reply::bulk(sum))

@@ -131,6 +131,7 @@ pub(super) fn expire(
         ));
     }
     let expiration = Expiration::new(command, unit, parse_integer(time)?, context.now_ms())?;
+
     let key = context.key(name)?;
     let applies = match context.view.ttl_before_write(&key)? {
         None => false,
@@ -156,6 +157,7 @@ pub(super) fn ttl(
         return Ok(Reply::Integer(-2));
     };
     let Some(ttl) = content.ttl else { return Ok(Reply::Integer(-1)) };
+
     // Clamp to zero, because a node can only estimate PostgreSQL's clock, and a negative reply
     // means that the key is missing or never expires.
     let millis =
@@ -166,6 +168,7 @@ pub(super) fn ttl(
 pub(super) fn persist(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
+
     let expires = context.view.ttl_before_write(&key)?.flatten().is_some();
     if expires {
         context.view.set_ttl(&key, None)?;

@@ -43,6 +43,7 @@ impl HashReplyBuilder<'_, '_> {
         let Some(element) = element else {
             return context.charge(size_of::<Reply>()).map(|()| Reply::Null);
         };
+
         let bytes = element.bytes();
         if self.can_slice
             && let Cow::Borrowed(bytes) = bytes
@@ -50,6 +51,7 @@ impl HashReplyBuilder<'_, '_> {
             context.charge(size_of::<Reply>())?;
             return Ok(Reply::Bulk(element.buffer().slice_ref(bytes)));
         }
+
         context.charge(size_of::<Reply>() + bytes.len())?;
         Ok(Reply::bulk(bytes.into_owned()))
     }
@@ -120,6 +122,7 @@ fn read(
         let hash = Collection::open(context.view, key, CollectionKind::Hash)?;
         return paged(context, &hash);
     }
+
     let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
     let can_slice = cached.stored_bytes > INLINE_VALUE_BYTES_MAX;
     let result = document(&cached.hash, &mut HashReplyBuilder { context, can_slice });
@@ -156,6 +159,7 @@ fn update(
 ) -> CommandResult {
     let (key, node) = (context.key(name)?, context.node);
     context.view.caller().check_key(Permission::Write, &key)?;
+
     if is_paged(context, &key)? {
         return context.atomically(|context| {
             collections::update(context, name, CollectionKind::Hash, |context, hash| {
@@ -189,6 +193,7 @@ fn count_where<const N: usize>(
         }
         count += usize::from(edit(hash, item)?);
     }
+
     Ok(Reply::count(count))
 }
 
@@ -319,10 +324,12 @@ pub(super) fn hstrlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 pub(super) fn hincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, delta], _) = split(arguments)?;
     let delta = parse_integer(delta)?;
+
     update(context, name, arguments, |hash| {
         let number = hash.get(field)?.map_or(Some(0), |value| integer(&value));
         let number = number.ok_or(CommandError::text("ERR hash value is not an integer"))?;
         let sum = number.checked_add(delta).ok_or(OVERFLOW)?;
+
         hash.set_number(field, &sum.to_string())?;
         Ok(Reply::Integer(sum))
     })
@@ -337,6 +344,7 @@ pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]
         let number = hash.get(field)?.map_or(Some(Float::ZERO), |value| Float::parse(&value));
         let number = number.ok_or(CommandError::text("ERR hash value is not a float"))?;
         let sum = number.plus(delta).ok_or(NOT_FINITE)?;
+
         hash.set_number(field, &sum)?;
         Ok(Reply::bulk(sum))
     })
@@ -346,6 +354,7 @@ pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]
 pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, cursor], options) = split(arguments)?;
     scan::parse_cursor(cursor)?;
+
     read(
         context,
         name,
@@ -354,6 +363,7 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
             if options.type_name.is_some() {
                 return Err(SYNTAX);
             }
+
             let mut found = Vec::new();
             for [field, value] in hash.pairs() {
                 let deadline = builder.context.deadline;
@@ -361,6 +371,7 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
                     found.extend([builder.reply(Some(field))?, builder.reply(Some(value))?]);
                 }
             }
+
             Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(found)]))
         },
         |context, _| collections::scan(context, CollectionKind::Hash, arguments),
@@ -370,6 +381,7 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 pub(super) fn hrandfield(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
     let sample = collections::RandomSample::parse(options, "withvalues")?;
+
     read(
         context,
         name,

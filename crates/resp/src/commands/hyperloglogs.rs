@@ -22,10 +22,12 @@ pub(super) const fn steps(arguments: &[Bytes]) -> usize {
 pub(super) fn pfadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let (names @ [name], elements) = split(arguments)?;
     let mut counter = union(context, names)?;
+
     let mut is_changed = !context.view.contains(&context.key(name)?, Permission::Write)?;
     for element in elements {
         is_changed |= counter.add(element);
     }
+
     if is_changed {
         save(context, name, &counter)?;
     }

@@ -158,6 +158,7 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 fn memory_section() -> String {
     let [memory, peak] = proc_bytes("/proc/self/status", ["VmRSS:", "VmHWM:"]);
     let [system] = proc_bytes("/proc/meminfo", ["MemTotal:"]);
+
     let sizes = [
         ("used_memory", memory),
         ("used_memory_rss", memory),
@@ -196,14 +197,17 @@ pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
         return MEMORY.other(subcommand, arguments.len());
     };
+
     for option in options.chunks(2) {
         let ([option, samples], _) = split(option)?;
         if keyword(option) != "samples" || parse_integer(samples)? < 0 {
             return Err(SYNTAX);
         }
     }
+
     let key = context.key(name)?;
     let Some(content) = context.view.get(&key, Projection::Header)? else { return Ok(Reply::Null) };
+
     let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
     size += context.view.value_len(&key)?.unwrap_or(0);
     if let Some(kind) = CollectionKind::of(content.media_type.as_ref()) {

@@ -30,6 +30,7 @@ pub(super) fn del(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandR
             context.view.delete_if_hidden(&key)?;
         }
     }
+
     Ok(Reply::Integer(deleted))
 }
 
@@ -67,6 +68,7 @@ fn transfer(
     if from == to || (if_exists == IfExists::Keep && view.contains(to, Permission::Write)?) {
         return Ok(Some(false));
     }
+
     // The parts of a paged collection belong to exactly one key.
     let paged =
         Collection::paged_kind(&content).map(|kind| Collection::open(view, from.clone(), kind));
@@ -98,6 +100,7 @@ pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
 pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, database], _) = split(arguments)?;
     let database = DatabaseNumber::parse(database)?;
+
     context.keep_name(database, name)?;
     let (to, from) = (database.key(name)?, context.key(name)?);
     if from == to {
@@ -117,6 +120,7 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             _ => return Err(SYNTAX),
         }
     }
+
     context.keep_name(database, to)?;
     let (from, to) = (context.key(from)?, database.key(to)?);
     if from == to {
@@ -134,9 +138,11 @@ pub(super) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let ("encoding", [name]) = (keyword(subcommand).as_str(), arguments) else {
         return OBJECT.other(subcommand, arguments.len());
     };
+
     let Some(value) = context.view.get(&context.key(name)?, Projection::Full)? else {
         return Ok(Reply::Null);
     };
+
     Ok(Reply::bulk(match type_name(&value) {
         "string" => "raw",
         "list" => "quicklist",

@@ -77,6 +77,7 @@ pub(super) fn push(
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name], payloads) = split(arguments)?;
+
     update(context, name, List, |context, list| {
         if list.exists() || !must_exist {
             payloads.iter().try_for_each(|payload| push_to(context, list, end, payload.clone()))?;
@@ -95,6 +96,7 @@ pub(super) fn pop(
         [name, count] => (name, Some(parse_count(count)?)),
         _ => return Err(CommandError::arity(if end == ListEnd::Left { "lpop" } else { "rpop" })),
     };
+
     update(context, name, List, |context, list| match count {
         None => Ok(pop_from(context, list, end, 1, ReplyLimit::NONE)?.pop().unwrap_or(Reply::Null)),
         Some(_) if !list.exists() => Ok(Reply::NullArray),
@@ -118,6 +120,7 @@ fn pop_first(
             return Ok(Some((Reply::Bulk(name.clone()), popped)));
         }
     }
+
     Ok(None)
 }
 
@@ -201,6 +204,7 @@ pub(super) fn lrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 pub(super) fn lset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, index, payload], _) = split(arguments)?;
+
     update(context, name, List, |context, list| {
         list.exists().then_some(()).ok_or(NO_KEY)?;
         let rank =
@@ -217,6 +221,7 @@ pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
         "after" => 1,
         _ => return Err(SYNTAX),
     };
+
     update(context, name, List, |context, list| {
         let mut found = None;
         list.find(context.view, (0..list.len(), false), pivot, |rank| {
@@ -232,8 +237,10 @@ pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, count, payload], _) = split(arguments)?;
     let count = parse_integer(count)?;
+
     update(context, name, List, |context, list| {
         let CommandContext { view, state, node, .. } = context;
+
         // Adjacent matches are removed together.
         let (mut runs, mut found) = (Vec::<Range<u64>>::new(), 0);
         list.find(view, (0..list.len(), count < 0), payload, |rank| {
@@ -306,9 +313,11 @@ pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         if matches < first_match.unsigned_abs() {
             return Ok(true);
         }
+
         state.meter.add(&node.reply_budget, size_of::<Reply>())?;
         ranks.push(Reply::from(rank));
         Ok::<_, CommandError>(ranks.len() as u64 != count.unwrap_or(1))
     })?;
+
     Ok(if count.is_some() { Reply::Array(ranks) } else { ranks.pop().unwrap_or(Reply::Null) })
 }

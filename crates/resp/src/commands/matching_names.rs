@@ -53,6 +53,7 @@ impl<'a> MatchingNames<'a> {
         let mut waiting = std::mem::take(&mut self.waiting);
         // The keys that this transaction has written are listed after the others.
         waiting.sort_unstable();
+
         let mut keys = waiting.iter();
         let mut bytes = 0;
         while keys.len() > 0 {
@@ -68,6 +69,7 @@ impl<'a> MatchingNames<'a> {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -86,6 +88,7 @@ impl<'a> MatchingNames<'a> {
             self.name_bytes += name.as_ref().len();
             self.names.push(Reply::bulk(name));
         }
+
         if self.name_bytes > KEYS_BYTES_MAX {
             return Err(CommandError::Limit(
                 "too many keys match; use SCAN for more than 16 MiB of names",

@@ -30,6 +30,7 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
         }
         _ => return Err(SYNTAX),
     }
+
     let others = context.view.broadcast(|| message(peer_message::LIST_CLIENTS, &filter))?;
     let mut lines = context.node.list_clients(&filter);
     lines.extend(others.iter().map(|lines| String::from_utf8_lossy(lines)));
@@ -85,6 +86,7 @@ pub(super) fn unblock(
             return Err(CommandError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
         }
     };
+
     let filter = ClientFilter { ids: Some([parse_integer(id)?].into()), ..ClientFilter::default() };
     interrupt(context, &filter, interruption).map(Reply::count)
 }
@@ -99,6 +101,7 @@ fn interrupt(
     let others = context.view.broadcast(request)?;
     let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
     let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
+
     if interruption == Interruption::Kill {
         tracing::info!(
             by = context.view.caller().name(),

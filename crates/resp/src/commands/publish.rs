@@ -29,8 +29,10 @@ pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     if !context.node.service.has_change_feed() {
         context.node.service.check_change_feed()?;
     }
+
     let channel = parse_channel(name)?;
     context.view.publish(&channel, message.clone())?;
+
     let CommandContext { node, state, deadline, .. } = context;
     Ok(Reply::count(node.channels.count_receivers(name, &channel, &mut state.counted, deadline)?))
 }

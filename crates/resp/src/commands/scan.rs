@@ -40,6 +40,7 @@ pub(super) struct ScanOptions<'a> {
 impl<'a> ScanOptions<'a> {
     pub(super) fn parse(arguments: &'a [Bytes]) -> Result<Self, CommandError> {
         let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None };
+
         for pair in arguments.chunks(2) {
             let ([option, value], _) = split(pair)?;
             match keyword(option).as_str() {
@@ -52,6 +53,7 @@ impl<'a> ScanOptions<'a> {
                 _ => return Err(SYNTAX),
             }
         }
+
         Ok(options)
     }
 }
@@ -70,6 +72,7 @@ fn visit_page(
 ) -> Result<bool, CommandError> {
     let Some(query) = listing.query(limit, projection) else { return Ok(false) };
     context.check_deadline()?;
+
     let mut result = Ok(());
     let next = context.view.list(&query, |key, content| {
         if result.is_ok() && listing.includes(key) {
@@ -121,9 +124,11 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([pattern], _) = split(arguments)?;
     let pattern = Glob::new(pattern)?;
+
     let database = context.client.database;
     let caller = context.view.caller();
     let mut listing = KeyListing::new(caller, Permission::Read, database, &pattern.prefix(), None)?;
+
     let mut matches = MatchingNames::new(pattern, context);
     while visit_page(context, &mut listing, KEYS_ONLY, |key, _| matches.add(key))? {
         matches.add_long_names(context, usize::MAX)?;
@@ -137,12 +142,14 @@ pub(super) fn count(
     database: DatabaseNumber,
 ) -> Result<KeyCount, CommandError> {
     let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
+
     let mut count = KeyCount::default();
     while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
         count.keys += 1;
         count.expiring += usize::from(content.ttl.is_some());
         Ok(())
     })? {}
+
     Ok(count)
 }
 
@@ -167,9 +174,11 @@ pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
     let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
     let mut keys = Vec::new();
     while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
+
     let Some(key) = keys.get(rand::random_range(0..keys.len().max(1))) else {
         return Ok(Reply::Null);
     };
+
     let original = context.view.original_names(std::slice::from_ref(key))?.pop().flatten();
     Ok(original.map_or_else(|| Reply::bulk(database.name(key)), Reply::Bulk))
 }
@@ -189,6 +198,7 @@ pub(crate) fn flushed_databases(
     if settings.protects_db0 && (is_all || selected.number() == 0) {
         return Err(DB0_PROTECTED);
     }
+
     Ok(DatabaseNumber::all().filter(|database| is_all || *database == selected).collect())
 }
 
@@ -213,6 +223,7 @@ pub(super) fn flush(
             }
         }
     }
+
     if let Some(audit) = audit {
         context.state.has_flushed = true;
         context.view.audit_on_commit(audit);

@@ -45,6 +45,7 @@ pub(super) fn check_server_permission(
     {
         return Ok(());
     }
+
     Err(format!(
         "NOPERM {command} requires a token with the admin permission, or with the write \
          permission for all keys",
@@ -61,6 +62,7 @@ fn compile(
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok(script);
     }
+
     context.view.require_thread()?;
     let script = lua::compile(source)?;
     context.node.scripts.lock().insert_evaluated(&script);
@@ -84,6 +86,7 @@ fn find(context: &mut CommandContext<'_>, sha: &[u8]) -> Result<Arc<CompiledScri
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok(script);
     }
+
     context.check_deadline()?;
     let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
     let missing = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
@@ -99,12 +102,14 @@ fn run(
     arguments: &[Bytes],
 ) -> CommandResult {
     check_permission(context)?;
+
     let ([script, count], rest) = split(arguments)?;
     let count = usize::try_from(parse_integer(count)?)
         .map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
     let (keys, values) = rest
         .split_at_checked(count)
         .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
+
     let script = lookup(context, script)?;
     let access = if script.is_read_only { ScriptAccess::Read } else { access };
     let (is_on_thread, runs_on_thread) = (context.view.is_on_thread(), &script.runs_on_thread);
@@ -113,6 +118,7 @@ fn run(
     {
         context.view.require_thread()?;
     }
+
     let invocation =
         lua::ScriptInvocation { sha: &script.sha, bytecode: &script.bytecode, keys, values };
     context.state.uses_node = false;

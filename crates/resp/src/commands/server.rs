@@ -90,6 +90,7 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         ("notify-keyspace-events", events),
         ("proto-max-bulk-len", context.node.service.limits().value_bytes_max.to_string()),
     ];
+
     let found = settings
         .into_iter()
         .filter(|(name, _)| patterns.iter().any(|pattern| pattern.matches(name.as_bytes())));
@@ -109,10 +110,12 @@ fn set_config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandR
         )
         .into());
     }
+
     let flags = EventFlags::parse(value).ok_or(CommandError::text(
         "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - Invalid \
          event class character. Use 'Ag$lshzxeKEtmdn'.",
     ))?;
+
     context.node.service.check_change_feed()?;
     let setting = &context.node.channels.event_flags;
     match check_server_permission(context, "CONFIG SET") {
@@ -120,6 +123,7 @@ fn set_config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandR
         Err(_) if *setting.lock() == flags => return Ok(Reply::OK),
         permission => permission?,
     }
+
     context.view.broadcast(|| {
         peer_message::encode(peer_message::EVENT_FLAGS, flags.to_string().as_bytes())
     })?;
@@ -139,6 +143,7 @@ pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     if !matches!(parse_integer(local)?, 0 | 1) {
         return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
     }
+
     parse_count(rest.first().ok_or(SYNTAX)?)?;
     Ok(Reply::Array(vec![Reply::Integer(1), wait(context, rest)?]))
 }
@@ -192,6 +197,7 @@ pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// subcommands are empty.
 fn command_info(spec: &CommandSpec) -> Reply {
     use KeyPositions::{Counted, CountedFirst, FirstAndCounted, GroupStreams, Streams};
+
     let has_movable_keys =
         matches!(spec.keys, Counted | CountedFirst | Streams | GroupStreams | FirstAndCounted);
     let is_noscript =
@@ -213,6 +219,7 @@ fn command_info(spec: &CommandSpec) -> Reply {
         KeyPositions::All => [1, -1, 1],
         KeyPositions::Pairs => [1, -1, 2],
     };
+
     let flags = flags.into_iter().filter(|(_, is_set)| *is_set);
     let flags = Reply::Set(flags.map(|(flag, _)| Reply::status(flag)).collect());
     let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];

@@ -45,6 +45,7 @@ fn open_all(
 
 pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], members) = split(arguments)?;
+
     update(context, name, Set, |context, set| {
         let mut added = 0_u64;
         for (index, member) in members.iter().enumerate() {
@@ -73,6 +74,7 @@ pub(super) fn smismember(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
 
 pub(super) fn smove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to, member], _) = split(arguments)?;
+
     let is_member = update(context, from, Set, |context, set| {
         if !set.exists() {
             return Ok(false);
@@ -84,6 +86,7 @@ pub(super) fn smove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
             Ok(set.remove_member(context.view, member)?)
         }
     })?;
+
     if is_member {
         update(context, to, Set, |context, set| Ok(set.add_member(context.view, member.clone())?))?;
     }
@@ -96,12 +99,14 @@ pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         [name, count] => (name, Some(parse_count(count)?)),
         _ => return Err(SYNTAX),
     };
+
     let mut popped = update(context, name, Set, |context, set| {
         let (mut popped, count) = (Vec::new(), count.unwrap_or(1));
         if count >= set.len() {
             popped = payloads(context, set, (0..set.len(), false))?;
             set.remove(context.view, 0..set.len())?;
         }
+
         while (popped.len() as u64) < count && !set.is_empty() {
             let rank = rand::random_range(0..set.len());
             popped.push(member_at(context, set, rank)?);
@@ -109,6 +114,7 @@ pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         }
         Ok(popped)
     })?;
+
     Ok(if count.is_some() { Reply::Set(popped) } else { popped.pop().unwrap_or(Reply::Null) })
 }
 
@@ -123,6 +129,7 @@ pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes])
         [name, count] => (name, Some(parse_signed(count)?)),
         _ => return Err(SYNTAX),
     };
+
     let set = open(context, name, Set)?;
     let mut members = match count.unwrap_or(1) {
         count if count >= set.len().cast_signed() => {
@@ -133,6 +140,7 @@ pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes])
             ranks.map(|rank| member_at(context, &set, rank)).collect::<Result<_, _>>()?
         }
     };
+
     Ok(if count.is_some() { Reply::Array(members) } else { members.pop().unwrap_or(Reply::Null) })
 }
 
@@ -152,6 +160,7 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
             Ok(true)
         })?);
     }
+
     Ok(Reply::Set(members))
 }
 
@@ -179,6 +188,7 @@ pub(super) fn sintercard(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     let (names, options) = rest
         .split_at_checked(count as usize)
         .ok_or(CommandError::text("ERR Number of keys can't be greater than number of args"))?;
+
     let mut limit = 0;
     for option in options.chunks(2) {
         limit = match option {
@@ -188,6 +198,7 @@ pub(super) fn sintercard(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
             _ => return Err(SYNTAX),
         };
     }
+
     intersect(context, names, Some(limit))
 }
 
@@ -228,14 +239,17 @@ fn filter(
                 return Ok(true);
             }
         }
+
         count += 1;
         if let Some(limit) = count_up_to {
             return Ok(count != limit);
         }
+
         let member = Reply::Bulk(detached(element.payload));
         state.meter.add(&node.reply_budget, member.memory_bytes())?;
         members.push(member);
         Ok::<_, CommandError>(true)
     })?;
+
     Ok(if count_up_to.is_some() { count.into() } else { Reply::Set(members) })
 }

@@ -19,6 +19,7 @@ pub(super) const SLOWLOG: Subcommands =
 pub(super) fn slowlog(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let log = context.node.service.slow_log(context.view.caller())?;
+
     match (keyword(subcommand).as_str(), arguments) {
         ("get", [] | [_]) => {
             let count = arguments.first().map_or(Some(10), |count| integer(count));
@@ -44,6 +45,7 @@ fn entry_reply(SlowLogEntry { id, time, duration_micros, request, .. }: SlowLogE
         request.protocol, request.token, request.commands
     );
     let words = [Some(request.operation.to_owned()), request.key, Some(details)];
+
     Reply::Array(vec![
         id.into(),
         Reply::Integer(time.whole_seconds()),

@@ -65,16 +65,19 @@ pub(super) fn combine(
         return Err(format!("ERR at least 1 input key is needed for '{name}' command").into());
     };
     let (names, options) = rest.split_at_checked(count.unsigned_abs() as usize).ok_or(SYNTAX)?;
+
     let operands =
         names.iter().map(|name| Operand::open(context, name)).collect::<Result<_, _>>()?;
     let mut combination =
         Combination { operator, output, operands, aggregate: sum, with_scores: false, limit: 0 };
     combination.parse_options(options)?;
+
     let (count, scores) = combination.compute(context)?;
     let mut sorted =
         Vec::from_iter(scores.into_iter().map(|(member, score)| (score_key(score), member)));
     sorted.sort_unstable();
     let sorted = sorted.into_iter().map(|(key, member)| Element::new(key, member));
+
     Ok(match destination {
         [name] => store(context, (name, SortedSet), sorted)?,
         _ if output == SetOutput::Card => count.into(),
@@ -90,6 +93,7 @@ impl Operand {
             Err(ViewError::WrongType) => (open(context, name, Set)?, false),
             set => (set?, true),
         };
+
         // An inline set keeps the position of each member.
         context.charge(size_of::<Self>() + set.len().min(128) as usize * size_of::<usize>())?;
         Ok(Self { set, has_scores, weight: 1.0 })
@@ -103,6 +107,7 @@ impl Operand {
 impl Combination {
     fn parse_options(&mut self, mut options: &[Bytes]) -> Result<(), CommandError> {
         let is_weighted = self.operator != SetOperator::Diff && self.output != SetOutput::Card;
+
         while let Some((option, rest)) = options.split_first() {
             options = match (keyword(option).as_str(), rest) {
                 ("weights", _) if is_weighted => {
@@ -134,6 +139,7 @@ impl Combination {
                 _ => return Err(SYNTAX),
             };
         }
+
         Ok(())
     }
 
@@ -146,6 +152,7 @@ impl Combination {
         if self.operator != SetOperator::Diff {
             self.operands.sort_by_key(|operand| operand.set.len());
         }
+
         let source_count =
             if self.operator == SetOperator::Union { self.operands.len() } else { 1 };
         let (sources, filters) = self.operands.split_at(source_count);
@@ -174,6 +181,7 @@ impl Combination {
                 Ok::<_, CommandError>(count != self.limit)
             })?;
         }
+
         Ok((count, scores))
     }
 }

@@ -57,6 +57,7 @@ impl<'a> RangeBound<'a> {
         }
         let number = argument.strip_prefix(b"(");
         let is_inclusive = number.is_none();
+
         // Redis is less strict with these numbers than with scores.
         let score = match std::str::from_utf8(number.unwrap_or(argument)) {
             Ok("") => Some(0.0),
@@ -194,6 +195,7 @@ pub(super) fn zcount(
 ) -> CommandResult {
     let ([name, min, max], _) = split(arguments)?;
     let bounds = SortedRange::parse(by, min, max)?;
+
     let set = open(context, name, SortedSet)?;
     let range = bounds.ranks(context, &set, false)?;
     Ok((range.end - range.start).into())
@@ -206,6 +208,7 @@ pub(super) fn zremrange(
 ) -> CommandResult {
     let ([name, min, max], _) = split(arguments)?;
     let bounds = SortedRange::parse(by, min, max)?;
+
     update(context, name, SortedSet, |context, set| {
         let range = bounds.ranks(context, set, false)?;
         let removed = remove_range(context, set, range.clone(), true)?;

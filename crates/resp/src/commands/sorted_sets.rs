@@ -44,6 +44,7 @@ impl AddOptions {
             } = true;
             arguments = rest;
         }
+
         let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(SYNTAX) };
         let problem = if self.nx && self.xx {
             "ERR XX and NX options at the same time are not compatible"
@@ -60,10 +61,12 @@ impl AddOptions {
     /// Returns a member's new score, or `None` if the options leave it unchanged.
     fn new_score(&self, current: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(current) = current else { return Ok((!self.xx).then_some(score)) };
+
         let score = if self.incr { current + score } else { score };
         if score.is_nan() && !self.nx {
             return Err(CommandError::text("ERR resulting score is not a number (NaN)"));
         }
+
         let is_skipped = self.nx || (self.gt && score <= current) || (self.lt && score >= current);
         Ok((!is_skipped).then_some(score))
     }
@@ -89,6 +92,7 @@ pub(super) fn zadd(
     let scores: Option<Vec<_>> =
         pairs.iter().map(|[score, member]| Some((parse_score(score)?, member))).collect();
     let scores = scores.ok_or(NOT_FLOAT)?;
+
     update(context, name, SortedSet, |context, set| {
         let (mut counted, mut result) = (0_u64, None);
         for (index, &(score, member)) in scores.iter().enumerate() {
@@ -96,6 +100,7 @@ pub(super) fn zadd(
                 (member, MemberUse::MoveTo(score_key(*score)))
             })?;
             context.check_deadline()?;
+
             let previous = set.sort_key_of(context.view, member)?;
             result = options.new_score(previous.map(score_of), score)?;
             if let Some(sort_key) = result.map(score_key).filter(|key| Some(*key) != previous) {
@@ -139,10 +144,12 @@ pub(super) fn zrank(
         [_] => return Err(SYNTAX),
         _ => return Err(CommandError::arity(if reverse { "zrevrank" } else { "zrank" })),
     };
+
     let set = open(context, name, SortedSet)?;
     let Some(sort_key) = set.sort_key_of(context.view, member)? else {
         return Ok(if with_score { Reply::NullArray } else { Reply::Null });
     };
+
     let rank = set.rank_of_member(context.view, sort_key, member)?;
     let rank = Reply::from(if reverse { set.len().saturating_sub(rank + 1) } else { rank });
     Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score_of(sort_key))]) } else { rank })
@@ -185,6 +192,7 @@ pub(super) fn bzpop(
 ) -> CommandResult {
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
+
     for name in names {
         let mut popped = pop_members(context, name, highest, 1, ReplyLimit::NONE)?;
         if !popped.is_empty() {
@@ -192,6 +200,7 @@ pub(super) fn bzpop(
             return Ok(Reply::Array(popped));
         }
     }
+
     Ok(Reply::NullArray)
 }
 
@@ -215,6 +224,7 @@ pub(super) fn multi_pop(
             return Ok(Reply::Array(vec![Reply::Bulk(name.clone()), Reply::Array(pairs)]));
         }
     }
+
     Ok(Reply::NullArray)
 }
 

@@ -181,6 +181,7 @@ pub(super) fn xadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     if let NewId::Exact(0) = id {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
+
     update(context, name, Stream, |context, stream| {
         if options.must_exist && !stream.exists() {
             return Ok(Reply::Null);
@@ -213,11 +214,13 @@ pub(super) fn xtrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn xdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], ids) = split(arguments)?;
+
     update(context, name, Stream, |context, stream| {
         let (before, ids) = (stream.len(), if stream.exists() { ids } else { &[] });
         for id in ids {
             context.check_deadline()?;
             let id = parse_id(id)?;
+
             let range = stream.rank_of(context.view, id)?..stream.rank_after(context.view, id)?;
             if !range.is_empty() && id > stream.counters().max_deleted_id {
                 stream.set_counters(StreamCounters { max_deleted_id: id, ..stream.counters() });
@@ -290,10 +293,12 @@ pub(super) fn xrange(
             _ => return Err(SYNTAX),
         };
     }
+
     let stream = open(context, name, Stream)?;
     if count == 0 && stream.exists() {
         return Ok(Reply::NullArray);
     }
+
     let range = stream.rank_of(context.view, start)?..stream.rank_after(context.view, end)?;
     entries(context, &stream, (take(range, count, reverse), reverse)).map(Reply::Array)
 }
@@ -378,5 +383,6 @@ pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
             }
         }
     }
+
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) })
 }

@@ -72,6 +72,7 @@ impl<'a> SetOptions<'a> {
             }
             options.expiry = expiry;
         }
+
         Ok(options)
     }
 }
@@ -79,6 +80,7 @@ impl<'a> SetOptions<'a> {
 pub(super) fn set_needs(arguments: &[Bytes]) -> ReadRequirement {
     let has =
         |name: &[u8]| arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(name));
+
     if has(b"get") {
         ReadRequirement::Bytes
     } else if has(b"nx") || has(b"xx") || has(b"keepttl") {
@@ -93,6 +95,7 @@ pub(super) fn set_puts(arguments: &[Bytes], now_ms: i64, put: &mut PutSink<'_>) 
     if options.is_empty() {
         return put(name, value, None);
     }
+
     match SetOptions::parse("set", options).ok()? {
         SetOptions {
             must_exist: None,
@@ -148,6 +151,7 @@ fn store(
         }
         _ => None,
     };
+
     let key = context.key(name)?;
     let previous =
         options.returns_previous.then(|| value(context, &key).map(Reply::from)).transpose()?;
@@ -156,6 +160,7 @@ fn store(
     {
         return Ok(previous.unwrap_or(Reply::Null));
     }
+
     let ttl = match expiration {
         Some(expiration) => expiration.ttl(context)?,
         None if options.expiry == ExpiryOption::Keep => {
@@ -163,6 +168,7 @@ fn store(
         }
         None => None,
     };
+
     if expiration.is_some() && ttl.is_none() {
         context.view.delete(&key)?;
     } else {
@@ -230,6 +236,7 @@ pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     context.charge(names.len() * size_of::<Reply>())?;
+
     let mut replies = Vec::with_capacity(names.len());
     for name in names {
         replies.push(match value(context, &context.key(name)?) {
@@ -238,6 +245,7 @@ pub(super) fn mget(context: &mut CommandContext<'_>, names: &[Bytes]) -> Command
             bytes => bytes?.into(),
         });
     }
+
     Ok(Reply::Array(replies))
 }
 
@@ -286,8 +294,10 @@ pub(super) fn setrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let ([name, offset, bytes], _) = split(arguments)?;
     let offset = usize::try_from(parse_integer(offset)?)
         .map_err(|_| CommandError::text("ERR offset is out of range"))?;
+
     let key = context.key(name)?;
     let previous = read_string(context, &key)?.unwrap_or_default();
+
     if bytes.is_empty() {
         Ok(Reply::count(previous.bytes.len()))
     } else {

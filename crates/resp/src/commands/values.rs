@@ -36,6 +36,7 @@ pub(super) fn read_text(
     key: &Key,
 ) -> Result<Option<TransactionValue>, CommandError> {
     let Some(content) = context.view.get(key, Projection::Full)? else { return Ok(None) };
+
     match CollectionKind::of(content.media_type.as_ref()) {
         None => Ok(Some(content)),
         Some(kind @ CollectionKind::Hash) => {

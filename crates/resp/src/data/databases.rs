@@ -21,6 +21,7 @@ fn warn_if_in_other_database(name: &[u8]) {
     if WARNED.is_completed() {
         return;
     }
+
     let beginning = String::from_utf8_lossy(name.get(.."db15:".len()).unwrap_or(name));
     if let (database @ 1.., _) = redis_names::split_database(&beginning) {
         WARNED.call_once(|| {
@@ -75,6 +76,7 @@ impl DatabaseNumber {
         {
             return Ok(key);
         }
+
         Key::new(&self.key_text(name)?).map_err(|error| format!("ERR {error}").into())
     }
 
@@ -85,6 +87,7 @@ impl DatabaseNumber {
         if let (0, [b'd', b'b', b'1'..=b'9', ..]) = (self.0, name) {
             warn_if_in_other_database(name);
         }
+
         if name.len() <= SHORT_NAME_BYTES_MAX {
             return None;
         }

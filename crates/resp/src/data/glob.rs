@@ -31,6 +31,7 @@ impl<'a> Glob<'a> {
                 }
             }
         }
+
         literal.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned()
     }
 

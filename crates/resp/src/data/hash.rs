@@ -151,6 +151,7 @@ impl RedisHash {
             json.push(b':');
             json.extend_from_slice(value);
         }
+
         json.push(b'}');
         json.into()
     }
@@ -166,6 +167,7 @@ impl RedisHash {
 
     fn set_json(&mut self, field: &[u8], json: String) -> bool {
         let name = escape::to_text(field);
+
         // Each replacement copies the text, so a series of them uses the index.
         if !self.is_changed
             && let Some(plain) = &mut self.plain
@@ -174,6 +176,7 @@ impl RedisHash {
             (self.is_changed, self.added_bytes) = (true, plain.json.len());
             return false;
         }
+
         self.build_index();
         let name = Bytes::from(name.into_owned());
         // A field that was deleted and is set again moves to the end, as in Redis.
@@ -181,6 +184,7 @@ impl RedisHash {
             self.fields.shift_remove(&name);
             self.deleted -= 1;
         }
+
         self.is_changed = true;
         self.added_bytes += name.len() + json.len();
         self.fields.insert(name, json.into()).is_none()
@@ -204,6 +208,7 @@ impl<'a> HashElement<'a> {
                 None => return Cow::Borrowed(json),
             },
         };
+
         match text {
             Cow::Borrowed(text) if !escape::has_escapes(text) => Cow::Borrowed(text.as_bytes()),
             text => Cow::Owned(escape::to_bytes(&text)),
@@ -250,6 +255,7 @@ impl<'de> Visitor<'de> for HashParser<'_> {
                 Cow::Owned(name) => name.into(),
             };
             fields.insert(name, self.document.slice_ref(value.get().as_bytes()));
+
             if fields.len().is_multiple_of(RESERVE_EVERY_FIELDS)
                 && let Err(error) = (self.reserve)(fields.len() * FIELD_BYTES)
             {
@@ -257,6 +263,7 @@ impl<'de> Visitor<'de> for HashParser<'_> {
                 return Err(de::Error::custom("not enough memory for more fields"));
             }
         }
+
         Ok(fields)
     }
 }

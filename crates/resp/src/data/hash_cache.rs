@@ -95,12 +95,14 @@ impl HashCache {
             self.put_back(key, open);
             return written.and(result);
         }
+
         // The view may reject the new value, and the changed hash is then dropped from the cache.
         // Write the changes of earlier commands first, so that they are not lost with it.
         if let Err(error) = open.write(view, &key) {
             self.put_back(key, open);
             return Err(error);
         }
+
         let result = command(&mut open.hash)?;
         open.write(view, &key).map(|()| result)
     }
@@ -161,6 +163,7 @@ impl OpenHash {
         if !self.hash.is_changed {
             return Ok(());
         }
+
         self.stored_bytes = if self.hash.len() == 0 {
             view.delete(key).map(|()| 0)?
         } else {
@@ -194,15 +197,18 @@ impl OpenHash {
         {
             return Ok(None);
         }
+
         let ttl = view.ttl_before_write(key)?.flatten();
         let result = view.atomically(|view| {
             let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
             for [field, value] in self.hash.pairs() {
                 paged.append_field(view, &field.bytes(), &value.bytes())?;
             }
+
             let result = edit(&mut paged, view)?;
             Ok(paged.save(view).map(|()| Some(result))?)
         });
+
         match result {
             // The JSON object may still fit into the transaction.
             Err(CommandError::Rejected(error)) if needs_too_much(&error) => Ok(None),

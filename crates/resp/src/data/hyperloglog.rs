@@ -112,6 +112,7 @@ impl HyperLogLog {
                 _ => return None,
             }
         }
+
         (out.len() <= SPARSE_BYTES_MAX).then_some(out)
     }
 }

@@ -76,6 +76,7 @@ impl KeyListing {
                 after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
             })
         });
+
         prefixes.reverse();
         Ok(Self { database, prefixes, after, includes_bare_prefix: false })
     }
@@ -102,6 +103,7 @@ impl KeyListing {
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with_prefix(&prefix));
             return Ok(());
         };
+
         let owner = DatabaseNumber::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after =
@@ -113,6 +115,7 @@ impl KeyListing {
                 "the listing made no progress and was stopped; please report this bug",
             ));
         }
+
         self.after = Some(after);
         Ok(())
     }

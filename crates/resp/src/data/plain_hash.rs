@@ -50,6 +50,7 @@ impl PlainHash {
         if self.json.len() + value.len() > PLAIN_HASH_BYTES_MAX || value.contains(&b'\\') {
             return None;
         }
+
         self.json = [self.json.get(..old.start)?, value, self.json.get(old.end..)?].concat().into();
         for offset in self.fields.iter_mut().flatten().filter(|at| usize::from(**at) > old.start) {
             *offset = (usize::from(*offset) + value.len() - old.len()) as u16;

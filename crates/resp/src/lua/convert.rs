@@ -104,6 +104,7 @@ impl<'a> LuaValueExporter<'a> {
     pub(super) fn reply(&mut self, value: &Value, depth: usize) -> CommandResult {
         self.quota.check_time().map_err(|_| TIMED_OUT)?;
         self.charge(size_of::<Reply>())?;
+
         Ok(match value {
             Value::Boolean(true) => Reply::Integer(1),
             Value::Integer(number) => Reply::Integer(*number),
@@ -132,9 +133,11 @@ impl<'a> LuaValueExporter<'a> {
             }
             return Ok(Some(Reply::Error(self.copy(line)?)));
         }
+
         if let Value::String(text) = field(table, "ok")? {
             return Ok(Some(Reply::Status(self.copy(until_nul(&text.as_bytes()))?)));
         }
+
         let double = field(table, "double")?;
         let big_number = field(table, "big_number")?;
         Ok(match (double, big_number, field(table, "verbatim_string")?) {
@@ -170,10 +173,12 @@ impl<'a> LuaValueExporter<'a> {
             (_, Value::Table(set)) => (set, AggregateKind::Set),
             _ => (table.clone(), AggregateKind::Array),
         };
+
         for value in kind.values(&source) {
             elements.push(self.reply(&value?, depth)?);
         }
         elements.shrink_to_fit();
+
         Ok(match kind {
             AggregateKind::Map => Reply::Map(elements),
             AggregateKind::Set => Reply::Set(elements),

@@ -143,6 +143,7 @@ impl Interpreter {
         self.quota.set(quota);
         let mut fatal = None;
         let result = self.call(invocation, host, &mut fatal);
+
         match (fatal, result) {
             (Some(error), _) => Err(ScriptInterruption::Failed(error)),
             (None, Ok(answer)) => answer.map_err(ScriptInterruption::Failed),
@@ -164,6 +165,7 @@ impl Interpreter {
         if let Some(function) = functions.get(invocation.sha) {
             return Ok(function.clone());
         }
+
         let chunk = self.lua.load(invocation.bytecode).set_mode(ChunkMode::Binary);
         let environment = self.environment.clone();
         let function =
@@ -214,6 +216,7 @@ impl Interpreter {
         };
         let (has_succeeded, result, line): (Option<bool>, Value, Option<i64>) =
             COMMAND.set(&mut command, || quota.enforce(lua, || self.runner.call(inputs)))?;
+
         match (has_succeeded, &result) {
             (Some(true), _) => Ok(LuaValueExporter::new(quota, budget).reply(&result, 0)),
             (Some(false), Value::String(text)) => {

@@ -121,6 +121,7 @@ impl JsonLexer<'_> {
             JsonToken::End => "T_END",
             JsonToken::Invalid(reason) => reason,
         };
+
         let at = self.start + 1;
         LuaCodecError::Invalid(format!("Expected {expected} but found {found} at character {at}"))
     }
@@ -134,6 +135,7 @@ impl JsonLexer<'_> {
         let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
         self.end += self.rest().iter().take_while(is_space).count();
         self.start = self.end;
+
         let (length, token) = match self.rest() {
             [] | [0, ..] => (0, JsonToken::End),
             [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => {
@@ -152,10 +154,12 @@ impl JsonLexer<'_> {
     fn string(&mut self) -> mlua::Result<JsonToken> {
         let mut text = Vec::new();
         self.end += 1;
+
         let reason = loop {
             let plain = memchr::memchr3(b'"', b'\\', 0, self.rest()).unwrap_or(self.rest().len());
             text.extend_from_slice(self.rest().get(..plain).unwrap_or_default());
             self.end += plain;
+
             let (length, character) = match self.rest() {
                 [b'"', ..] => {
                     self.end += 1;
@@ -179,6 +183,7 @@ impl JsonLexer<'_> {
             text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             self.end += length;
         };
+
         self.start = self.end;
         Ok(JsonToken::Invalid(reason))
     }
@@ -193,6 +198,7 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
         .count();
     let bytes = json.get(..length).filter(|text| !text.starts_with(b"."));
     let text = bytes.and_then(|text| std::str::from_utf8(text).ok());
+
     match (text.and_then(|text| text.parse().ok()), json) {
         (Some(number), _) => (length, JsonToken::Scalar(Value::Number(number))),
         (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, JsonToken::Invalid("invalid number")),

@@ -79,6 +79,7 @@ impl LuaJsonEncoder<'_> {
                 return Err(unsupported(other.type_name(), "table key must be a number or string"));
             }
         }
+
         self.json.push(b':');
         Ok(Some(value))
     }
@@ -109,6 +110,7 @@ impl LuaJsonEncoder<'_> {
     #[inline(never)]
     fn scalar(&mut self, value: &Value) -> Result<(), LuaCodecError> {
         self.check_quota()?;
+
         let text = match value {
             Value::Nil | Value::LightUserData(_) => "null".into(),
             Value::Boolean(is_true) => is_true.to_string(),
@@ -120,6 +122,7 @@ impl LuaJsonEncoder<'_> {
             Value::String(text) => return self.string(&text.as_bytes()),
             other => return Err(unsupported(other.type_name(), "type not supported")),
         };
+
         self.json.extend_from_slice(text.as_bytes());
         Ok(())
     }
@@ -127,6 +130,7 @@ impl LuaJsonEncoder<'_> {
     /// Writes a JSON string. As in Redis, bytes that are not valid UTF-8 are left unchanged.
     fn string(&mut self, text: &[u8]) -> Result<(), LuaCodecError> {
         self.json.push(b'"');
+
         for chunk in text.chunks(CHUNK_BYTES) {
             self.check_quota()?;
             for byte in chunk {
@@ -142,6 +146,7 @@ impl LuaJsonEncoder<'_> {
                 }
             }
         }
+
         self.json.push(b'"');
         Ok(())
     }

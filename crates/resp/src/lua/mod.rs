@@ -87,6 +87,7 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
         let engine = display_bytes(engine);
         return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
     }
+
     let mut is_read_only = false;
     for option in words {
         let flags = option
@@ -105,6 +106,7 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
             }
         }
     }
+
     Ok(is_read_only)
 }
 
@@ -166,6 +168,7 @@ pub(crate) fn run(
             }
         }
     }
+
     Err(CommandError::Limit(
         "the script exceeded its memory limit and was rolled back (the limit is 64 MiB, or less \
          with a small --memory-mb)",
@@ -195,6 +198,7 @@ fn call_command(
     if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
         return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
+
     if access == ScriptAccess::Read && spec.writes() {
         let message = "ERR Write commands are not allowed from read-only scripts.";
         return Err(CommandError::text(message));

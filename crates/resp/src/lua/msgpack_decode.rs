@@ -32,6 +32,7 @@ pub(super) fn unpack(
     let rest = input.get(start..).ok_or_else(|| {
         LuaCodecError::Invalid(format!("Start offset {offset} greater than input length {length}."))
     })?;
+
     let mut decoder = MessagePackDecoder { lua, quota, rest };
     let returns_offset = limit != 0 || offset != 0;
     let (results, mut count) = (lua.create_table_with_capacity(2, 1)?, i64::from(returns_offset));
@@ -39,6 +40,7 @@ pub(super) fn unpack(
         count += 1;
         results.raw_set(count, decoder.value()?)?;
     }
+
     if returns_offset {
         let unread = decoder.rest.len();
         results.raw_set(1, if unread == 0 { -1.0 } else { (length - unread) as f64 })?;
@@ -76,6 +78,7 @@ impl PartialTable {
             Some(Value::Number(key)) if key.is_nan() => return Err(invalid("table index is NaN")),
             Some(key) => self.table.raw_set(key, value)?,
         }
+
         self.stored += 1;
         Ok(())
     }
@@ -109,6 +112,7 @@ impl MessagePackDecoder<'_> {
                     }
                 },
             };
+
             let Some(parent) = open.last_mut() else { return Ok(value) };
             parent.add(value)?;
         }

@@ -46,10 +46,12 @@ impl MessagePackEncoder<'_> {
             (count, last) = (count + 1, index.max(last));
             self.quota.check_time()
         })?;
+
         if last == i64::from(count) {
             let Ok(_) = encode::write_array_len(&mut self.output, count);
             return self.elements(table, count, depth);
         }
+
         let Ok(_) = encode::write_map_len(&mut self.output, count);
         table.for_each(|key: Value, value: Value| {
             self.value(&key, depth)?;

@@ -61,6 +61,7 @@ impl PendingScan {
             self.from = batch.last().and_then(|last| last.id.checked_add(1));
             self.batch = batch.into_iter();
         }
+
         Ok(self.batch.next())
     }
 }
@@ -87,6 +88,7 @@ pub(super) fn entries_up_to(
     if counted.is_some() && deleted < id {
         return Ok(counted);
     }
+
     let first = first_id(context, stream)?;
     let has_gaps = !stream.is_empty() && deleted >= first;
     Ok(match counted {

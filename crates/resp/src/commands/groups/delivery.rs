@@ -197,6 +197,7 @@ impl ClaimOptions {
     ) -> Result<Self, CommandError> {
         let min_idle = integer(min_idle)
             .ok_or_else(|| format!("ERR Invalid min-idle-time argument for {command}"))?;
+
         Ok(Self {
             min_idle: min_idle.max(0).unsigned_abs(),
             delivery_time: now(context),
@@ -246,6 +247,7 @@ impl<'s> Delivery<'s> {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -281,6 +283,7 @@ impl<'s> Delivery<'s> {
         limit: &mut ReplyLimit,
     ) -> Result<(), CommandError> {
         let mut scan = PendingScan::new(after.checked_add(1));
+
         while (self.replies.len() as u64) < count
             && let Some(PendingEntry { id, deliveries, .. }) =
                 scan.next(context, self.stream, (&mut self.group, Some(&mut self.consumer)))?
@@ -295,6 +298,7 @@ impl<'s> Delivery<'s> {
                 self.replies.push(Reply::Array(vec![id_reply(id), Reply::NullArray]));
             }
         }
+
         Ok(())
     }
 

@@ -218,6 +218,7 @@ fn consumers(
             rows.push(charged(context, row)?);
         }
     }
+
     Ok(Reply::Array(rows))
 }
 
@@ -237,6 +238,7 @@ fn pending_rows(
         }
         rows.push(charged(context, Reply::Array(row))?);
     }
+
     Ok(Reply::Array(rows))
 }
 
