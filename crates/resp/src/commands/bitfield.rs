@@ -2,11 +2,10 @@
 //! the most significant bit of the first byte.
 
 use bytes::Bytes;
-use kvstore_service::{Permission, TransactionValue};
+use kvstore_service::Permission;
 
-use super::values::read_string;
+use super::values::{edited_string, padded_copy, read_string};
 use crate::{
-    data::hash::is_json,
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
@@ -34,7 +33,10 @@ pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes])
 /// Implements `GETBIT`, or `SETBIT` if there is a value.
 pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, offset], value) = split(arguments)?;
-    let field = Bitfield::parse(b"u1", if offset.starts_with(b"#") { b"" } else { offset })?;
+
+    // Only `BITFIELD` accepts an offset with `#`, so replace it with one that is rejected.
+    let offset: &[u8] = if offset.starts_with(b"#") { b"" } else { offset };
+    let field = Bitfield::parse(b"u1", offset)?;
     let action = match value.first().map(|value| integer(value)) {
         None => BitfieldAction::Get,
         Some(Some(bit @ (0 | 1))) => BitfieldAction::Set(bit),
@@ -75,48 +77,49 @@ fn execute(
     }
 
     // As in Redis, the string grows even if `OVERFLOW FAIL` then prevents the write.
-    let mut bytes = Vec::with_capacity(length);
-    bytes.extend_from_slice(&previous.bytes);
-    bytes.resize(length, 0);
+    let mut bytes = padded_copy(&previous.bytes, length);
     let replies = operations.iter().map(|operation| operation.apply(&mut bytes)).collect();
 
     if bytes != previous.bytes {
-        // The edited value may no longer be valid JSON, and it must not be treated as a hash.
-        let media_type = previous.media_type.clone().filter(|_| !is_json(&previous));
-        let value = TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl };
-        context.view.put(&key, value)?;
+        context.view.put(&key, edited_string(&previous, bytes))?;
     }
     Ok(Reply::Array(replies))
 }
 
 fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<BitfieldOperation>, CommandError> {
-    let (mut operations, mut overflow) = (Vec::new(), BitfieldOverflow::Wrap);
+    let mut operations = Vec::new();
+    let mut overflow = BitfieldOverflow::Wrap;
+
     while let Some((subcommand, rest)) = arguments.split_first() {
-        let (field, action, rest) = match (keyword(subcommand).as_str(), rest) {
+        arguments = match (keyword(subcommand).as_str(), rest) {
             ("get", [encoding, offset, rest @ ..]) => {
-                (Bitfield::parse(encoding, offset)?, BitfieldAction::Get, rest)
+                let field = Bitfield::parse(encoding, offset)?;
+                operations.push(BitfieldOperation { field, action: BitfieldAction::Get, overflow });
+                rest
             }
             (name @ ("set" | "incrby"), [encoding, offset, number, rest @ ..]) => {
-                let action = if name == "set" { BitfieldAction::Set } else { BitfieldAction::Add };
-                (Bitfield::parse(encoding, offset)?, action(parse_integer(number)?), rest)
+                let field = Bitfield::parse(encoding, offset)?;
+                let number = parse_integer(number)?;
+                let action = match name {
+                    "set" => BitfieldAction::Set(number),
+                    _ => BitfieldAction::Add(number),
+                };
+                operations.push(BitfieldOperation { field, action, overflow });
+                rest
             }
             ("overflow", [mode, rest @ ..]) => {
-                overflow = match keyword(mode).as_str() {
-                    "wrap" => BitfieldOverflow::Wrap,
-                    "sat" => BitfieldOverflow::Saturate,
-                    "fail" => BitfieldOverflow::Fail,
-                    _ => return Err(CommandError::text("ERR Invalid OVERFLOW type specified")),
-                };
-                arguments = rest;
-                continue;
+                overflow = BitfieldOverflow::parse(mode)?;
+                rest
             }
             _ => return Err(SYNTAX),
         };
-        operations.push(BitfieldOperation { field, action, overflow });
-        arguments = rest;
     }
 
     Ok(operations)
+}
+
+fn parse_unsigned(digits: &[u8]) -> Option<usize> {
+    usize::try_from(integer(digits)?).ok()
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +137,17 @@ enum BitfieldOverflow {
     Fail,
 }
 
+impl BitfieldOverflow {
+    fn parse(mode: &[u8]) -> Result<Self, CommandError> {
+        match keyword(mode).as_str() {
+            "wrap" => Ok(Self::Wrap),
+            "sat" => Ok(Self::Saturate),
+            "fail" => Ok(Self::Fail),
+            _ => Err(CommandError::text("ERR Invalid OVERFLOW type specified")),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct BitfieldOperation {
     field: Bitfield,
@@ -148,7 +162,8 @@ impl BitfieldOperation {
 
     /// Runs the operation on a string that is long enough for its write, and returns its reply.
     fn apply(&self, bytes: &mut [u8]) -> Reply {
-        let (field, previous) = (self.field, self.field.read(bytes));
+        let field = self.field;
+        let previous = field.read(bytes);
         let (min, max) = field.range();
 
         let wanted = match self.action {
@@ -189,8 +204,8 @@ impl Bitfield {
     /// Parses an encoding such as `i16`, and an offset. An offset that starts with `#` counts
     /// fields instead of bits.
     fn parse(encoding: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
-        let count = |digits: &[u8]| usize::try_from(integer(digits)?).ok();
-        let (is_signed, width) = match encoding.split_first().map(|(sign, n)| (*sign, count(n))) {
+        let encoding = encoding.split_first().map(|(sign, width)| (*sign, parse_unsigned(width)));
+        let (is_signed, width) = match encoding {
             Some((b'i', Some(width @ 1..=64))) => (true, width),
             Some((b'u', Some(width @ 1..=63))) => (false, width),
             _ => {
@@ -202,8 +217,8 @@ impl Bitfield {
         };
 
         let offset = match offset {
-            [b'#', index @ ..] => count(index).and_then(|index| index.checked_mul(width)),
-            _ => count(offset),
+            [b'#', index @ ..] => parse_unsigned(index).and_then(|index| index.checked_mul(width)),
+            _ => parse_unsigned(offset),
         };
         offset
             .filter(|offset| *offset <= BIT_OFFSET_MAX)
@@ -235,11 +250,14 @@ impl Bitfield {
         let number = self.bits().fold(0, |number: i64, (index, mask)| {
             number << 1 | i64::from(bytes.get(index).is_some_and(|byte| byte & mask != 0))
         });
+
+        // Shifting the field to the top and back extends its sign.
         let unused = 64 - self.width;
         if self.is_signed { number << unused >> unused } else { number }
     }
 
-    /// Writes as many of the number's low bits as fit in the field.
+    /// Writes as many of the number's low bits as fit in the field. The caller has already padded
+    /// the string to [`Self::end_byte`].
     fn write(self, bytes: &mut [u8], number: i128) {
         for (shift, (index, mask)) in self.bits().rev().enumerate() {
             if let Some(byte) = bytes.get_mut(index) {

@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvstore_service::TransactionValue;
 
-use super::values::read_string;
+use super::values::{position_of_index, read_string};
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{
@@ -29,7 +29,9 @@ pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     if end < start && start < 0 {
         return Ok(Reply::Integer(0));
     }
-    let bits = bit_range(&value.bytes, (start, end), parse_unit(options.get(2))?);
+
+    let unit = parse_unit(options.get(2))?;
+    let bits = bit_range(&value.bytes, (start, end), unit);
     let counts = masked(&value.bytes, bits, 0).map(|(_, byte)| u64::from(byte.count_ones()));
     Ok(counts.sum::<u64>().into())
 }
@@ -47,11 +49,15 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     if options.len() > 3 {
         return Err(SYNTAX);
     }
-    let index = |at: usize| options.get(at).map(|index| parse_integer(index)).transpose();
-    let (start, unit, end) = (index(0)?, parse_unit(options.get(2))?, index(1)?);
+    let start = options.first().map(|start| parse_integer(start)).transpose()?;
+    let unit = parse_unit(options.get(2))?;
+    let end = options.get(1).map(|end| parse_integer(end)).transpose()?;
+
+    // To find a clear bit, search the inverted bytes for a set bit.
+    let invert = if bit == 0 { 0xff } else { 0 };
     let bits = bit_range(&value.bytes, (start.unwrap_or(0), end.unwrap_or(-1)), unit);
-    let found = masked(&value.bytes, bits.clone(), if bit == 0 { 0xff } else { 0 })
-        .find(|(_, byte)| *byte != 0);
+    let found = masked(&value.bytes, bits.clone(), invert).find(|(_, byte)| *byte != 0);
+
     Ok(match found {
         Some((first_bit, byte)) => Reply::count(first_bit + byte.leading_zeros() as usize),
         // Without an end, the string counts as followed by zeros.
@@ -62,45 +68,79 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 pub(super) fn bitop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([operator, destination, first], others) = split(arguments)?;
-    let operator = keyword(operator);
-    match (operator.as_str(), others) {
-        ("and" | "or" | "xor", _) | ("not", []) => {}
-        ("not", _) => {
-            return Err(CommandError::text(
-                "ERR BITOP NOT must be called with a single source key.",
-            ));
-        }
-        _ => return Err(SYNTAX),
+    let operator = BitOperator::parse(operator)?;
+    if operator == BitOperator::Not && !others.is_empty() {
+        return Err(CommandError::text("ERR BITOP NOT must be called with a single source key."));
     }
-    let mut read = |name: &Bytes| {
-        Ok::<_, CommandError>(read_string(context, &context.key(name)?)?.unwrap_or_default().bytes)
-    };
-    let mut result = read(first)?.to_vec();
+
+    let mut result = read_operand(context, first)?.to_vec();
     for name in others {
-        let other = read(name)?;
-        result.resize(result.len().max(other.len()), 0);
-        let (common, rest) = result.split_at_mut(other.len());
-        let pairs = common.iter_mut().zip(&other[..]);
-        match operator.as_str() {
-            "or" => pairs.for_each(|(byte, other)| *byte |= other),
-            "xor" => pairs.for_each(|(byte, other)| *byte ^= other),
-            _ => {
-                pairs.for_each(|(byte, other)| *byte &= other);
-                rest.fill(0);
-            }
+        let other = read_operand(context, name)?;
+        operator.combine(&mut result, &other);
+    }
+    if operator == BitOperator::Not {
+        for byte in &mut result {
+            *byte = !*byte;
         }
     }
-    if operator == "not" {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
-    }
-    let (key, length) = (context.key(destination)?, result.len());
-    match length {
-        0 => context.view.delete(&key)?,
-        _ => context
-            .view
-            .put(&key, TransactionValue { bytes: result.into(), ..Default::default() })?,
+
+    let key = context.key(destination)?;
+    let length = result.len();
+    if length == 0 {
+        context.view.delete(&key)?;
+    } else {
+        context.view.put(&key, TransactionValue { bytes: result.into(), ..Default::default() })?;
     }
     Ok(Reply::count(length))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BitOperator {
+    And,
+    Or,
+    Xor,
+    Not,
+}
+
+impl BitOperator {
+    fn parse(argument: &[u8]) -> Result<Self, CommandError> {
+        match keyword(argument).as_str() {
+            "and" => Ok(Self::And),
+            "or" => Ok(Self::Or),
+            "xor" => Ok(Self::Xor),
+            "not" => Ok(Self::Not),
+            _ => Err(SYNTAX),
+        }
+    }
+
+    /// Combines another operand into `result`. The shorter one counts as padded with zeros.
+    fn combine(self, result: &mut Vec<u8>, other: &[u8]) {
+        result.resize(result.len().max(other.len()), 0);
+        let (common, rest) = result.split_at_mut(other.len());
+
+        match self {
+            Self::And => {
+                combine_bytes(common, other, |byte, other| byte & other);
+                rest.fill(0);
+            }
+            Self::Or => combine_bytes(common, other, |byte, other| byte | other),
+            Self::Xor => combine_bytes(common, other, |byte, other| byte ^ other),
+            // `NOT` has no second operand.
+            Self::Not => {}
+        }
+    }
+}
+
+fn combine_bytes(result: &mut [u8], other: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    for (byte, other) in result.iter_mut().zip(other) {
+        *byte = operation(*byte, *other);
+    }
+}
+
+/// Reads a source of `BITOP`. A missing key counts as an empty string.
+fn read_operand(context: &mut CommandContext<'_>, name: &[u8]) -> Result<Bytes, CommandError> {
+    let key = context.key(name)?;
+    Ok(read_string(context, &key)?.unwrap_or_default().bytes)
 }
 
 /// Returns the number of bits that an index counts.
@@ -115,21 +155,19 @@ fn parse_unit(argument: Option<&Bytes>) -> Result<usize, CommandError> {
 /// Converts inclusive indexes to a range of bits. An index before the start means the first unit.
 fn bit_range(bytes: &[u8], (start, end): (i64, i64), unit: usize) -> Range<usize> {
     let length = bytes.len() * 8 / unit;
-    let resolve = |index: i64| {
-        usize::try_from(index)
-            .unwrap_or_else(|_| length.saturating_sub(index.unsigned_abs() as usize))
-    };
-    resolve(start).min(length) * unit..(resolve(end) + 1).min(length) * unit
+    let first = position_of_index(start, length).min(length);
+    let after_last = (position_of_index(end, length) + 1).min(length);
+    first * unit..after_last * unit
 }
 
-/// Returns the bytes that contain a range of bits, each with the position of its first bit. They are
-/// XORed with `invert`, and the bits outside the range are cleared.
+/// Returns the bytes that contain a range of bits, each with the position of its first bit. They
+/// are XORed with `invert`, and the bits outside the range are cleared.
 fn masked(bytes: &[u8], bits: Range<usize>, invert: u8) -> impl Iterator<Item = (usize, u8)> {
     let covered = bytes.iter().enumerate().take(bits.end.div_ceil(8)).skip(bits.start / 8);
     covered.map(move |(index, byte)| {
         let first = index * 8;
-        let (before, after) =
-            (bits.start.saturating_sub(first), (first + 8).saturating_sub(bits.end));
+        let before = bits.start.saturating_sub(first);
+        let after = (first + 8).saturating_sub(bits.end);
         (first, (byte ^ invert) & (0xff >> before) & (0xff << after))
     })
 }

@@ -58,8 +58,8 @@ fn authenticate(
     }
 
     // A server without tokens accepts any password and does not store it.
-    context.settings_mut().token =
-        context.node.service.token_cache().has_root().then(|| password.into());
+    let has_tokens = context.node.service.token_cache().has_root();
+    context.settings_mut().token = has_tokens.then(|| password.into());
     context.settings_mut().user = caller.name().into();
     Ok(())
 }
@@ -78,47 +78,18 @@ pub(super) fn auth(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 }
 
 pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let version = match arguments.first().map(|version| integer(version)) {
+    let version = match arguments.first() {
+        Some(version) => parse_version(version)?,
         None => context.client.version,
-        Some(Some(2)) => RespVersion::Resp2,
-        Some(Some(3)) => RespVersion::Resp3,
-        Some(Some(_)) => return Err(CommandError::text("NOPROTO unsupported protocol version")),
-        Some(None) => {
-            return Err(CommandError::text(
-                "ERR Protocol version is not an integer or out of range",
-            ));
-        }
     };
-    let (mut credentials, mut name, mut options) =
-        (None, None, arguments.get(1..).unwrap_or_default());
-    while let [option, rest @ ..] = options {
-        match (keyword(option).as_str(), rest) {
-            ("auth", [user, password, rest @ ..]) => {
-                (credentials, options) = (Some((user, password)), rest)
-            }
-            ("setname", [new, rest @ ..]) => {
-                (name, options) = (Some(parse_label("Client names", new)?), rest)
-            }
-            _ => {
-                let option = display_bytes(option);
-                return Err(format!("ERR Syntax error in HELLO option '{option}'").into());
-            }
-        }
-    }
-    if let Some((user, password)) = credentials {
+    let options = HelloOptions::parse(arguments.get(1..).unwrap_or_default())?;
+
+    if let Some((user, password)) = options.credentials {
         authenticate(context, user, password)?;
     }
-    match context.node.service.token_cache().caller(context.client.token.as_deref()) {
-        Err(AuthenticationFailure::NoToken | AuthenticationFailure::Unknown) => {
-            return Err(CommandError::text(
-                "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
-                 HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client \
-                 and select the RESP protocol version at the same time",
-            ));
-        }
-        caller => caller?,
-    };
-    if let Some(name) = name {
+    check_hello_authenticated(context)?;
+
+    if let Some(name) = options.client_name {
         context.settings_mut().name = name;
     }
     context.settings_mut().version = version;
@@ -132,6 +103,62 @@ pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         ("role", Reply::bulk("master")),
         ("modules", Reply::Array(Vec::new())),
     ]))
+}
+
+/// The arguments of `HELLO` after the protocol version.
+#[derive(Default)]
+struct HelloOptions<'a> {
+    /// The user and the password.
+    credentials: Option<(&'a Bytes, &'a Bytes)>,
+    client_name: Option<Box<str>>,
+}
+
+impl<'a> HelloOptions<'a> {
+    fn parse(mut arguments: &'a [Bytes]) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+
+        while let [option, rest @ ..] = arguments {
+            arguments = match (keyword(option).as_str(), rest) {
+                ("auth", [user, password, rest @ ..]) => {
+                    options.credentials = Some((user, password));
+                    rest
+                }
+                ("setname", [name, rest @ ..]) => {
+                    options.client_name = Some(parse_label("Client names", name)?);
+                    rest
+                }
+                _ => {
+                    let option = display_bytes(option);
+                    return Err(format!("ERR Syntax error in HELLO option '{option}'").into());
+                }
+            };
+        }
+
+        Ok(options)
+    }
+}
+
+fn parse_version(argument: &[u8]) -> Result<RespVersion, CommandError> {
+    match integer(argument) {
+        Some(2) => Ok(RespVersion::Resp2),
+        Some(3) => Ok(RespVersion::Resp3),
+        Some(_) => Err(CommandError::text("NOPROTO unsupported protocol version")),
+        None => Err(CommandError::text("ERR Protocol version is not an integer or out of range")),
+    }
+}
+
+fn check_hello_authenticated(context: &CommandContext<'_>) -> Result<(), CommandError> {
+    match context.node.service.token_cache().caller(context.client.token.as_deref()) {
+        Ok(_) => Ok(()),
+        Err(AuthenticationFailure::NoToken | AuthenticationFailure::Unknown) => {
+            Err(CommandError::text(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+                 HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client \
+                 and select the RESP protocol version at the same time",
+            ))
+        }
+        Err(failure) => Err(failure.into()),
+    }
 }
 
 pub(super) fn select(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -152,13 +179,15 @@ pub(super) fn readwrite(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
 
 /// Validates a string that will appear in the output of `CLIENT LIST`.
 fn parse_label(description: &str, text: &[u8]) -> Result<Box<str>, CommandError> {
-    let invalid = |problem: &str| CommandError::from(format!("ERR {description} cannot {problem}"));
     if text.len() > CLIENT_NAME_BYTES_MAX {
-        return Err(invalid(&format!("be longer than {CLIENT_NAME_BYTES_MAX} bytes")));
+        let text = format!("ERR {description} cannot be longer than {CLIENT_NAME_BYTES_MAX} bytes");
+        return Err(text.into());
     }
 
     if !text.iter().all(u8::is_ascii_graphic) {
-        return Err(invalid("contain spaces, newlines or special characters."));
+        let text =
+            format!("ERR {description} cannot contain spaces, newlines or special characters.");
+        return Err(text.into());
     }
 
     Ok(String::from_utf8_lossy(text).into())
@@ -191,9 +220,8 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             "lib-name" => client.library = parse_label("lib-name", value)?,
             "lib-ver" => client.library_version = parse_label("lib-ver", value)?,
             _ => {
-                return Err(
-                    format!("ERR Unrecognized option '{}'", display_bytes(attribute)).into()
-                );
+                let attribute = display_bytes(attribute);
+                return Err(format!("ERR Unrecognized option '{attribute}'").into());
             }
         },
         ("reply", [mode]) if keyword(mode) == "skip" => {

@@ -9,7 +9,10 @@ use kvstore_types::{
     limits::{ELEMENTS_MAX, INLINE_VALUE_BYTES_MAX},
 };
 
-use super::scan::{ScanOptions, parse_cursor};
+use super::{
+    reply_limit::ReplyLimit,
+    scan::{ScanOptions, parse_cursor},
+};
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
     handler::{
@@ -26,6 +29,52 @@ use crate::{
         reply::{Reply, write_string},
     },
 };
+
+/// The maximum number of replies for which space is reserved before a range is read.
+const PREALLOCATED_REPLIES_MAX: u64 = 128;
+/// A read of a range checks its deadline each time it has visited this many elements.
+const DEADLINE_CHECK_ELEMENTS: u32 = 64;
+/// The estimated size of the header and the terminator of a bulk string.
+const BULK_FRAMING_BYTES: u64 = 10;
+
+/// The end of a range of ranks at which a command starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    /// From the lowest rank to the highest.
+    Forward,
+    /// From the highest rank to the lowest.
+    Reverse,
+}
+
+impl Direction {
+    pub(super) const fn is_reverse(self) -> bool {
+        matches!(self, Self::Reverse)
+    }
+
+    pub(super) const fn opposite(self) -> Self {
+        match self {
+            Self::Forward => Self::Reverse,
+            Self::Reverse => Self::Forward,
+        }
+    }
+}
+
+/// Distinguishes `LMPOP` and `ZMPOP` from `BLMPOP` and `BZMPOP`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PopMode {
+    Immediate,
+    /// The arguments start with a timeout.
+    Blocking,
+}
+
+impl PopMode {
+    pub(super) fn reply_limit(self, context: &CommandContext<'_>) -> ReplyLimit {
+        match self {
+            Self::Immediate => ReplyLimit::NONE,
+            Self::Blocking => ReplyLimit::large(context),
+        }
+    }
+}
 
 pub(super) fn open(
     context: &mut CommandContext<'_>,
@@ -72,7 +121,9 @@ pub(super) fn remove_members(
             collection
                 .prefetch(context.view, (members, index), |member| (member, MemberUse::Edit))?;
             context.check_deadline()?;
-            removed += u64::from(collection.remove_member(context.view, member)?);
+            if collection.remove_member(context.view, member)? {
+                removed += 1;
+            }
         }
         Ok(removed.into())
     })
@@ -83,19 +134,22 @@ pub(super) fn remove_members(
 pub(super) fn replies_while(
     context: &mut CommandContext<'_>,
     collection: &Collection,
-    (range, reverse): (Range<u64>, bool),
+    range: Range<u64>,
+    direction: Direction,
     mut add: impl FnMut(Element, &mut Vec<Reply>) -> Result<bool, CommandError>,
 ) -> Result<Vec<Reply>, CommandError> {
     let CommandContext { view, state, node, deadline, .. } = context;
-    let (mut replies, mut visited) =
-        (Vec::with_capacity(range.end.saturating_sub(range.start).min(128) as usize), 0_u32);
-    collection.visit(view, range, reverse, |_, mut element| {
+    let capacity = range.end.saturating_sub(range.start).min(PREALLOCATED_REPLIES_MAX);
+    let mut replies = Vec::with_capacity(capacity as usize);
+    let mut visited = 0_u32;
+
+    collection.visit(view, range, direction.is_reverse(), |_, mut element| {
         if element.payload.len() > INLINE_VALUE_BYTES_MAX {
             element.payload = detached(element.payload);
         }
 
         visited = visited.wrapping_add(1);
-        if visited.is_multiple_of(64) {
+        if visited.is_multiple_of(DEADLINE_CHECK_ELEMENTS) {
             deadline.check()?;
         }
 
@@ -112,10 +166,11 @@ pub(super) fn replies_while(
 pub(super) fn map_range<R: IntoIterator<Item = Reply>>(
     context: &mut CommandContext<'_>,
     collection: &Collection,
-    range: (Range<u64>, bool),
+    range: Range<u64>,
+    direction: Direction,
     replies_for: impl Fn(Element) -> R,
 ) -> Result<Vec<Reply>, CommandError> {
-    replies_while(context, collection, range, |element, replies| {
+    replies_while(context, collection, range, direction, |element, replies| {
         replies.extend(replies_for(element));
         Ok(true)
     })
@@ -125,9 +180,10 @@ pub(super) fn map_range<R: IntoIterator<Item = Reply>>(
 pub(super) fn payloads(
     context: &mut CommandContext<'_>,
     collection: &Collection,
-    range: (Range<u64>, bool),
+    range: Range<u64>,
+    direction: Direction,
 ) -> Result<Vec<Reply>, CommandError> {
-    map_range(context, collection, range, |element| [Reply::Bulk(element.payload)])
+    map_range(context, collection, range, direction, |element| [Reply::Bulk(element.payload)])
 }
 
 /// Returns the payloads in a range of ranks as an array. A short range is encoded directly.
@@ -137,47 +193,59 @@ pub(super) fn payload_array(
     range: Range<u64>,
 ) -> CommandResult {
     if let count @ 1..=ENCODED_ELEMENTS_MAX = range.end.saturating_sub(range.start)
-        && let Some(average) =
-            collection.paged_bytes().and_then(|bytes| bytes.checked_div(collection.len()))
+        && let Some(paged_bytes) = collection.paged_bytes()
+        && let Some(average_bytes) = paged_bytes.checked_div(collection.len())
     {
-        let mut encoded =
-            Vec::with_capacity(((average + 10) * count).min(SEND_BYTES as u64) as usize);
-        if collection.visit_small(context.view, range.clone(), |payload| {
+        let capacity = ((average_bytes + BULK_FRAMING_BYTES) * count).min(SEND_BYTES as u64);
+        let mut encoded = Vec::with_capacity(capacity as usize);
+        let is_encoded = collection.visit_small(context.view, range.clone(), |payload| {
             write_string(&mut encoded, payload)
-        })? {
+        })?;
+
+        if is_encoded {
             context.charge(encoded.len())?;
             return Ok(Reply::Strings(count as u32, encoded.into_boxed_slice().into()));
         }
     }
-    payloads(context, collection, (range, false)).map(Reply::Array)
+
+    payloads(context, collection, range, Direction::Forward).map(Reply::Array)
 }
 
 /// Converts inclusive indexes, which count from the end if they are negative, to a range of ranks.
 pub(super) fn index_range(length: u64, start: i64, stop: i64) -> Range<u64> {
-    let resolve = |index: i64| i128::from(index) + if index < 0 { length.into() } else { 0 };
-    let clamp = |rank: i128| rank.clamp(0, length.into()) as u64;
-    let start = clamp(resolve(start));
-    start..clamp(resolve(stop) + 1).max(start)
+    let start = clamp_rank(unclamped_rank(start, length), length);
+    let end = clamp_rank(unclamped_rank(stop, length) + 1, length);
+    start..end.max(start)
 }
 
-/// Returns the first `count` ranks of a range, or the last ones if `from_end` is set.
-pub(super) fn take(range: Range<u64>, count: u64, from_end: bool) -> Range<u64> {
+fn unclamped_rank(index: i64, length: u64) -> i128 {
+    if index < 0 { i128::from(length) + i128::from(index) } else { i128::from(index) }
+}
+
+fn clamp_rank(rank: i128, length: u64) -> u64 {
+    rank.clamp(0, length.into()) as u64
+}
+
+/// Returns the first `count` ranks of a range in the given direction.
+pub(super) fn take(range: Range<u64>, count: u64, direction: Direction) -> Range<u64> {
     let count = count.min(range.end.saturating_sub(range.start));
-    if from_end { range.end - count..range.end } else { range.start..range.start + count }
+    match direction {
+        Direction::Forward => range.start..range.start + count,
+        Direction::Reverse => range.end - count..range.end,
+    }
 }
 
 /// Removes a range of ranks. If the command runs in batches, this removes only as many elements as
-/// fit into the batch. They are taken from the end of the range if `from_end` is set, and otherwise
-/// from its start. Returns the number removed.
+/// fit into the batch, starting at the end that `direction` selects. Returns the number removed.
 pub(super) fn remove_range(
     context: &mut CommandContext<'_>,
     collection: &mut Collection,
     range: Range<u64>,
-    from_end: bool,
+    direction: Direction,
 ) -> Result<u64, CommandError> {
     let range = match &mut context.state.removal {
         Some(batch) if range != (0..collection.len()) => {
-            let part = take(range.clone(), batch.elements_left, from_end);
+            let part = take(range.clone(), batch.elements_left, direction);
             batch.elements_left -= part.end - part.start;
             batch.is_incomplete |= part != range;
             part
@@ -206,11 +274,13 @@ pub(super) fn parse_count(argument: &[u8]) -> Result<u64, CommandError> {
 /// Parses a number whose sign selects a behavior. Rejects `i64::MIN`, because its absolute value
 /// does not fit in an `i64`.
 pub(super) fn parse_signed(argument: &[u8]) -> Result<i64, CommandError> {
-    let out_of_range = CommandError::text(
-        "ERR value is out of range, value must between -9223372036854775807 and \
-         9223372036854775807",
-    );
-    Some(parse_integer(argument)?).filter(|number| *number != i64::MIN).ok_or(out_of_range)
+    match parse_integer(argument)? {
+        i64::MIN => Err(CommandError::text(
+            "ERR value is out of range, value must between -9223372036854775807 and \
+             9223372036854775807",
+        )),
+        number => Ok(number),
+    }
 }
 
 /// Parses a timeout in seconds. Returns `None` for 0, which means no timeout.
@@ -237,6 +307,7 @@ fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {
     }
 }
 
+/// Describes what a blocking command waits for. Returns `None` if its timeout is invalid.
 pub(super) fn wait(kind: CollectionKind, timeout: Option<&Bytes>) -> Option<BlockingWait> {
     Some((kind, parse_timeout(timeout?).ok()?))
 }
@@ -271,23 +342,19 @@ pub(super) fn scan(
     arguments: &[Bytes],
 ) -> CommandResult {
     let [name, cursor, options @ ..] = arguments else { return Err(SYNTAX) };
-    let (cursor, collection) = (parse_cursor(cursor)?, open(context, name, kind)?);
+    let cursor = parse_cursor(cursor)?;
+    let collection = open(context, name, kind)?;
     let options = ScanOptions::parse(if collection.exists() { options } else { &[] })?;
     if options.type_name.is_some() {
         return Err(SYNTAX);
     }
 
     let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
-    let ((elements, next), mut replies) =
-        (collection.scan(context.view, cursor, count)?, Vec::new());
+    let (elements, next) = collection.scan(context.view, cursor, count)?;
+
+    let mut replies = Vec::new();
     for element in elements {
-        let strings = match kind {
-            CollectionKind::Hash => element.fields().collect(),
-            CollectionKind::SortedSet => {
-                vec![element.payload.clone(), format_double(element.score()).into()]
-            }
-            _ => vec![element.payload.clone()],
-        };
+        let strings = scanned_strings(kind, &element);
         if let Some(member) = strings.first()
             && options.pattern.matches_with_deadline(member, context.deadline)?
         {
@@ -299,35 +366,68 @@ pub(super) fn scan(
     Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
 }
 
+/// Returns an element's member, followed by its value or score if it has one.
+fn scanned_strings(kind: CollectionKind, element: &Element) -> Vec<Bytes> {
+    match kind {
+        CollectionKind::Hash => element.fields().collect(),
+        CollectionKind::SortedSet => {
+            vec![element.payload.clone(), format_double(element.score()).into()]
+        }
+        _ => vec![element.payload.clone()],
+    }
+}
+
 /// Copies an element for a reply that is charged for it. A small element would otherwise keep its
 /// whole page in memory, and a large one would also keep the store's reservation.
 pub(super) fn detached(bytes: Bytes) -> Bytes {
     Bytes::copy_from_slice(&bytes)
 }
 
-/// Parses the arguments of `LMPOP`, `ZMPOP` and their blocking forms into keys, an end and a count.
-pub(super) fn parse_multi_pop<E>(
-    arguments: &[Bytes],
-    has_timeout: bool,
-    parse_end: impl Fn(&[u8]) -> Result<E, CommandError>,
-) -> Result<(&[Bytes], E, u64), CommandError> {
-    let (timeout, arguments) = arguments.split_at_checked(has_timeout.into()).ok_or(SYNTAX)?;
-    let ([keys], rest) = split(arguments)?;
-    let keys = parse_at_least(keys, 1, "ERR numkeys should be greater than 0")?;
-    let (names, options) =
-        rest.split_at_checked(usize::try_from(keys).unwrap_or(usize::MAX)).ok_or(SYNTAX)?;
-    let ([end], options) = split(options)?;
-    let end = parse_end(end)?;
-    let count = match options {
-        [] => 1,
+/// The arguments of `LMPOP`, `ZMPOP` and their blocking forms.
+pub(super) struct MultiPop<'a, E> {
+    pub(super) names: &'a [Bytes],
+    /// The end of the collection from which the elements are popped.
+    pub(super) end: E,
+    pub(super) count: u64,
+}
+
+impl<'a, E> MultiPop<'a, E> {
+    pub(super) fn parse(
+        arguments: &'a [Bytes],
+        mode: PopMode,
+        parse_end: impl Fn(&[u8]) -> Result<E, CommandError>,
+    ) -> Result<Self, CommandError> {
+        let (timeout, arguments) = match (mode, arguments) {
+            (PopMode::Blocking, [timeout, rest @ ..]) => (Some(timeout), rest),
+            _ => (None, arguments),
+        };
+
+        let ([key_count], rest) = split(arguments)?;
+        let key_count = parse_at_least(key_count, 1, "ERR numkeys should be greater than 0")?;
+        let key_count = usize::try_from(key_count).unwrap_or(usize::MAX);
+        let (names, options) = rest.split_at_checked(key_count).ok_or(SYNTAX)?;
+
+        let ([end], options) = split(options)?;
+        let end = parse_end(end)?;
+        let count = parse_pop_count(options)?;
+
+        // The timeout is the first argument, but errors in the other arguments take precedence.
+        if let Some(timeout) = timeout {
+            parse_timeout(timeout)?;
+        }
+        Ok(Self { names, end, count })
+    }
+}
+
+fn parse_pop_count(options: &[Bytes]) -> Result<u64, CommandError> {
+    match options {
+        [] => Ok(1),
         [option, count, rest @ ..] if keyword(option) == "count" => {
             let count = parse_at_least(count, 1, "ERR count should be greater than 0")?;
-            rest.is_empty().then_some(count).ok_or(SYNTAX)?
+            if rest.is_empty() { Ok(count) } else { Err(SYNTAX) }
         }
-        _ => return Err(SYNTAX),
-    };
-    timeout.iter().try_for_each(|timeout| parse_timeout(timeout).map(drop))?;
-    Ok((names, end, count))
+        _ => Err(SYNTAX),
+    }
 }
 
 /// Replaces a key with a collection of distinct elements, which must be in order.
@@ -387,10 +487,10 @@ impl RandomSample {
         match arguments {
             [] | [_] => Ok(Self { count, columns: 1 }),
             [_, given] if keyword(given) == option => {
-                match count.map(i64::abs) > Some(i64::MAX / 2) {
-                    true => Err(CommandError::text("ERR value is out of range")),
-                    false => Ok(Self { count, columns: 2 }),
+                if count.is_some_and(|count| count.abs() > i64::MAX / 2) {
+                    return Err(CommandError::text("ERR value is out of range"));
                 }
+                Ok(Self { count, columns: 2 })
             }
             _ => Err(SYNTAX),
         }
@@ -413,8 +513,8 @@ impl RandomSample {
         let mut replies = Vec::new();
         for rank in self.ranks(context, collection.len())? {
             context.check_deadline()?;
-            for reply in columns(collection.get(context.view, rank)?).into_iter().take(self.columns)
-            {
+            let element = collection.get(context.view, rank)?;
+            for reply in columns(element).into_iter().take(self.columns) {
                 context.charge(reply.memory_bytes())?;
                 replies.push(reply);
             }

@@ -30,13 +30,13 @@ pub(super) fn patch(sign: i64, arguments: &[Bytes]) -> Option<(Edit, Expiry)> {
     Some((Edit::Increment(delta(sign, arguments).ok()?), Expiry::Keep))
 }
 
+/// Reads a counter. A missing key counts as zero.
 fn counter(context: &mut CommandContext<'_>, key: &Key) -> Result<TransactionValue, CommandError> {
-    let zero = || TransactionValue {
+    Ok(read_string(context, key)?.unwrap_or_else(|| TransactionValue {
         bytes: Bytes::from_static(b"0"),
         media_type: Some(MediaType::json()),
         ttl: None,
-    };
-    Ok(read_string(context, key)?.unwrap_or_else(zero))
+    }))
 }
 
 fn digits(content: &TransactionValue) -> &[u8] {
@@ -66,8 +66,9 @@ pub(super) fn incrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes])
     let ([name, delta], _) = split(arguments)?;
     let key = context.key(name)?;
     let current = counter(context, &key)?;
-    let (number, delta) =
-        Float::parse(digits(&current)).zip(Float::parse(delta)).ok_or(NOT_FLOAT)?;
+
+    let number = Float::parse(digits(&current)).ok_or(NOT_FLOAT)?;
+    let delta = Float::parse(delta).ok_or(NOT_FLOAT)?;
     let sum = number.plus(delta).ok_or(NOT_FINITE)?;
 
     let stored = if is_json(&current) { json_number(&sum) } else { sum.clone() };

@@ -37,15 +37,22 @@ pub(super) struct Expiration {
 
 impl Expiration {
     fn new(command: &str, unit: TimeUnit, number: i64, now_ms: i64) -> Result<Self, CommandError> {
+        let origin_ms = if unit.is_absolute { 0 } else { now_ms };
         let at_ms = number
             .checked_mul(unit.millis)
-            .and_then(|millis| millis.checked_add(if unit.is_absolute { 0 } else { now_ms }));
-        let at_ms = at_ms.ok_or_else(|| invalid_expire_time(command))?;
+            .and_then(|millis| millis.checked_add(origin_ms))
+            .ok_or_else(|| invalid_expire_time(command))?;
+
         // A relative TTL starts at the commit, according to the clock of the node that orders the
         // writes.
-        let duration = Ttl::from_millis(at_ms.abs_diff(now_ms)).ok().filter(|_| !unit.is_absolute);
-        let ttl = duration
-            .unwrap_or_else(|| Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000))));
+        let ttl = if !unit.is_absolute
+            && let Ok(duration) = Ttl::from_millis(at_ms.abs_diff(now_ms))
+        {
+            duration
+        } else {
+            ttl_until(at_ms)
+        };
+
         Ok(Self { at_ms, is_absolute: unit.is_absolute, ttl: (at_ms > now_ms).then_some(ttl) })
     }
 
@@ -65,8 +72,7 @@ impl Expiration {
     /// Returns the TTL, or `None` if the time has passed and the key must be deleted.
     pub(super) fn ttl(self, context: &CommandContext<'_>) -> Result<Option<Ttl>, CommandError> {
         if self.ttl.is_none() && self.is_absolute {
-            let deadline = Ttl::until(Timestamp::from_micros(self.at_ms.saturating_mul(1_000)));
-            let checked = context.node.service.check_ttl(Some(deadline), None);
+            let checked = context.node.service.check_ttl(Some(ttl_until(self.at_ms)), None);
             checked.map_err(|error| format!("ERR {error}"))?;
         }
         Ok(self.ttl)
@@ -99,8 +105,61 @@ fn invalid_expire_time(command: &str) -> CommandError {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
+fn ttl_until(at_ms: i64) -> Ttl {
+    Ttl::until(Timestamp::from_micros(at_ms.saturating_mul(1_000)))
+}
+
 fn expires_ms(context: &CommandContext<'_>, ttl: Ttl) -> i64 {
     ttl.expires_at(context.view.now()).as_micros() / 1_000
+}
+
+/// The options of `EXPIRE`, named as in Redis.
+#[derive(Default)]
+struct ExpireConditions {
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
+}
+
+impl ExpireConditions {
+    fn parse(options: &[Bytes]) -> Result<Self, CommandError> {
+        let mut conditions = Self::default();
+        for option in options {
+            match keyword(option).as_str() {
+                "nx" => conditions.nx = true,
+                "xx" => conditions.xx = true,
+                "gt" => conditions.gt = true,
+                "lt" => conditions.lt = true,
+                _ => return Err(format!("ERR Unsupported option {}", display_bytes(option)).into()),
+            }
+        }
+
+        if conditions.nx && (conditions.xx || conditions.gt || conditions.lt) {
+            return Err(CommandError::text(
+                "ERR NX and XX, GT or LT options at the same time are not compatible",
+            ));
+        }
+        if conditions.gt && conditions.lt {
+            return Err(CommandError::text(
+                "ERR GT and LT options at the same time are not compatible",
+            ));
+        }
+
+        Ok(conditions)
+    }
+
+    /// Returns whether `new_ms` may replace the expiration time of an existing key. `current_ms` is
+    /// `None` if the key never expires, which counts as later than any time.
+    fn allow(&self, current_ms: Option<i64>, new_ms: i64) -> bool {
+        match current_ms {
+            None => !self.xx && !self.gt,
+            Some(_) if self.nx => false,
+            Some(current_ms) if self.gt => new_ms > current_ms,
+            Some(current_ms) if self.lt => new_ms < current_ms,
+            Some(_) => true,
+        }
+    }
 }
 
 pub(super) fn expire(
@@ -110,37 +169,14 @@ pub(super) fn expire(
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name, time], options) = split(arguments)?;
-    let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
-    for option in options {
-        match keyword(option).as_str() {
-            "nx" => nx = true,
-            "xx" => xx = true,
-            "gt" => gt = true,
-            "lt" => lt = true,
-            _ => return Err(format!("ERR Unsupported option {}", display_bytes(option)).into()),
-        }
-    }
-    if nx && (xx || gt || lt) {
-        return Err(CommandError::text(
-            "ERR NX and XX, GT or LT options at the same time are not compatible",
-        ));
-    }
-    if gt && lt {
-        return Err(CommandError::text(
-            "ERR GT and LT options at the same time are not compatible",
-        ));
-    }
+    let conditions = ExpireConditions::parse(options)?;
     let expiration = Expiration::new(command, unit, parse_integer(time)?, context.now_ms())?;
 
     let key = context.key(name)?;
-    let applies = match context.view.ttl_before_write(&key)? {
-        None => false,
-        Some(None) => !xx && !gt,
-        Some(Some(ttl)) => {
-            let current_ms = expires_ms(context, ttl);
-            !nx && (!gt || expiration.at_ms > current_ms) && (!lt || expiration.at_ms < current_ms)
-        }
-    };
+    let Some(current_ttl) = context.view.ttl_before_write(&key)? else { return Ok(false.into()) };
+    let current_ms = current_ttl.map(|ttl| expires_ms(context, ttl));
+
+    let applies = conditions.allow(current_ms, expiration.at_ms);
     if applies {
         expiration.apply(context, &key)?;
     }
@@ -160,8 +196,8 @@ pub(super) fn ttl(
 
     // Clamp to zero, because a node can only estimate PostgreSQL's clock, and a negative reply
     // means that the key is missing or never expires.
-    let millis =
-        (expires_ms(context, ttl) - if unit.is_absolute { 0 } else { context.now_ms() }).max(0);
+    let origin_ms = if unit.is_absolute { 0 } else { context.now_ms() };
+    let millis = (expires_ms(context, ttl) - origin_ms).max(0);
     Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
 }
 

@@ -7,11 +7,15 @@ use bytes::Bytes;
 use kvstore_service::{Collection, MemberUse, Permission, TransactionView};
 use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_MAX};
 
-use super::{collections, scan, strings::pairs};
+use super::{
+    collections::{self, Direction::Forward},
+    scan,
+    strings::pairs,
+};
 use crate::{
     data::{
         hash::{HashElement, RedisHash},
-        hash_cache::is_large,
+        hash_cache::{HashGrowth, is_large},
     },
     error::{CommandError, NOT_FINITE, NOT_FLOAT, OVERFLOW, SYNTAX},
     handler::{
@@ -26,6 +30,10 @@ use crate::{
 
 /// The maximum length in bytes of the number that `HINCRBY` or `HINCRBYFLOAT` can store.
 const NUMBER_BYTES_MAX: usize = 330;
+/// A byte needs up to six bytes in JSON.
+const ESCAPED_BYTES_MAX: usize = 6;
+/// Each string in JSON needs quotes and a separator.
+const STRING_OVERHEAD_BYTES: usize = 3;
 
 /// Builds the replies of a command that reads a hash, and charges their memory to the reply budget.
 struct HashReplyBuilder<'a, 'b> {
@@ -143,7 +151,7 @@ fn paged_columns(
     hash: &Collection,
     columns: Range<usize>,
 ) -> Result<Vec<Reply>, CommandError> {
-    collections::replies_while(context, hash, (0..hash.len(), false), |element, replies| {
+    collections::replies_while(context, hash, 0..hash.len(), Forward, |element, replies| {
         let strings = element.fields().take(columns.end).skip(columns.start);
         replies.extend(strings.map(|string| Reply::Bulk(collections::detached(string))));
         Ok(true)
@@ -157,7 +165,7 @@ fn update(
     added: &[Bytes],
     command: impl FnOnce(&mut HashEditor<'_>) -> CommandResult,
 ) -> CommandResult {
-    let (key, node) = (context.key(name)?, context.node);
+    let key = context.key(name)?;
     context.view.caller().check_key(Permission::Write, &key)?;
 
     if is_paged(context, &key)? {
@@ -167,15 +175,18 @@ fn update(
             })
         });
     }
-    // A byte needs up to six bytes in JSON, and each string needs quotes and a separator.
-    let growth_bytes =
-        added.iter().map(|bytes| bytes.len() * 6 + 3).sum::<usize>() + NUMBER_BYTES_MAX;
-    context.state.hashes.update(
-        (context.view, &node.reply_budget),
-        key,
-        (growth_bytes, node.service.limits().value_bytes_max),
-        |hash| command(&mut HashEditor::Document(hash)),
-    )
+
+    let node = context.node;
+    let added_bytes =
+        added.iter().map(|bytes| bytes.len() * ESCAPED_BYTES_MAX + STRING_OVERHEAD_BYTES);
+    let growth = HashGrowth {
+        added_bytes_max: added_bytes.sum::<usize>() + NUMBER_BYTES_MAX,
+        value_bytes_max: node.service.limits().value_bytes_max,
+    };
+
+    context.state.hashes.update(context.view, &node.reply_budget, key, growth, |hash| {
+        command(&mut HashEditor::Document(hash))
+    })
 }
 
 /// Edits the field that each item starts with, and counts the edits that return `true`.
@@ -191,7 +202,11 @@ fn count_where<const N: usize>(
                 (item.first().map_or(&[], |field| field), MemberUse::Edit)
             })?;
         }
-        count += usize::from(edit(hash, item)?);
+
+        let is_counted = edit(hash, item)?;
+        if is_counted {
+            count += 1;
+        }
     }
 
     Ok(Reply::count(count))
@@ -204,31 +219,50 @@ pub(super) fn hset(
 ) -> CommandResult {
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
-    let set = |hash: &mut HashEditor<'_>| {
-        count_where(hash, fields, |hash, [field, value]| hash.set(field, value))
-    };
+
     // A value that makes the hash large goes directly into a page, without being encoded as JSON.
-    if is_large(context.view, added.iter().map(Bytes::len).max().unwrap_or(0)) {
-        let key = context.key(name)?;
-        context.view.caller().check_key(Permission::Write, &key)?;
-        context.state.hashes.evict(context.view, &key)?;
-        if !is_paged(context, &key)?
-            && let open =
-                context.state.hashes.open(context.view, &context.node.reply_budget, &key)?
-            && let Some(reply) = open.write_paged(context.view, &key, |paged, view| {
-                set(&mut HashEditor::Paged(paged, view))
-            })?
-        {
-            return Ok(reply);
-        }
+    let longest = added.iter().map(Bytes::len).max().unwrap_or(0);
+    if is_large(context.view, longest)
+        && let Some(reply) = convert_and_set(context, name, fields)?
+    {
+        return Ok(reply);
     }
-    update(context, name, added, set)
+
+    update(context, name, added, |hash| set_fields(hash, fields))
+}
+
+fn set_fields(hash: &mut HashEditor<'_>, fields: &[[Bytes; 2]]) -> CommandResult {
+    count_where(hash, fields, |hash, [field, value]| hash.set(field, value))
+}
+
+/// Converts a hash to the paged form and sets the fields there. Returns `None` without setting them
+/// if the hash is already paged or cannot be converted.
+fn convert_and_set(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    fields: &[[Bytes; 2]],
+) -> Result<Option<Reply>, CommandError> {
+    let key = context.key(name)?;
+    context.view.caller().check_key(Permission::Write, &key)?;
+
+    context.state.hashes.evict(context.view, &key)?;
+    if is_paged(context, &key)? {
+        return Ok(None);
+    }
+
+    let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
+    cached.write_paged(context.view, &key, |paged, view| {
+        set_fields(&mut HashEditor::Paged(paged, view), fields)
+    })
 }
 
 pub(super) fn hsetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, value], _) = split(arguments)?;
     update(context, name, arguments, |hash| {
-        Ok((hash.get(field)?.is_none() && hash.set(field, value)?).into())
+        if hash.get(field)?.is_some() {
+            return Ok(false.into());
+        }
+        Ok(hash.set(field, value)?.into())
     })
 }
 
@@ -337,9 +371,11 @@ pub(super) fn hincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 
 pub(super) fn hincrbyfloat(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, field, delta], _) = split(arguments)?;
-    let delta = Some(Float::parse(delta).ok_or(NOT_FLOAT)?)
-        .filter(|delta| delta.is_finite())
-        .ok_or(CommandError::text("ERR value is NaN or Infinity"))?;
+    let delta = Float::parse(delta).ok_or(NOT_FLOAT)?;
+    if !delta.is_finite() {
+        return Err(CommandError::text("ERR value is NaN or Infinity"));
+    }
+
     update(context, name, arguments, |hash| {
         let number = hash.get(field)?.map_or(Some(Float::ZERO), |value| Float::parse(&value));
         let number = number.ok_or(CommandError::text("ERR hash value is not a float"))?;

@@ -39,7 +39,8 @@ pub(super) fn pfcount(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comm
 }
 
 pub(super) fn pfmerge(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
-    let (([destination], _), counter) = (split(names)?, union(context, names)?);
+    let ([destination], _) = split(names)?;
+    let counter = union(context, names)?;
     save(context, destination, &counter).map(|()| Reply::OK)
 }
 

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kvstore_service::Collection;
-use kvstore_types::{CollectionKind, Projection};
+use kvstore_types::{CollectionKind, Projection, Timestamp};
 
 use super::{info_constants::constant_lines, scan};
 use crate::{
     data::databases::DatabaseNumber,
-    error::SYNTAX,
+    error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},
@@ -19,6 +19,7 @@ use crate::{
         channels::SubscriptionKind,
         keyspace::KeyCount,
         metrics::{RECEIVED_BYTES, SENT_BYTES},
+        state::RespNode,
     },
     protocol::reply::Reply,
 };
@@ -30,6 +31,9 @@ pub(super) const MEMORY: Subcommands = Subcommands { command: "memory", arities:
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// The approximate size of an entry's header: its version, revision and timestamps.
 const ENTRY_HEADER_BYTES: u64 = 48;
+const SECONDS_PER_DAY: u64 = 86_400;
+/// The number of fields in `/proc/self/stat` between the program's name and its CPU times.
+const FIELDS_BEFORE_CPU_TIMES: usize = 11;
 
 /// Determines how `INFO` obtains the numbers in its Keyspace section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,25 +67,64 @@ fn requests_section(arguments: &[Bytes], sections: &[&str]) -> bool {
 
 pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let node = context.node;
-    let uptime = node.started_at.elapsed().as_secs();
     let now = node.service.store_clock();
-    let server = format!(
-        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\narch_bits:{}\n\
-         process_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\nuptime_in_days:{}\n\
-         server_time_usec:{}\nlistener0:name=tcp,bind={},port={}\n",
+
+    let mut sections = vec![
+        ("Server", server_section(node, now)),
+        ("Clients", clients_section(node)),
+        ("Memory", memory_section()),
+        ("Persistence", persistence_section(now)),
+        ("Stats", stats_section(node)),
+        ("Replication", replication_section(node)),
+        ("CPU", cpu_section()),
+        ("Modules", String::new()),
+        ("Errorstats", String::new()),
+        ("Cluster", "cluster_enabled:0\n".into()),
+    ];
+    sections.retain(|(name, _)| {
+        arguments.is_empty() || requests_section(arguments, &["all", "everything", "default", name])
+    });
+
+    if requests_section(arguments, &["all", "everything", "commandstats"]) {
+        sections.push(("Commandstats", node.metrics.info_lines()));
+    }
+    if requests_section(arguments, &["all", "everything", "latencystats"]) {
+        sections.push(("Latencystats", String::new()));
+    }
+    if let Some(counts) = count_keys(context, KeyCounts::from_arguments(arguments))? {
+        sections.push(("Keyspace", keyspace_section(counts)));
+    }
+
+    let sections: Vec<String> = sections
+        .iter()
+        .map(|(name, lines)| format!("# {name}\n{lines}{}", constant_lines(name)))
+        .collect();
+    Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
+}
+
+fn server_section(node: &RespNode, now: Timestamp) -> String {
+    let uptime = node.started_at.elapsed().as_secs();
+
+    format!(
+        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\n\
+         arch_bits:{}\nprocess_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\n\
+         uptime_in_days:{}\nserver_time_usec:{}\nlistener0:name=tcp,bind={},port={}\n",
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),
         node.address.port(),
         node.run_id,
-        uptime / 86_400,
+        uptime / SECONDS_PER_DAY,
         now.as_micros(),
         node.address.ip(),
         node.address.port(),
-    );
-    let stats = format!(
-        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\nevicted_keys:0\n\
-         keyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
+    )
+}
+
+fn stats_section(node: &RespNode) -> String {
+    format!(
+        "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\n\
+         evicted_keys:0\nkeyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n\
          expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n",
         node.stats.connections.load(Ordering::Relaxed),
@@ -96,63 +139,54 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         kvstore_service::reclaimed_entries(),
         RECEIVED_BYTES.load(Ordering::Relaxed),
         SENT_BYTES.load(Ordering::Relaxed),
-    );
-    let clients = format!(
+    )
+}
+
+fn clients_section(node: &RespNode) -> String {
+    format!(
         "connected_clients:{}\nblocked_clients:{}\nmaxclients:{}\n",
         node.clients.lock().len(),
         node.waiters.blocked_clients(),
         node.settings.connections_max
-    );
+    )
+}
+
+fn persistence_section(now: Timestamp) -> String {
     // Every acknowledged write has been saved.
-    let persistence = format!(
+    format!(
         "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n\
          rdb_last_save_time:{}\n",
         now.whole_seconds()
-    );
-    let replication = format!("role:master\nconnected_slaves:0\nmaster_replid:{}\n", node.run_id);
+    )
+}
 
-    let mut sections = vec![
-        ("Server", server),
-        ("Clients", clients),
-        ("Memory", memory_section()),
-        ("Persistence", persistence),
-        ("Stats", stats),
-        ("Replication", replication),
-        ("CPU", cpu_section()),
-        ("Modules", String::new()),
-        ("Errorstats", String::new()),
-        ("Cluster", "cluster_enabled:0\n".into()),
-    ];
-    sections.retain(|(name, _)| {
-        arguments.is_empty() || requests_section(arguments, &["all", "everything", "default", name])
+fn replication_section(node: &RespNode) -> String {
+    format!("role:master\nconnected_slaves:0\nmaster_replid:{}\n", node.run_id)
+}
+
+/// Returns the key count of each database, or `None` if the Keyspace section is omitted.
+fn count_keys(
+    context: &mut CommandContext<'_>,
+    method: KeyCounts,
+) -> Result<Option<Vec<KeyCount>>, CommandError> {
+    match method {
+        KeyCounts::Exact => {
+            let counts = DatabaseNumber::all().map(|database| scan::count(context, database));
+            counts.collect::<Result<_, _>>().map(Some)
+        }
+        KeyCounts::Estimated => {
+            Ok(Some(context.node.keyspace.counts(context.view.caller()).into()))
+        }
+        KeyCounts::Omitted => Ok(None),
+    }
+}
+
+fn keyspace_section(counts: Vec<KeyCount>) -> String {
+    let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
+    let lines = used.map(|(number, KeyCount { keys, expiring })| {
+        format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n")
     });
-    if requests_section(arguments, &["all", "everything", "commandstats"]) {
-        sections.push(("Commandstats", node.metrics.info_lines()));
-    }
-    if requests_section(arguments, &["all", "everything", "latencystats"]) {
-        sections.push(("Latencystats", String::new()));
-    }
-    let counts: Option<Vec<KeyCount>> = match KeyCounts::from_arguments(arguments) {
-        KeyCounts::Exact => Some(
-            DatabaseNumber::all()
-                .map(|database| scan::count(context, database))
-                .collect::<Result<_, _>>()?,
-        ),
-        KeyCounts::Estimated => Some(node.keyspace.counts(context.view.caller()).into()),
-        KeyCounts::Omitted => None,
-    };
-    if let Some(counts) = counts {
-        let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
-        let lines = used.map(|(number, KeyCount { keys, expiring })| {
-            format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n")
-        });
-        sections.push(("Keyspace", lines.collect()));
-    }
-    let sections: Vec<String> = sections
-        .iter()
-        .map(|(name, lines)| format!("# {name}\n{lines}{}", constant_lines(name)))
-        .collect();
-    Ok(Reply::text(sections.join("\n").replace('\n', "\r\n")))
+    lines.collect()
 }
 
 fn memory_section() -> String {
@@ -172,14 +206,17 @@ fn memory_section() -> String {
 
 fn cpu_section() -> String {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The fields follow the program's name, and Linux reports these times in hundredths of a second.
-    let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
-    let line = |(mode, ticks): (&str, &str)| {
+    let after_name = stat.rsplit(')').next().unwrap_or_default();
+    let times = after_name.split_whitespace().skip(FIELDS_BEFORE_CPU_TIMES);
+
+    // Linux reports these times in hundredths of a second.
+    let lines = ["user", "sys"].into_iter().zip(times).filter_map(|(mode, ticks)| {
         Some(format!("used_cpu_{mode}:{:.6}\n", ticks.parse::<f64>().ok()? / 100.0))
-    };
-    ["user", "sys"].into_iter().zip(times).filter_map(line).collect()
+    });
+    lines.collect()
 }
 
+/// Reads sizes from a file in `/proc`. A size that the system does not report counts as 0.
 fn proc_bytes<const N: usize>(path: &str, names: [&str; N]) -> [u64; N] {
     let status = std::fs::read_to_string(path).unwrap_or_default();
     names.map(|name| {

@@ -37,7 +37,9 @@ pub(super) fn del(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandR
 pub(super) fn exists(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
     let mut found = 0;
     for name in names {
-        found += i64::from(context.view.contains(&context.key(name)?, Permission::Read)?);
+        if context.view.contains(&context.key(name)?, Permission::Read)? {
+            found += 1;
+        }
     }
     Ok(Reply::Integer(found))
 }
@@ -55,46 +57,76 @@ enum IfExists {
     Keep,
 }
 
-/// Copies a value with its type and expiration, and deletes the source if `is_move` is set. Returns
-/// `None` if the source does not exist, and `Some(false)` if the destination is left unchanged.
+/// Determines whether the source key remains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TransferMode {
+    Copy,
+    Move,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TransferOutcome {
+    Transferred,
+    NoSource,
+    /// The destination is the source itself, or it exists and must be kept.
+    DestinationKept,
+}
+
+/// Copies or moves a value with its type and expiration.
 fn transfer(
     context: &mut CommandContext<'_>,
-    (from, to): (&Key, &Key),
+    from: &Key,
+    to: &Key,
     if_exists: IfExists,
-    is_move: bool,
-) -> Result<Option<bool>, CommandError> {
+    mode: TransferMode,
+) -> Result<TransferOutcome, CommandError> {
     let view = &mut *context.view;
-    let Some(content) = view.get(from, Projection::Full)? else { return Ok(None) };
+    let Some(content) = view.get(from, Projection::Full)? else {
+        return Ok(TransferOutcome::NoSource);
+    };
     if from == to || (if_exists == IfExists::Keep && view.contains(to, Permission::Write)?) {
-        return Ok(Some(false));
+        return Ok(TransferOutcome::DestinationKept);
     }
 
     // The parts of a paged collection belong to exactly one key.
     let paged =
         Collection::paged_kind(&content).map(|kind| Collection::open(view, from.clone(), kind));
-    match paged.transpose()? {
-        Some(paged) if is_move => {
-            view.put(to, content).and_then(|()| paged.transfer_to(view, to))?
+    match (paged.transpose()?, mode) {
+        (Some(paged), TransferMode::Move) => {
+            view.put(to, content)?;
+            paged.transfer_to(view, to)?;
         }
-        Some(paged) => paged.copy_to(view, to.clone())?,
-        None => view.put(to, content)?,
+        (Some(paged), TransferMode::Copy) => paged.copy_to(view, to.clone())?,
+        (None, _) => view.put(to, content)?,
     }
-    if is_move {
+
+    if mode == TransferMode::Move {
         view.delete(from)?;
     }
-    Ok(Some(true))
+    Ok(TransferOutcome::Transferred)
 }
 
 pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    let (from, to) = (context.key(from)?, context.key(to)?);
-    transfer(context, (&from, &to), IfExists::Replace, true)?.map(|_| Reply::OK).ok_or(NO_KEY)
+    let from = context.key(from)?;
+    let to = context.key(to)?;
+
+    match transfer(context, &from, &to, IfExists::Replace, TransferMode::Move)? {
+        TransferOutcome::NoSource => Err(NO_KEY),
+        TransferOutcome::Transferred | TransferOutcome::DestinationKept => Ok(Reply::OK),
+    }
 }
 
 pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], _) = split(arguments)?;
-    let (from, to) = (context.key(from)?, context.key(to)?);
-    transfer(context, (&from, &to), IfExists::Keep, true)?.map(Reply::from).ok_or(NO_KEY)
+    let from = context.key(from)?;
+    let to = context.key(to)?;
+
+    match transfer(context, &from, &to, IfExists::Keep, TransferMode::Move)? {
+        TransferOutcome::NoSource => Err(NO_KEY),
+        TransferOutcome::DestinationKept => Ok(false.into()),
+        TransferOutcome::Transferred => Ok(true.into()),
+    }
 }
 
 pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -102,17 +134,22 @@ pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let database = DatabaseNumber::parse(database)?;
 
     context.keep_name(database, name)?;
-    let (to, from) = (database.key(name)?, context.key(name)?);
+    let to = database.key(name)?;
+    let from = context.key(name)?;
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((transfer(context, (&from, &to), IfExists::Keep, true)? == Some(true)).into())
+
+    let outcome = transfer(context, &from, &to, IfExists::Keep, TransferMode::Move)?;
+    Ok((outcome == TransferOutcome::Transferred).into())
 }
 
 pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([from, to], options) = split(arguments)?;
-    let (mut database, mut if_exists, mut options) =
-        (context.client.database, IfExists::Keep, options.iter());
+
+    let mut database = context.client.database;
+    let mut if_exists = IfExists::Keep;
+    let mut options = options.iter();
     while let Some(option) = options.next() {
         match keyword(option).as_str() {
             "replace" => if_exists = IfExists::Replace,
@@ -122,11 +159,14 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     }
 
     context.keep_name(database, to)?;
-    let (from, to) = (context.key(from)?, database.key(to)?);
+    let from = context.key(from)?;
+    let to = database.key(to)?;
     if from == to {
         return Err(SAME_KEY);
     }
-    Ok((transfer(context, (&from, &to), if_exists, false)? == Some(true)).into())
+
+    let outcome = transfer(context, &from, &to, if_exists, TransferMode::Copy)?;
+    Ok((outcome == TransferOutcome::Transferred).into())
 }
 
 pub(super) const OBJECT: Subcommands =

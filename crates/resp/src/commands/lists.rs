@@ -7,7 +7,8 @@ use kvstore_service::{Collection, Element};
 use kvstore_types::CollectionKind::List;
 
 use super::collections::{
-    index_range, open, parse_at_least, parse_count, parse_multi_pop, parse_signed, parse_timeout,
+    Direction::{self, Forward, Reverse},
+    MultiPop, PopMode, index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout,
     payload_array, payloads, remove_range, take, update,
 };
 use super::reply_limit::ReplyLimit;
@@ -35,6 +36,21 @@ impl ListEnd {
             _ => Err(SYNTAX),
         }
     }
+
+    /// Returns the direction in which elements are popped from this end.
+    const fn direction(self) -> Direction {
+        match self {
+            Self::Left => Forward,
+            Self::Right => Reverse,
+        }
+    }
+}
+
+/// Determines what a push does if the list does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfMissing {
+    Create,
+    Skip,
 }
 
 fn push_to(
@@ -54,11 +70,12 @@ fn pop_from(
     count: u64,
     mut limit: ReplyLimit,
 ) -> Result<Vec<Reply>, CommandError> {
-    let from_end = end == ListEnd::Right;
-    let range = take(0..list.len(), count, from_end);
+    let direction = end.direction();
+    let range = take(0..list.len(), count, direction);
     let popped = limit
-        .read(context, list, (range.clone(), from_end), |element| [Reply::Bulk(element.payload)])?;
-    list.remove(context.view, take(range, popped.len() as u64, from_end))?;
+        .read(context, list, range.clone(), direction, |element| [Reply::Bulk(element.payload)])?;
+
+    list.remove(context.view, take(range, popped.len() as u64, direction))?;
     Ok(popped)
 }
 
@@ -69,18 +86,20 @@ fn rank_of_index(list: &Collection, index: &[u8]) -> Result<Option<u64>, Command
     Ok(base.checked_add_signed(index).filter(|rank| *rank < list.len()))
 }
 
-/// Implements `LPUSH` and `RPUSH`, or `LPUSHX` and `RPUSHX` if `must_exist` is set.
+/// Implements `LPUSH`, `RPUSH`, `LPUSHX` and `RPUSHX`.
 pub(super) fn push(
     context: &mut CommandContext<'_>,
     end: ListEnd,
-    must_exist: bool,
+    if_missing: IfMissing,
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name], payloads) = split(arguments)?;
 
     update(context, name, List, |context, list| {
-        if list.exists() || !must_exist {
-            payloads.iter().try_for_each(|payload| push_to(context, list, end, payload.clone()))?;
+        if list.exists() || if_missing == IfMissing::Create {
+            for payload in payloads {
+                push_to(context, list, end, payload.clone())?;
+            }
         }
         Ok(list.len().into())
     })
@@ -132,22 +151,26 @@ pub(super) fn blocking_pop(
 ) -> CommandResult {
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
-    Ok(pop_first(context, names, end, 1, ReplyLimit::NONE)?
-        .map_or(Reply::NullArray, |(name, popped)| {
-            Reply::Array([name].into_iter().chain(popped).collect())
-        }))
+
+    let Some((name, popped)) = pop_first(context, names, end, 1, ReplyLimit::NONE)? else {
+        return Ok(Reply::NullArray);
+    };
+    Ok(Reply::Array([name].into_iter().chain(popped).collect()))
 }
 
-/// Implements `LMPOP`, or `BLMPOP` if the arguments start with a timeout.
+/// Implements `LMPOP` and `BLMPOP`.
 pub(super) fn multi_pop(
     context: &mut CommandContext<'_>,
-    has_timeout: bool,
+    mode: PopMode,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (names, end, count) = parse_multi_pop(arguments, has_timeout, ListEnd::parse)?;
-    let limit = if has_timeout { ReplyLimit::large(context) } else { ReplyLimit::NONE };
-    Ok(pop_first(context, names, end, count, limit)?
-        .map_or(Reply::NullArray, |(name, popped)| Reply::Array(vec![name, Reply::Array(popped)])))
+    let MultiPop { names, end, count } = MultiPop::parse(arguments, mode, ListEnd::parse)?;
+    let limit = mode.reply_limit(context);
+
+    let Some((name, popped)) = pop_first(context, names, end, count, limit)? else {
+        return Ok(Reply::NullArray);
+    };
+    Ok(Reply::Array(vec![name, Reply::Array(popped)]))
 }
 
 fn move_element(
@@ -156,7 +179,10 @@ fn move_element(
     [from_end, to_end]: [ListEnd; 2],
     timeout: Option<&Bytes>,
 ) -> CommandResult {
-    timeout.map(|timeout| parse_timeout(timeout)).transpose()?;
+    if let Some(timeout) = timeout {
+        parse_timeout(timeout)?;
+    }
+
     // Rotating a list must not delete it in between, because it would lose its expiry.
     let popped = update(context, from, List, |context, list| {
         let popped = pop_from(context, list, from_end, 1, ReplyLimit::NONE)?.pop();
@@ -168,8 +194,11 @@ fn move_element(
         }
         Ok(Some(payload))
     })?;
-    if let Some(payload) = popped.clone().filter(|_| from != to) {
-        update(context, to, List, |context, list| push_to(context, list, to_end, payload))?;
+
+    if from != to
+        && let Some(payload) = &popped
+    {
+        update(context, to, List, |context, list| push_to(context, list, to_end, payload.clone()))?;
     }
     Ok(popped.into())
 }
@@ -192,12 +221,14 @@ pub(super) fn lindex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let list = open(context, name, List)?;
     let rank = if list.exists() { rank_of_index(&list, index)? } else { None };
     let range = rank.map_or(0..0, |rank| rank..rank + 1);
-    Ok(payloads(context, &list, (range, false))?.pop().unwrap_or(Reply::Null))
+    Ok(payloads(context, &list, range, Forward)?.pop().unwrap_or(Reply::Null))
 }
 
 pub(super) fn lrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, start, stop], _) = split(arguments)?;
-    let (start, stop) = (parse_integer(start)?, parse_integer(stop)?);
+    let start = parse_integer(start)?;
+    let stop = parse_integer(stop)?;
+
     let list = open(context, name, List)?;
     payload_array(context, &list, index_range(list.len(), start, stop))
 }
@@ -206,7 +237,10 @@ pub(super) fn lset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let ([name, index, payload], _) = split(arguments)?;
 
     update(context, name, List, |context, list| {
-        list.exists().then_some(()).ok_or(NO_KEY)?;
+        if !list.exists() {
+            return Err(NO_KEY);
+        }
+
         let rank =
             rank_of_index(list, index)?.ok_or(CommandError::text("ERR index out of range"))?;
         list.splice(context.view, rank..rank + 1, Element::new(0, payload.clone()))?;
@@ -228,7 +262,10 @@ pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
             found = Some(rank);
             Ok::<_, CommandError>(false)
         })?;
-        let Some(rank) = found else { return Ok(Reply::Integer(-i64::from(list.exists()))) };
+        let Some(rank) = found else {
+            return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
+        };
+
         list.insert(context.view, rank + offset, Element::new(0, payload.clone()))?;
         Ok(list.len().into())
     })
@@ -242,8 +279,10 @@ pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         let CommandContext { view, state, node, .. } = context;
 
         // Adjacent matches are removed together.
-        let (mut runs, mut found) = (Vec::<Range<u64>>::new(), 0);
-        list.find(view, (0..list.len(), count < 0), payload, |rank| {
+        let mut runs = Vec::<Range<u64>>::new();
+        let mut found = 0;
+        let is_reverse = count < 0;
+        list.find(view, (0..list.len(), is_reverse), payload, |rank| {
             match runs.last_mut() {
                 Some(run) if run.end == rank => run.end += 1,
                 Some(run) if run.start == rank + 1 => run.start -= 1,
@@ -255,30 +294,40 @@ pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             found += 1;
             Ok::<_, CommandError>(found != count.unsigned_abs())
         })?;
+
+        // Remove the highest ranks first, so that the ranks of the other runs remain valid.
         if count >= 0 {
             runs.reverse();
         }
-        runs.into_iter().try_for_each(|run| list.remove(view, run))?;
+        for run in runs {
+            list.remove(view, run)?;
+        }
         Ok(found.into())
     })
 }
 
 pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, start, stop], _) = split(arguments)?;
-    let (start, stop) = (parse_integer(start)?, parse_integer(stop)?);
+    let start = parse_integer(start)?;
+    let stop = parse_integer(stop)?;
+
     update(context, name, List, |context, list| {
-        let kept = Some(index_range(list.len(), start, stop)).filter(|kept| !kept.is_empty());
-        let kept = kept.unwrap_or(0..0);
+        let kept = index_range(list.len(), start, stop);
+        let kept = if kept.is_empty() { 0..0 } else { kept };
         if context.state.removal.is_none()
             && list.try_keep_only(context.view, std::slice::from_ref(&kept))?
         {
             return Ok(Reply::OK);
         }
-        let after = remove_range(context, list, kept.end..list.len(), true)?.cast_signed();
-        let before = remove_range(context, list, 0..kept.start, false)?.cast_signed();
+
+        let after = remove_range(context, list, kept.end..list.len(), Reverse)?.cast_signed();
+        let before = remove_range(context, list, 0..kept.start, Forward)?.cast_signed();
+
         if let Some(batch) = &mut context.state.removal {
-            let shift = |index: i64| if index < 0 { index + after } else { index - before };
-            batch.indexes = Some([start, stop].map(shift));
+            // The next batch must select the same elements in the shorter list.
+            let indexes =
+                [start, stop].map(|index| if index < 0 { index + after } else { index - before });
+            batch.indexes = Some(indexes);
         }
         Ok(Reply::OK)
     })
@@ -286,29 +335,16 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, payload], options) = split(arguments)?;
-    let (mut first_match, mut count, mut examined_max) = (1, None, 0);
-    for option in options.chunks(2) {
-        let ([option, value], _) = split(option)?;
-        match keyword(option).as_str() {
-            "rank" => {
-                first_match = Some(parse_signed(value)?).filter(|rank| *rank != 0).ok_or(
-                    CommandError::text(
-                        "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
-                         second ... or use negative to start from the end of the list",
-                    ),
-                )?
-            }
-            "count" => count = Some(parse_at_least(value, 0, "ERR COUNT can't be negative")?),
-            "maxlen" => examined_max = parse_at_least(value, 0, "ERR MAXLEN can't be negative")?,
-            _ => return Err(SYNTAX),
-        }
-    }
-    let (list, reverse) = (open(context, name, List)?, first_match < 0);
-    let range =
-        take(0..list.len(), if examined_max == 0 { u64::MAX } else { examined_max }, reverse);
+    let PositionOptions { first_match, count, examined_max } = PositionOptions::parse(options)?;
+
+    let list = open(context, name, List)?;
+    let direction = if first_match < 0 { Reverse } else { Forward };
+    let range = take(0..list.len(), examined_max, direction);
+
     let CommandContext { view, state, node, .. } = context;
-    let (mut ranks, mut matches) = (Vec::new(), 0);
-    list.find(view, (range, reverse), payload, |rank| {
+    let mut ranks = Vec::new();
+    let mut matches = 0;
+    list.find(view, (range, direction.is_reverse()), payload, |rank| {
         matches += 1;
         if matches < first_match.unsigned_abs() {
             return Ok(true);
@@ -320,4 +356,46 @@ pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     })?;
 
     Ok(if count.is_some() { Reply::Array(ranks) } else { ranks.pop().unwrap_or(Reply::Null) })
+}
+
+/// The options of `LPOS`.
+struct PositionOptions {
+    /// The number of the first match to report. A negative number searches from the end.
+    first_match: i64,
+    /// The number of matches to report, where 0 means all of them.
+    count: Option<u64>,
+    examined_max: u64,
+}
+
+impl PositionOptions {
+    fn parse(arguments: &[Bytes]) -> Result<Self, CommandError> {
+        let mut options = Self { first_match: 1, count: None, examined_max: u64::MAX };
+
+        for pair in arguments.chunks(2) {
+            let ([option, value], _) = split(pair)?;
+            match keyword(option).as_str() {
+                "rank" => options.first_match = parse_first_match(value)?,
+                "count" => {
+                    options.count = Some(parse_at_least(value, 0, "ERR COUNT can't be negative")?)
+                }
+                "maxlen" => {
+                    let length = parse_at_least(value, 0, "ERR MAXLEN can't be negative")?;
+                    options.examined_max = if length == 0 { u64::MAX } else { length };
+                }
+                _ => return Err(SYNTAX),
+            }
+        }
+
+        Ok(options)
+    }
+}
+
+fn parse_first_match(argument: &[u8]) -> Result<i64, CommandError> {
+    match parse_signed(argument)? {
+        0 => Err(CommandError::text(
+            "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
+             or use negative to start from the end of the list",
+        )),
+        rank => Ok(rank),
+    }
 }

@@ -43,8 +43,8 @@ impl<'a> MatchingNames<'a> {
         Ok(())
     }
 
-    /// Reads and matches the names of the waiting keys. If it stops because it has read `bytes_max`,
-    /// it returns the last key that it has covered.
+    /// Reads and matches the names of the waiting keys. If it stops because it has read
+    /// `bytes_max`, it returns the last key that it has covered.
     pub(super) fn add_long_names(
         &mut self,
         context: &mut CommandContext<'_>,
@@ -58,9 +58,8 @@ impl<'a> MatchingNames<'a> {
         let mut bytes = 0;
         while keys.len() > 0 {
             context.check_deadline()?;
-            for (name, key) in
-                context.view.original_names(keys.as_slice())?.into_iter().zip(&mut keys)
-            {
+            let names = context.view.original_names(keys.as_slice())?;
+            for (name, key) in names.into_iter().zip(&mut keys) {
                 let name = name.unwrap_or_else(|| self.database.name(key).into());
                 bytes += name.len();
                 self.add_name(name)?;
@@ -76,7 +75,9 @@ impl<'a> MatchingNames<'a> {
     /// Charges the names so far to the reply budget.
     pub(super) fn charge(&mut self, context: &mut CommandContext<'_>) -> Result<(), CommandError> {
         let bytes = self.name_bytes + self.names.len() * size_of::<Reply>();
-        context.charge(bytes - std::mem::replace(&mut self.charged_bytes, bytes))
+        let uncharged = bytes - self.charged_bytes;
+        self.charged_bytes = bytes;
+        context.charge(uncharged)
     }
 
     pub(super) fn into_reply(self) -> Reply {

@@ -27,6 +27,7 @@ mod slow_log;
 mod sorted_algebra;
 mod sorted_ranges;
 mod sorted_sets;
+mod stream_options;
 pub(crate) mod streams;
 mod strings;
 mod values;
@@ -38,7 +39,14 @@ use kvstore_service::{MemberUse, ReadRequirement};
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{
-    lists::ListEnd::{Left, Right},
+    collections::{
+        Direction::{Forward, Reverse},
+        PopMode,
+    },
+    lists::{
+        IfMissing,
+        ListEnd::{Left, Right},
+    },
     sorted_algebra::{
         SetOperator::{Diff, Inter, Union},
         SetOutput::{Card, Members, Store},
@@ -136,8 +144,8 @@ const SPECS: &[CommandSpec] = commands! {
     "keys"          2 Listing  None     Nothing [] scan::keys;
     "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;
     "dbsize"        1 Listing  None     Nothing [] scan::dbsize;
-    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, false, arguments);
-    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] |context, arguments| scan::flush(context, true, arguments);
+    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] scan::flushdb;
+    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] scan::flushall;
 
     "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
         patch: |arguments, now| expiry::patch(expiry::EX, arguments, now);
@@ -171,10 +179,10 @@ const SPECS: &[CommandSpec] = commands! {
     "hscan"        -3 Read     First    Value   [Hash] hashes::hscan,
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
 
-    "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, false, arguments);
-    "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, false, arguments);
-    "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, true, arguments);
-    "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, true, arguments);
+    "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Create, arguments);
+    "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Create, arguments);
+    "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Skip, arguments);
+    "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Skip, arguments);
     "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Left, arguments);
     "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Right, arguments);
     "llen"              2 Read     First        Value [] |context, arguments| collections::length(context, List, arguments);
@@ -187,7 +195,7 @@ const SPECS: &[CommandSpec] = commands! {
     "ltrim"             4 Write    First        Value [RemovesRange OnlyRemoves] lists::ltrim;
     "lmove"             5 Write    FirstTwo     Value [] lists::lmove;
     "rpoplpush"         3 Write    FirstTwo     Value [] lists::rpoplpush;
-    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, false, arguments);
+    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, PopMode::Immediate, arguments);
     "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Left, arguments),
         waits: |arguments| collections::wait(List, arguments.last());
     "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Right, arguments),
@@ -196,7 +204,7 @@ const SPECS: &[CommandSpec] = commands! {
         waits: |arguments| collections::wait(List, arguments.last());
     "brpoplpush"        4 Blocking FirstTwo     Value [] lists::rpoplpush,
         waits: |arguments| collections::wait(List, arguments.last());
-    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, true, arguments),
+    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, PopMode::Blocking, arguments),
         waits: |arguments| collections::wait(List, arguments.first());
 
     "sadd"             -3 Write    First        Value [] sets::sadd, member: (1, MemberUse::Lookup);
@@ -219,42 +227,42 @@ const SPECS: &[CommandSpec] = commands! {
     "sscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, Set, arguments),
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
 
-    "zadd"             -4 Write    First        Value [] |context, arguments| sorted_sets::zadd(context, false, arguments),
+    "zadd"             -4 Write    First        Value [] sorted_sets::zadd,
         member: (2, MemberUse::Edit);
-    "zincrby"           4 Write    First        Value [] |context, arguments| sorted_sets::zadd(context, true, arguments),
+    "zincrby"           4 Write    First        Value [] sorted_sets::zincrby,
         member: (2, MemberUse::Edit);
     "zrem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, SortedSet, arguments),
         member: (1, MemberUse::Edit);
     "zcard"             2 Read     First        Value [] |context, arguments| collections::length(context, SortedSet, arguments);
     "zscore"            3 Read     First        Value [] sorted_sets::zscore, member: (1, MemberUse::Lookup);
     "zmscore"          -3 Read     First        Value [] sorted_sets::zmscore;
-    "zrank"            -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, false, arguments),
+    "zrank"            -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, Forward, arguments),
         member: (1, MemberUse::Edit);
-    "zrevrank"         -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, true, arguments),
+    "zrevrank"         -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, Reverse, arguments),
         member: (1, MemberUse::Edit);
     "zscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, SortedSet, arguments),
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
-    "zpopmin"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, false, arguments);
-    "zpopmax"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, true, arguments);
-    "bzpopmin"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, false, arguments),
+    "zpopmin"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Forward, arguments);
+    "zpopmax"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Reverse, arguments);
+    "bzpopmin"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Forward, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.last());
-    "bzpopmax"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, true, arguments),
+    "bzpopmax"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Reverse, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.last());
     "zcount"            4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
     "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
-    "zrange"           -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, None, arguments);
-    "zrevrange"        -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Rank, true)), arguments);
-    "zrangebyscore"    -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, false)), arguments);
-    "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Score, true)), arguments);
-    "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, false)), arguments);
-    "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange(context, Some((RangeBy::Member, true)), arguments);
+    "zrange"           -4 Read     First        Value [] sorted_ranges::zrange;
+    "zrevrange"        -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Rank, Reverse, arguments);
+    "zrangebyscore"    -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Score, Forward, arguments);
+    "zrevrangebyscore" -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Score, Reverse, arguments);
+    "zrangebylex"      -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Member, Forward, arguments);
+    "zrevrangebylex"   -4 Read     First        Value [] |context, arguments| sorted_ranges::zrange_by(context, RangeBy::Member, Reverse, arguments);
     "zremrangebyrank"   4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Rank, arguments);
     "zremrangebyscore"  4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Score, arguments);
     "zremrangebylex"    4 Write    First        Value [RemovesRange OnlyRemoves] |context, arguments| sorted_ranges::zremrange(context, RangeBy::Member, arguments);
     "zrangestore"      -5 Write    FirstTwo     Value [] sorted_ranges::zrangestore;
     "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
-    "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, false, arguments);
-    "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, true, arguments),
+    "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Immediate, arguments);
+    "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Blocking, arguments),
         waits: |arguments| collections::wait(SortedSet, arguments.first());
     "zunion"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zunion", (Union, Members), arguments);
     "zunionstore"      -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zunionstore", (Union, Store), arguments);
@@ -269,15 +277,15 @@ const SPECS: &[CommandSpec] = commands! {
     "xsetid"           -3 Write    First        Value [] streams::xsetid;
     "xdel"             -3 Write    First        Value [OnlyRemoves] streams::xdel;
     "xlen"              2 Read     First        Value [] |context, arguments| collections::length(context, Stream, arguments);
-    "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, false, arguments);
-    "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, true, arguments);
+    "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, Forward, arguments);
+    "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, Reverse, arguments);
     "xread"            -4 Blocking Streams      Value [] streams::xread,
-        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, false).ok()?.block?));
-    "xreadgroup"       -7 Blocking GroupStreams Value [] groups::delivery::xreadgroup,
-        waits: |arguments| Some((Stream, streams::StreamRead::parse(arguments, true).ok()?.block?));
-    "xack"             -4 Write    First        Value [OnlyRemoves] groups::delivery::xack;
-    "xclaim"           -6 Write    First        Value [] groups::delivery::xclaim;
-    "xautoclaim"       -6 Write    First        Value [] groups::delivery::xautoclaim;
+        waits: |arguments| streams::StreamRead::parse(arguments, false).ok()?.wait();
+    "xreadgroup"       -7 Blocking GroupStreams Value [] groups::read::xreadgroup,
+        waits: |arguments| streams::StreamRead::parse(arguments, true).ok()?.wait();
+    "xack"             -4 Write    First        Value [OnlyRemoves] groups::read::xack;
+    "xclaim"           -6 Write    First        Value [] groups::claim::xclaim;
+    "xautoclaim"       -6 Write    First        Value [] groups::claim::xautoclaim;
     "xpending"         -3 Read     First        Value [] groups::info::xpending;
     "xgroup"           -2 Write    Second       Value [] groups::admin::xgroup, subcommands: &groups::admin::XGROUP,
         only_removes: groups::admin::only_removes;

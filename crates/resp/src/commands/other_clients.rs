@@ -38,35 +38,24 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
 }
 
 pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
-    let text = |value: &Bytes| Some(String::from_utf8_lossy(value).into());
     let (pairs, address) = options.as_chunks();
     if !pairs.is_empty() && !address.is_empty() {
         return Err(SYNTAX);
     }
-    let mut filter =
-        ClientFilter { address: address.first().and_then(text), ..ClientFilter::default() };
-    let mut skips_caller = address.is_empty();
-    for [name, value] in pairs {
-        match (keyword(name).as_str(), keyword(value).as_str()) {
-            ("id", _) => {
-                let id = integer(value).filter(|id| *id > 0);
-                let id = id.ok_or(CommandError::text("ERR client-id should be greater than 0"))?;
-                filter.ids.get_or_insert_with(|| [id].into()).retain(|other| *other == id);
-            }
-            ("type", _) => filter_by_type(&mut filter, value)?,
-            ("addr", _) => filter.address = text(value),
-            ("user", _) => filter.listed_user = text(value),
-            ("skipme", answer @ ("yes" | "no")) => skips_caller = answer == "yes",
-            _ => return Err(SYNTAX),
-        }
-    }
+    let KillOptions { mut filter, skips_caller } = KillOptions::parse(address.first(), pairs)?;
+
     // The caller's own connection must first send the reply.
     let id = context.client.id;
     let kills_caller =
         !skips_caller && context.node.find_clients(&filter).iter().any(|client| client.id == id);
     filter.except_id = Some(id);
-    let killed = interrupt(context, &filter, Interruption::Kill)? + usize::from(kills_caller);
+
+    let mut killed = interrupt(context, &filter, Interruption::Kill)?;
     context.settings_mut().closes_after_reply |= kills_caller;
+    if kills_caller {
+        killed += 1;
+    }
+
     match (address, killed) {
         ([], _) => Ok(Reply::count(killed)),
         (_, 0) => Err(CommandError::text("ERR No such client")),
@@ -91,14 +80,56 @@ pub(super) fn unblock(
     interrupt(context, &filter, interruption).map(Reply::count)
 }
 
+/// The connections that `CLIENT KILL` selects.
+struct KillOptions {
+    filter: ClientFilter,
+    skips_caller: bool,
+}
+
+impl KillOptions {
+    /// Parses either the old form, which is only an address, or pairs of a filter and its value.
+    fn parse(address: Option<&Bytes>, pairs: &[[Bytes; 2]]) -> Result<Self, CommandError> {
+        let mut filter =
+            ClientFilter { address: address.map(lossy_text), ..ClientFilter::default() };
+        let mut skips_caller = address.is_none();
+
+        for [name, value] in pairs {
+            match (keyword(name).as_str(), keyword(value).as_str()) {
+                ("id", _) => {
+                    let id = integer(value).filter(|id| *id > 0);
+                    let id =
+                        id.ok_or(CommandError::text("ERR client-id should be greater than 0"))?;
+                    // All filters must match, so two different IDs select nothing.
+                    filter.ids.get_or_insert_with(|| [id].into()).retain(|other| *other == id);
+                }
+                ("type", _) => filter_by_type(&mut filter, value)?,
+                ("addr", _) => filter.address = Some(lossy_text(value)),
+                ("user", _) => filter.listed_user = Some(lossy_text(value)),
+                ("skipme", answer @ ("yes" | "no")) => skips_caller = answer == "yes",
+                _ => return Err(SYNTAX),
+            }
+        }
+
+        Ok(Self { filter, skips_caller })
+    }
+}
+
+fn lossy_text(value: &Bytes) -> Box<str> {
+    String::from_utf8_lossy(value).into()
+}
+
+/// Interrupts the matching connections on all nodes, and returns their number.
 fn interrupt(
     context: &mut CommandContext<'_>,
     filter: &ClientFilter,
     interruption: Interruption,
 ) -> Result<usize, CommandError> {
     context.view.caller().check(Permission::Admin)?;
-    let request = || message(peer_message::INTERRUPT_CLIENTS, &(filter, interruption));
-    let others = context.view.broadcast(request)?;
+
+    let others = context
+        .view
+        .broadcast(|| message(peer_message::INTERRUPT_CLIENTS, &(filter, interruption)))?;
+
     let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
     let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
 

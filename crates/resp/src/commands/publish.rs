@@ -12,6 +12,7 @@ use crate::{
     node::channels::{SubscriptionKind, parse_channel},
     protocol::reply::Reply,
 };
+use kvstore_service::Caller;
 
 pub(super) const PUBSUB: Subcommands = Subcommands {
     command: "pubsub",
@@ -43,36 +44,58 @@ pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {
 
 pub(super) fn pubsub(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
-    let (channels, caller) = (&context.node.channels, context.view.caller());
-    let may_see = |name: &[u8]| {
-        parse_channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()))
-    };
     let lowercase = keyword(subcommand);
     let kind = if lowercase.starts_with("shard") {
         SubscriptionKind::ShardChannel
     } else {
         SubscriptionKind::Channel
     };
-    Ok(match (lowercase.as_str(), arguments) {
-        ("channels" | "shardchannels", [] | [_]) => {
-            let pattern = arguments.first().map_or(Ok(Glob::ALL), |pattern| Glob::new(pattern))?;
-            let mut found = Vec::new();
-            for name in channels.names(kind) {
-                if may_see(&name) && pattern.matches_with_deadline(&name, context.deadline)? {
-                    found.push(Reply::Bulk(name));
-                }
-            }
-            Reply::Array(found)
+
+    match (lowercase.as_str(), arguments) {
+        ("channels" | "shardchannels", []) => list_channels(context, kind, Glob::ALL),
+        ("channels" | "shardchannels", [pattern]) => {
+            list_channels(context, kind, Glob::new(pattern)?)
         }
-        ("numsub" | "shardnumsub", names) => {
-            let count = |name: &Bytes| {
-                Reply::count(if may_see(name) { channels.subscribers(kind, name) } else { 0 })
-            };
-            Reply::Array(
-                names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect(),
-            )
+        ("numsub" | "shardnumsub", names) => Ok(count_subscribers(context, kind, names)),
+        ("numpat", []) => {
+            Ok(Reply::count(context.node.channels.names(SubscriptionKind::Pattern).len()))
         }
-        ("numpat", []) => Reply::count(channels.names(SubscriptionKind::Pattern).len()),
-        _ => return PUBSUB.other(subcommand, arguments.len()),
-    })
+        _ => PUBSUB.other(subcommand, arguments.len()),
+    }
+}
+
+fn list_channels(
+    context: &CommandContext<'_>,
+    kind: SubscriptionKind,
+    pattern: Glob<'_>,
+) -> CommandResult {
+    let caller = context.view.caller();
+
+    let mut found = Vec::new();
+    for name in context.node.channels.names(kind) {
+        if may_see(caller, &name) && pattern.matches_with_deadline(&name, context.deadline)? {
+            found.push(Reply::Bulk(name));
+        }
+    }
+    Ok(Reply::Array(found))
+}
+
+/// Returns each name with its number of subscribers, which is 0 if the caller may not read it.
+fn count_subscribers(
+    context: &CommandContext<'_>,
+    kind: SubscriptionKind,
+    names: &[Bytes],
+) -> Reply {
+    let channels = &context.node.channels;
+    let caller = context.view.caller();
+
+    let pairs = names.iter().flat_map(|name| {
+        let count = if may_see(caller, name) { channels.subscribers(kind, name) } else { 0 };
+        [Reply::Bulk(name.clone()), Reply::count(count)]
+    });
+    Reply::Array(pairs.collect())
+}
+
+fn may_see(caller: &Caller, name: &[u8]) -> bool {
+    parse_channel(name).is_ok_and(|channel| caller.may_read(channel.permission_key()))
 }

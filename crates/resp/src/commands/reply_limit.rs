@@ -5,13 +5,18 @@ use std::{ops::Range, time::Instant};
 
 use kvstore_service::{Collection, Element};
 
-use super::collections::replies_while;
+use super::collections::{Direction, replies_while};
 use crate::{
     error::CommandError,
     handler::command::CommandContext,
     limits::{BACKLOG_REPLY_BYTES_MAX, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLY_ELEMENTS_MAX},
     protocol::reply::Reply,
 };
+
+/// A reply to a read with a count may use the reply budget divided by this number.
+const COUNTED_REPLIES_PER_BUDGET: u64 = 2;
+/// A reply to a read without a count may use the reply budget divided by this number.
+const BACKLOG_REPLIES_PER_BUDGET: u64 = 12;
 
 #[derive(Clone, Copy)]
 pub(super) struct ReplyLimit {
@@ -29,13 +34,13 @@ impl ReplyLimit {
 
     /// For a client that has said how much it wants. It gets as much of that as a reply can hold.
     pub(super) fn large(context: &CommandContext<'_>) -> Self {
-        Self::new(context, COUNTED_REPLY_BYTES_MAX, 2)
+        Self::new(context, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLIES_PER_BUDGET)
     }
 
     /// For a read of new stream entries. Without a count, it leaves memory for other consumers.
     pub(super) fn for_new_entries(context: &CommandContext<'_>, count: u64) -> Self {
         if count == u64::MAX {
-            Self::new(context, BACKLOG_REPLY_BYTES_MAX, 12)
+            Self::new(context, BACKLOG_REPLY_BYTES_MAX, BACKLOG_REPLIES_PER_BUDGET)
         } else {
             Self::large(context)
         }
@@ -52,18 +57,22 @@ impl ReplyLimit {
         &mut self,
         context: &mut CommandContext<'_>,
         collection: &Collection,
-        range: (Range<u64>, bool),
+        range: Range<u64>,
+        direction: Direction,
         mut replies_for: impl FnMut(Element) -> [Reply; N],
     ) -> Result<Vec<Reply>, CommandError> {
         if !self.is_new_key && self.is_reached() {
             return Ok(Vec::new());
         }
-        replies_while(context, collection, range, |element, replies| {
+
+        replies_while(context, collection, range, direction, |element, replies| {
             let added = replies_for(element);
             let bytes: usize = added.iter().map(Reply::memory_bytes).sum();
-            if std::mem::take(&mut self.is_new_key) || bytes <= self.bytes_left {
+            if self.is_new_key || bytes <= self.bytes_left {
                 replies.extend(added);
             }
+
+            self.is_new_key = false;
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
             self.elements_left = self.elements_left.saturating_sub(1);
             Ok(!self.is_reached())
@@ -75,9 +84,10 @@ impl ReplyLimit {
         if context.state.is_compound {
             return Self::NONE;
         }
+
+        let budget_share = (context.node.reply_budget.limit() / replies_per_budget) as usize;
         Self {
-            bytes_left: bytes_max
-                .min((context.node.reply_budget.limit() / replies_per_budget) as usize),
+            bytes_left: bytes_max.min(budget_share),
             elements_left: COUNTED_REPLY_ELEMENTS_MAX,
             end: Some(Instant::now() + context.node.service.limits().time.transaction / 2),
             is_new_key: true,

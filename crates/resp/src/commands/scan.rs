@@ -79,31 +79,57 @@ fn visit_page(
             result = visit(key, content);
         }
     })?;
-    result.and(listing.advance(next)).map(|()| true)
+
+    // An error of `visit` takes precedence over an error of the listing.
+    let advanced = listing.advance(next);
+    result.and(advanced).map(|()| true)
 }
 
 const KEYS_ONLY: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 
 pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([cursor], options) = split(arguments)?;
-    let (cursor, options, database) =
-        (parse_cursor(cursor)?, ScanOptions::parse(options)?, context.client.database);
-    let now = context.node.service.store_clock();
-    let position =
-        context.node.cursors.lock().position(cursor, now, context.node.started_at.elapsed());
+    let cursor = parse_cursor(cursor)?;
+    let options = ScanOptions::parse(options)?;
+
+    let node = context.node;
+    let now = node.service.store_clock();
+    let position = node.cursors.lock().position(cursor, now, node.started_at.elapsed());
     let ScanPosition { after, has_restarted } = position.ok_or(UNKNOWN_CURSOR)?;
+
+    let database = context.client.database;
     let prefix = options.pattern.prefix();
     let mut listing =
         KeyListing::new(context.view.caller(), Permission::Read, database, &prefix, after)?;
+    let mut matches = MatchingNames::new(options.pattern, context);
+    scan_pages(context, &mut listing, &options, &mut matches)?;
+
+    let last = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?.or(listing.into_cursor());
+    let next = match last {
+        Some(key) => {
+            node.cursors.lock().issue(context.client.id, key, has_restarted.then_some(now))
+        }
+        None => 0,
+    };
+    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), matches.into_reply()]))
+}
+
+/// Lists about as many keys as one call of `SCAN` covers, and adds those of the requested type.
+fn scan_pages(
+    context: &mut CommandContext<'_>,
+    listing: &mut KeyListing,
+    options: &ScanOptions<'_>,
+    matches: &mut MatchingNames<'_>,
+) -> Result<(), CommandError> {
     let projection =
         if options.type_name.is_some() { Projection::Full } else { Projection::Header };
     let mut remaining = options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX);
-    let mut matches = MatchingNames::new(options.pattern, context);
+
     // Several pages may be needed, because a page ends at the end of each permitted prefix and when
     // it runs into another database's keys.
     for _ in 0..SCAN_PAGES_MAX {
         let has_read_page =
-            visit_page(context, &mut listing, (remaining, projection), |key, content| {
+            visit_page(context, listing, (remaining, projection), |key, content| {
                 remaining = remaining.saturating_sub(1);
                 let is_wanted =
                     options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content));
@@ -113,12 +139,8 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
             break;
         }
     }
-    let last = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?.or(listing.into_cursor());
-    let issue = |key| {
-        context.node.cursors.lock().issue(context.client.id, key, has_restarted.then_some(now))
-    };
-    let next = last.map_or(0, issue);
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), matches.into_reply()]))
+
+    Ok(())
 }
 
 pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -146,7 +168,9 @@ pub(super) fn count(
     let mut count = KeyCount::default();
     while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
         count.keys += 1;
-        count.expiring += usize::from(content.ttl.is_some());
+        if content.ttl.is_some() {
+            count.expiring += 1;
+        }
         Ok(())
     })? {}
 
@@ -183,6 +207,15 @@ pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> Comman
     Ok(original.map_or_else(|| Reply::bulk(database.name(key)), Reply::Bulk))
 }
 
+/// Returns whether the arguments of a flush command are empty, `SYNC` or `ASYNC`.
+pub(super) fn is_flush_mode(arguments: &[Bytes]) -> bool {
+    match arguments {
+        [] => true,
+        [mode] => matches!(keyword(mode).as_str(), "sync" | "async"),
+        _ => false,
+    }
+}
+
 /// Returns the databases that `FLUSHDB` or `FLUSHALL` empties. Fails if one of them is protected.
 pub(crate) fn flushed_databases(
     is_all: bool,
@@ -190,9 +223,7 @@ pub(crate) fn flushed_databases(
     selected: DatabaseNumber,
     settings: RespSettings,
 ) -> Result<Vec<DatabaseNumber>, CommandError> {
-    if arguments.len() > 1
-        || arguments.iter().any(|mode| !matches!(keyword(mode).as_str(), "sync" | "async"))
-    {
+    if !is_flush_mode(arguments) {
         return Err(SYNTAX);
     }
     if settings.protects_db0 && (is_all || selected.number() == 0) {
@@ -202,24 +233,37 @@ pub(crate) fn flushed_databases(
     Ok(DatabaseNumber::all().filter(|database| is_all || *database == selected).collect())
 }
 
-pub(super) fn flush(
+pub(super) fn flushdb(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    flush(context, FlushScope::SelectedDatabase, arguments)
+}
+
+pub(super) fn flushall(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    flush(context, FlushScope::AllDatabases, arguments)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FlushScope {
+    SelectedDatabase,
+    AllDatabases,
+}
+
+fn flush(
     context: &mut CommandContext<'_>,
-    is_all: bool,
+    scope: FlushScope,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (selected, settings) = (context.client.database, context.node.settings);
-    let (name, mut audit) = (if is_all { "flushall" } else { "flushdb" }, None);
-    for database in flushed_databases(is_all, arguments, selected, settings)? {
+    let is_all = scope == FlushScope::AllDatabases;
+    let selected = context.client.database;
+    let databases = flushed_databases(is_all, arguments, selected, context.node.settings)?;
+
+    let mut audit = None;
+    for database in databases {
         let mut listing = KeyListing::for_flush(context.view.caller(), database)?;
         let mut keys = Vec::new();
         while collect_page(context, &mut listing, &mut keys)? {
             for key in keys.drain(..) {
                 context.view.delete(&key)?;
-                let start = || {
-                    DeletionAudit::new(context.view.caller(), context.client.peer, name, None)
-                        .in_database((!is_all).then_some(selected.number()))
-                };
-                audit.get_or_insert_with(start).add_key(key);
+                audit.get_or_insert_with(|| start_audit(context, scope)).add_key(key);
             }
         }
     }
@@ -229,4 +273,13 @@ pub(super) fn flush(
         context.view.audit_on_commit(audit);
     }
     Ok(Reply::OK)
+}
+
+fn start_audit(context: &CommandContext<'_>, scope: FlushScope) -> DeletionAudit {
+    let (command, database) = match scope {
+        FlushScope::SelectedDatabase => ("flushdb", Some(context.client.database.number())),
+        FlushScope::AllDatabases => ("flushall", None),
+    };
+    DeletionAudit::new(context.view.caller(), context.client.peer, command, None)
+        .in_database(database)
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use kvstore_service::Permission;
 
+use super::scan::is_flush_mode;
 use crate::{
     error::CommandError,
     handler::{
@@ -25,6 +26,9 @@ use crate::{
 pub(super) const SCRIPT: Subcommands =
     Subcommands { command: "script", arities: &[("load", 3), ("exists", -3), ("flush", -2)] };
 
+/// The length of a SHA-1 digest in hexadecimal.
+const DIGEST_CHARS: usize = 40;
+
 /// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
 fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
     let caller = context.view.caller();
@@ -40,9 +44,9 @@ pub(super) fn check_server_permission(
     command: &str,
 ) -> Result<(), CommandError> {
     let caller = context.view.caller();
-    if caller.has(Permission::Admin)
-        || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""))
-    {
+    let may_change_server = caller.has(Permission::Admin)
+        || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
+    if may_change_server {
         return Ok(());
     }
 
@@ -81,8 +85,9 @@ fn load(
 
 /// Looks for a script in this node's cache, and then in those of the other cluster nodes.
 fn find(context: &mut CommandContext<'_>, sha: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
-    let sha =
-        std::str::from_utf8(sha.get(..41).unwrap_or(sha)).unwrap_or_default().to_ascii_lowercase();
+    // One extra byte is enough to keep a longer argument from matching a digest.
+    let sha = sha.get(..=DIGEST_CHARS).unwrap_or(sha);
+    let sha = std::str::from_utf8(sha).unwrap_or_default().to_ascii_lowercase();
     if let Some(script) = context.node.scripts.lock().get(&sha) {
         return Ok(script);
     }
@@ -112,11 +117,9 @@ fn run(
 
     let script = lookup(context, script)?;
     let access = if script.is_read_only { ScriptAccess::Read } else { access };
-    let (is_on_thread, runs_on_thread) = (context.view.is_on_thread(), &script.runs_on_thread);
-    if !is_on_thread
-        && runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1)).is_ok()
-    {
-        context.view.require_thread()?;
+    let is_on_thread = context.view.is_on_thread();
+    if !is_on_thread {
+        move_to_thread_if_needed(context, &script)?;
     }
 
     let invocation =
@@ -124,11 +127,26 @@ fn run(
     context.state.uses_node = false;
     let result = lua::run(context, &invocation, access);
     script.uses_node.store(context.state.uses_node, Relaxed);
-    if !is_on_thread && result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)))
-    {
-        runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
+
+    let is_unfinished = result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)));
+    if !is_on_thread && is_unfinished {
+        script.runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
     }
     result
+}
+
+/// Moves the transaction to a blocking thread if the script has recently failed to finish on an
+/// async worker, and counts down the runs for which that applies.
+fn move_to_thread_if_needed(
+    context: &mut CommandContext<'_>,
+    script: &CompiledScript,
+) -> Result<(), CommandError> {
+    let countdown =
+        script.runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1));
+    if countdown.is_ok() {
+        context.view.require_thread()?;
+    }
+    Ok(())
 }
 
 pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -150,10 +168,11 @@ pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
 pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     if keyword(subcommand) == "flush" {
-        check_server_permission(context, "SCRIPT FLUSH")
+        check_server_permission(context, "SCRIPT FLUSH")?;
     } else {
-        check_permission(context)
-    }?;
+        check_permission(context)?;
+    }
+
     match (keyword(subcommand).as_str(), arguments) {
         ("load", [text]) => {
             let sha = load(context, text)?.sha.clone();
@@ -162,16 +181,10 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             Ok(Reply::bulk(sha))
         }
         ("exists", [_, ..]) => {
-            let exists = |sha: &Bytes| match find(context, sha) {
-                Err(CommandError::Text(_)) => Ok(false.into()),
-                found => found.map(|_| true.into()),
-            };
-            arguments.iter().map(exists).collect::<Result<_, _>>().map(Reply::Array)
+            let replies = arguments.iter().map(|sha| script_exists(context, sha));
+            replies.collect::<Result<_, _>>().map(Reply::Array)
         }
-        ("flush", modes)
-            if modes.len() < 2
-                && modes.iter().all(|mode| matches!(keyword(mode).as_str(), "sync" | "async")) =>
-        {
+        ("flush", mode) if is_flush_mode(mode) => {
             // Clearing the cache cannot be undone. Move to a blocking thread first, because a later
             // move would roll back the transaction and run it again.
             context.view.require_thread()?;
@@ -181,5 +194,13 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
         ("flush", _) => Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
         _ => SCRIPT.other(subcommand, arguments.len()),
+    }
+}
+
+fn script_exists(context: &mut CommandContext<'_>, sha: &[u8]) -> CommandResult {
+    match find(context, sha) {
+        Ok(_) => Ok(true.into()),
+        Err(CommandError::Text(_)) => Ok(false.into()),
+        Err(error) => Err(error),
     }
 }

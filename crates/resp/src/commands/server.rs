@@ -11,7 +11,7 @@ use crate::{
     error::{CommandError, SYNTAX, display_bytes},
     handler::{
         arguments::{keyword, parse_integer, split},
-        command::{CommandContext, CommandResult, CommandSpec},
+        command::{CommandContext, CommandResult, CommandSpec, CommandTable},
         properties::{CommandFlag, CommandKind, KeyPositions},
         subcommands::Subcommands,
     },
@@ -42,33 +42,38 @@ pub(super) fn echo(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandRe
 
 pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let CommandContext { node, view, state, .. } = context;
-    let clock = || node.service.store_clock().max(view.now()).as_micros();
     if kvstore_service::mutant::is_enabled("shares-time") {
         state.time_micros = Some(view.now().as_micros());
     }
-    let micros = *state.time_micros.get_or_insert_with(|| node.time.next(clock));
-    Ok(Reply::Array(
-        [micros / 1_000_000, micros % 1_000_000].map(|part| Reply::bulk(part.to_string())).into(),
-    ))
+
+    let micros = *state.time_micros.get_or_insert_with(|| {
+        node.time.next(|| node.service.store_clock().max(view.now()).as_micros())
+    });
+    let parts = [micros / 1_000_000, micros % 1_000_000];
+    Ok(Reply::Array(parts.map(|part| Reply::bulk(part.to_string())).into()))
 }
 
 pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([subcommand], patterns) = split(arguments)?;
-    let patterns = match (keyword(subcommand).as_str(), patterns) {
-        ("get", [_, ..]) => {
-            patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect::<Vec<_>>()
-        }
+    let ([subcommand], arguments) = split(arguments)?;
+
+    match (keyword(subcommand).as_str(), arguments) {
+        ("get", [_, ..]) => get_config(context, arguments),
         ("set", [name, micros]) if keyword(name) == "slowlog-log-slower-than" => {
             let log = context.node.service.slow_log(context.view.caller())?;
             // As in Redis, a negative threshold turns the log off.
             log.set_threshold_micros(parse_integer(micros)?.cast_unsigned());
-            return Ok(Reply::OK);
+            Ok(Reply::OK)
         }
-        ("set", [_, _, ..]) => return set_config(context, patterns),
-        _ => return CONFIG.other(subcommand, patterns.len()),
-    };
+        ("set", [_, _, ..]) => set_event_flags(context, arguments),
+        _ => CONFIG.other(subcommand, arguments.len()),
+    }
+}
+
+fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult {
+    let lowercase: Vec<_> = patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
     let patterns =
-        patterns.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
+        lowercase.iter().map(|pattern| Glob::new(pattern)).collect::<Result<Vec<_>, _>>()?;
+
     let slow_micros = context.node.service.slow_log_threshold_micros().cast_signed();
     let events = if context.node.service.has_change_feed() {
         context.node.channels.event_flags.lock().to_string()
@@ -99,16 +104,14 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     ))
 }
 
-fn set_config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+/// Implements `CONFIG SET notify-keyspace-events`. If the setting is repeated, the last value wins.
+fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let (pairs @ [.., [_, value]], []) = arguments.as_chunks() else { return Err(SYNTAX) };
-    if let Some([name, _]) =
-        pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events")
-    {
-        return Err(format!(
-            "ERR Unknown option or number of arguments for CONFIG SET - '{}'",
-            display_bytes(name)
-        )
-        .into());
+    let unknown = pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events");
+    if let Some([name, _]) = unknown {
+        let name = display_bytes(name);
+        let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
+        return Err(text.into());
     }
 
     let flags = EventFlags::parse(value).ok_or(CommandError::text(
@@ -134,7 +137,8 @@ fn set_config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandR
 /// Every write has reached its replicas before its reply, so there is nothing to wait for.
 pub(super) fn wait(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([replicas, timeout], _) = split(arguments)?;
-    parse_integer(replicas).and_then(|_| parse_millis(timeout))?;
+    parse_integer(replicas)?;
+    parse_millis(timeout)?;
     Ok(Reply::count(context.node.service.replicas_per_write()))
 }
 
@@ -150,47 +154,57 @@ pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 
 pub(super) fn command(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let table = context.table;
-    let all = || Reply::Array(table.specs.iter().map(command_info).collect());
-    let Some((subcommand, arguments)) = arguments.split_first() else { return Ok(all()) };
-    let list_matching = |pattern: Glob<'_>| {
-        let specs = table.specs.iter().filter(|spec| pattern.matches(spec.name.as_bytes()));
-        Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect())
+    let Some((subcommand, arguments)) = arguments.split_first() else {
+        return Ok(describe_all(table));
     };
-    Ok(match (keyword(subcommand).as_str(), arguments) {
-        ("count", []) => Reply::count(table.specs.len()),
-        ("info", []) => all(),
-        ("info", names) => {
-            let described = names.iter().map(|name| {
-                let reply = table.find(name).map_or(Reply::Null, |(_, spec)| command_info(spec));
-                context.charge(reply.memory_bytes()).map(|()| reply)
-            });
-            Reply::Array(described.collect::<Result<_, _>>()?)
-        }
-        ("list", []) => list_matching(Glob::ALL),
+
+    match (keyword(subcommand).as_str(), arguments) {
+        ("count", []) => Ok(Reply::count(table.specs.len())),
+        ("info", []) => Ok(describe_all(table)),
+        ("info", names) => describe_named(context, names),
+        ("list", []) => Ok(list_matching(table, Glob::ALL)),
         ("list", [filter, by, value]) if keyword(filter) == "filterby" => {
             match keyword(by).as_str() {
-                "pattern" => list_matching(Glob::new(&value.to_ascii_lowercase())?),
+                "pattern" => Ok(list_matching(table, Glob::new(&value.to_ascii_lowercase())?)),
                 // There are no modules, and permissions are not based on command categories.
-                "module" | "aclcat" => Reply::Array(Vec::new()),
-                _ => return Err(SYNTAX),
+                "module" | "aclcat" => Ok(Reply::Array(Vec::new())),
+                _ => Err(SYNTAX),
             }
         }
-        ("list", _) => return Err(SYNTAX),
-        ("getkeys", [name, rest @ ..]) => {
-            match table.find(name).ok_or(CommandError::text("ERR Invalid command specified"))?.1 {
-                spec if spec.keys == KeyPositions::None => {
-                    return Err(CommandError::text("ERR The command has no key arguments"));
-                }
-                spec if !spec.accepts(arguments.len()) => {
-                    return Err(CommandError::text(
-                        "ERR Invalid number of arguments specified for command",
-                    ));
-                }
-                spec => Reply::Array(spec.key_names(rest).cloned().map(Reply::Bulk).collect()),
-            }
-        }
-        _ => return COMMAND.other(subcommand, arguments.len()),
-    })
+        ("list", _) => Err(SYNTAX),
+        ("getkeys", [name, rest @ ..]) => get_keys(table, name, rest),
+        _ => COMMAND.other(subcommand, arguments.len()),
+    }
+}
+
+fn describe_all(table: &CommandTable) -> Reply {
+    Reply::Array(table.specs.iter().map(command_info).collect())
+}
+
+fn describe_named(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
+    let described = names.iter().map(|name| {
+        let reply = context.table.find(name).map_or(Reply::Null, |(_, spec)| command_info(spec));
+        context.charge(reply.memory_bytes()).map(|()| reply)
+    });
+    described.collect::<Result<_, _>>().map(Reply::Array)
+}
+
+fn list_matching(table: &CommandTable, pattern: Glob<'_>) -> Reply {
+    let specs = table.specs.iter().filter(|spec| pattern.matches(spec.name.as_bytes()));
+    Reply::Array(specs.map(|spec| Reply::bulk(spec.name)).collect())
+}
+
+/// Implements `COMMAND GETKEYS` for the command `name` with these arguments.
+fn get_keys(table: &CommandTable, name: &[u8], arguments: &[Bytes]) -> CommandResult {
+    let (_, spec) = table.find(name).ok_or(CommandError::text("ERR Invalid command specified"))?;
+    if spec.keys == KeyPositions::None {
+        return Err(CommandError::text("ERR The command has no key arguments"));
+    }
+    if !spec.accepts(arguments.len() + 1) {
+        return Err(CommandError::text("ERR Invalid number of arguments specified for command"));
+    }
+
+    Ok(Reply::Array(spec.key_names(arguments).cloned().map(Reply::Bulk).collect()))
 }
 
 /// Returns the `COMMAND INFO` entry of a command. The categories, tips, key specifications and
@@ -209,6 +223,8 @@ fn command_info(spec: &CommandSpec) -> Reply {
         ("blocking", spec.kind == CommandKind::Blocking),
         ("movablekeys", has_movable_keys),
     ];
+
+    // These are the positions of the first and the last key, and the step between keys.
     let key_positions = match spec.keys {
         KeyPositions::None | Counted | CountedFirst | GroupStreams | Streams => [0, 0, 0],
         KeyPositions::AllButFirst => [2, -1, 1],

@@ -7,8 +7,8 @@ use kvstore_service::{Collection, Element, MemberUse};
 use kvstore_types::CollectionKind::Set;
 
 use super::collections::{
-    detached, open, parse_at_least, parse_count, parse_signed, payloads, random_ranks,
-    read_members, replies_while, store, update,
+    Direction::Forward, detached, open, parse_at_least, parse_count, parse_signed, payloads,
+    random_ranks, read_members, replies_while, store, update,
 };
 use crate::{
     error::{CommandError, SYNTAX},
@@ -51,7 +51,9 @@ pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         for (index, member) in members.iter().enumerate() {
             set.prefetch(context.view, (members, index), |member| (member, MemberUse::Lookup))?;
             context.check_deadline()?;
-            added += u64::from(set.add_member(context.view, member.clone())?);
+            if set.add_member(context.view, member.clone())? {
+                added += 1;
+            }
         }
         Ok(added.into())
     })
@@ -79,6 +81,8 @@ pub(super) fn smove(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         if !set.exists() {
             return Ok(false);
         }
+
+        // A destination of another type is an error even if the member is missing.
         open(context, to, Set)?;
         if from == to {
             contains(context, set, member)
@@ -101,9 +105,10 @@ pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     };
 
     let mut popped = update(context, name, Set, |context, set| {
-        let (mut popped, count) = (Vec::new(), count.unwrap_or(1));
+        let mut popped = Vec::new();
+        let count = count.unwrap_or(1);
         if count >= set.len() {
-            popped = payloads(context, set, (0..set.len(), false))?;
+            popped = payloads(context, set, 0..set.len(), Forward)?;
             set.remove(context.view, 0..set.len())?;
         }
 
@@ -133,7 +138,7 @@ pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes])
     let set = open(context, name, Set)?;
     let mut members = match count.unwrap_or(1) {
         count if count >= set.len().cast_signed() => {
-            payloads(context, &set, (0..set.len(), false))?
+            payloads(context, &set, 0..set.len(), Forward)?
         }
         count => {
             let ranks = random_ranks(context, set.len(), count)?.into_iter();
@@ -146,10 +151,12 @@ pub(super) fn srandmember(context: &mut CommandContext<'_>, arguments: &[Bytes])
 
 /// Implements `SUNION` and `SMEMBERS`.
 pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
-    let (mut members, mut seen) = (Vec::new(), HashSet::new());
+    let mut members = Vec::new();
+    let mut seen = HashSet::new();
+
     for name in names {
         let set = open(context, name, Set)?;
-        members.extend(replies_while(context, &set, (0..set.len(), false), |element, replies| {
+        let added = replies_while(context, &set, 0..set.len(), Forward, |element, replies| {
             if names.len() == 1 {
                 replies.push(Reply::Bulk(element.payload));
             } else if !seen.contains(&element.payload) {
@@ -158,7 +165,8 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
                 replies.push(Reply::Bulk(member));
             }
             Ok(true)
-        })?);
+        })?;
+        members.extend(added);
     }
 
     Ok(Reply::Set(members))
@@ -172,10 +180,12 @@ pub(super) fn store_result(
 ) -> CommandResult {
     let ([destination], names) = split(arguments)?;
     let Reply::Set(members) = command(context, names)? else { return Err(SYNTAX) };
-    let element = |(number, member)| {
-        if let Reply::Bulk(member) = member { Some(Element::new(number, member)) } else { None }
-    };
-    store(context, (destination, Set), (1..).zip(members).filter_map(element))
+
+    let elements = (1..).zip(members).filter_map(|(position, member)| match member {
+        Reply::Bulk(member) => Some(Element::new(position, member)),
+        _ => None,
+    });
+    store(context, (destination, Set), elements)
 }
 
 pub(super) fn sinter(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
@@ -210,13 +220,21 @@ fn intersect(
     let mut sets = open_all(context, names)?;
     sets.sort_by_key(Collection::len);
     let (smallest, others) = sets.split_first().ok_or(SYNTAX)?;
-    filter(context, smallest, others, true, count_up_to)
+    filter(context, smallest, others, Membership::InAll, count_up_to)
 }
 
 pub(super) fn sdiff(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], names) = split(arguments)?;
-    let (first, others) = (open(context, name, Set)?, open_all(context, names)?);
-    filter(context, &first, &others, false, None)
+    let first = open(context, name, Set)?;
+    let others = open_all(context, names)?;
+    filter(context, &first, &others, Membership::InNone, None)
+}
+
+/// The condition on the other sets that a member of the result satisfies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Membership {
+    InAll,
+    InNone,
 }
 
 /// Returns the members of `set` that are in all of the others, or in none of them. With
@@ -225,13 +243,17 @@ fn filter(
     context: &mut CommandContext<'_>,
     set: &Collection,
     others: &[Collection],
-    must_be_member: bool,
+    membership: Membership,
     count_up_to: Option<u64>,
 ) -> CommandResult {
     let CommandContext { view, state, node, deadline, .. } = context;
-    let (mut members, mut count) = (Vec::new(), 0);
+    let must_be_member = membership == Membership::InAll;
     let others = others.iter().map(|other| other.filter(view, set.len()));
     let others = others.collect::<Result<Vec<_>, _>>()?;
+
+    let mut members = Vec::new();
+    let mut count = 0;
+
     set.visit(view, 0..set.len(), false, |view, element| {
         for other in &others {
             deadline.check()?;

@@ -16,16 +16,21 @@ use crate::{
 pub(super) const SLOWLOG: Subcommands =
     Subcommands { command: "slowlog", arities: &[("get", -2), ("len", 2), ("reset", 2)] };
 
+/// The number of entries that `SLOWLOG GET` returns without a count.
+const DEFAULT_COUNT: i64 = 10;
+
 pub(super) fn slowlog(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     let log = context.node.service.slow_log(context.view.caller())?;
 
     match (keyword(subcommand).as_str(), arguments) {
         ("get", [] | [_]) => {
-            let count = arguments.first().map_or(Some(10), |count| integer(count));
+            let count = arguments.first().map_or(Some(DEFAULT_COUNT), |count| integer(count));
             let count = count
                 .filter(|count| *count >= -1)
                 .ok_or(CommandError::text("ERR count should be greater than or equal to -1"))?;
+
+            // A count of -1 requests all entries.
             let entries = log.entries().into_iter().take(count.try_into().unwrap_or(usize::MAX));
             Ok(Reply::Array(entries.map(entry_reply).collect()))
         }

@@ -1,9 +1,10 @@
-//! Unions, intersections and differences of sorted sets. The members of a plain set have the score 1.
+//! Unions, intersections and differences of sorted sets. The members of a plain set have the
+//! score 1.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, ViewError, parse_score, score_key};
+use kvstore_service::{Collection, Element, TransactionView, ViewError, parse_score, score_key};
 use kvstore_types::CollectionKind::{Set, SortedSet};
 
 use super::{
@@ -36,6 +37,9 @@ pub(super) enum SetOutput {
     Card,
 }
 
+/// Combines the scores that a member has in two operands.
+type Aggregate = fn(f64, f64) -> f64;
+
 struct Operand {
     set: Collection,
     has_scores: bool,
@@ -46,7 +50,7 @@ struct Combination {
     operator: SetOperator,
     output: SetOutput,
     operands: Vec<Operand>,
-    aggregate: fn(f64, f64) -> f64,
+    aggregate: Aggregate,
     with_scores: bool,
     /// The count at which to stop, or 0.
     limit: u64,
@@ -58,8 +62,10 @@ pub(super) fn combine(
     (operator, output): (SetOperator, SetOutput),
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (destination, arguments) =
-        arguments.split_at_checked((output == SetOutput::Store).into()).ok_or(SYNTAX)?;
+    let (destination, arguments) = match (output, arguments) {
+        (SetOutput::Store, [destination, rest @ ..]) => (Some(destination), rest),
+        _ => (None, arguments),
+    };
     let ([count], rest) = split(arguments)?;
     let count @ 1.. = parse_integer(count)? else {
         return Err(format!("ERR at least 1 input key is needed for '{name}' command").into());
@@ -79,7 +85,7 @@ pub(super) fn combine(
     let sorted = sorted.into_iter().map(|(key, member)| Element::new(key, member));
 
     Ok(match destination {
-        [name] => store(context, (name, SortedSet), sorted)?,
+        Some(name) => store(context, (name, SortedSet), sorted)?,
         _ if output == SetOutput::Card => count.into(),
         _ if combination.with_scores => Reply::Pairs(sorted.flat_map(member_with_score).collect()),
         _ => Reply::Array(sorted.map(|element| Reply::Bulk(element.payload)).collect()),
@@ -88,8 +94,8 @@ pub(super) fn combine(
 
 impl Operand {
     fn open(context: &mut CommandContext<'_>, name: &[u8]) -> Result<Self, CommandError> {
-        let (set, has_scores) = match Collection::open(context.view, context.key(name)?, SortedSet)
-        {
+        let sorted_set = Collection::open(context.view, context.key(name)?, SortedSet);
+        let (set, has_scores) = match sorted_set {
             Err(ViewError::WrongType) => (open(context, name, Set)?, false),
             set => (set?, true),
         };
@@ -120,12 +126,7 @@ impl Combination {
                     rest
                 }
                 ("aggregate", [function, rest @ ..]) if is_weighted => {
-                    self.aggregate = match keyword(function).as_str() {
-                        "sum" => sum,
-                        "min" => f64::min,
-                        "max" => f64::max,
-                        _ => return Err(SYNTAX),
-                    };
+                    self.aggregate = parse_aggregate(function)?;
                     rest
                 }
                 ("withscores", _) if self.output == SetOutput::Members => {
@@ -156,20 +157,18 @@ impl Combination {
         let source_count =
             if self.operator == SetOperator::Union { self.operands.len() } else { 1 };
         let (sources, filters) = self.operands.split_at(source_count);
-        let (mut count, mut scores) = (0, HashMap::new());
+
+        let mut count = 0;
+        let mut scores = HashMap::new();
         for source in sources {
             source.set.visit(context.view, 0..source.set.len(), false, |view, element| {
                 context.deadline.check()?;
-                let mut score = sum(0.0, source.score(element.sort_key));
-                for other in filters {
-                    match (self.operator, other.set.sort_key_of(view, &element.payload)?) {
-                        (SetOperator::Inter, Some(key)) => {
-                            score = (self.aggregate)(score, other.score(key))
-                        }
-                        (SetOperator::Diff, None) => {}
-                        _ => return Ok(true),
-                    }
-                }
+                let score = sum(0.0, source.score(element.sort_key));
+                let Some(score) = self.apply_filters(view, filters, &element.payload, score)?
+                else {
+                    return Ok(true);
+                };
+
                 count += 1;
                 if let Some(total) = scores.get_mut(&element.payload) {
                     *total = (self.aggregate)(*total, score);
@@ -183,6 +182,37 @@ impl Combination {
         }
 
         Ok((count, scores))
+    }
+
+    /// Looks up a member in the other operands of an intersection or a difference. Returns its
+    /// aggregated score, or `None` if the member is not part of the result.
+    fn apply_filters(
+        &self,
+        view: &mut TransactionView,
+        filters: &[Operand],
+        member: &[u8],
+        mut score: f64,
+    ) -> Result<Option<f64>, ViewError> {
+        for other in filters {
+            match (self.operator, other.set.sort_key_of(view, member)?) {
+                (SetOperator::Inter, Some(key)) => {
+                    score = (self.aggregate)(score, other.score(key))
+                }
+                (SetOperator::Diff, None) => {}
+                _ => return Ok(None),
+            }
+        }
+
+        Ok(Some(score))
+    }
+}
+
+fn parse_aggregate(argument: &[u8]) -> Result<Aggregate, CommandError> {
+    match keyword(argument).as_str() {
+        "sum" => Ok(sum),
+        "min" => Ok(f64::min),
+        "max" => Ok(f64::max),
+        _ => Err(SYNTAX),
     }
 }
 

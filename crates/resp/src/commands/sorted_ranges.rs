@@ -7,7 +7,10 @@ use kvstore_service::{Collection, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::{
-    collections::{index_range, map_range, open, payloads, remove_range, store, take, update},
+    collections::{
+        Direction::{self, Forward, Reverse},
+        index_range, map_range, open, payloads, remove_range, store, take, update,
+    },
     sorted_sets::member_with_score,
 };
 use crate::{
@@ -42,19 +45,31 @@ enum SortedRange<'a> {
     Between(RangeBound<'a>, RangeBound<'a>),
 }
 
+/// The side of a range that a bound limits.
+#[derive(Clone, Copy)]
+enum BoundSide {
+    Min,
+    Max,
+}
+
 impl<'a> RangeBound<'a> {
-    fn parse(by: RangeBy, argument: &'a [u8], is_max: bool) -> Result<Self, CommandError> {
-        if by == RangeBy::Member {
-            return match argument {
-                b"-" => Ok(Self::Start),
-                b"+" => Ok(Self::End),
-                [sign @ (b'[' | b'('), member @ ..] if (*sign == b'[') == is_max => {
-                    Ok(Self::AfterMember(member))
-                }
-                [b'[' | b'(', member @ ..] => Ok(Self::BeforeMember(member)),
-                _ => Err(CommandError::text("ERR min or max not valid string range item")),
-            };
+    /// Parses `-`, `+`, or a member after `[` (inclusive) or `(` (exclusive).
+    fn parse_member(argument: &'a [u8], side: BoundSide) -> Result<Self, CommandError> {
+        match (argument, side) {
+            (b"-", _) => Ok(Self::Start),
+            (b"+", _) => Ok(Self::End),
+            ([b'[', member @ ..], BoundSide::Min) | ([b'(', member @ ..], BoundSide::Max) => {
+                Ok(Self::BeforeMember(member))
+            }
+            ([b'(', member @ ..], BoundSide::Min) | ([b'[', member @ ..], BoundSide::Max) => {
+                Ok(Self::AfterMember(member))
+            }
+            _ => Err(CommandError::text("ERR min or max not valid string range item")),
         }
+    }
+
+    /// Parses a score, which is exclusive if it starts with `(`.
+    fn parse_score(argument: &[u8], side: BoundSide) -> Result<Self, CommandError> {
         let number = argument.strip_prefix(b"(");
         let is_inclusive = number.is_none();
 
@@ -66,7 +81,13 @@ impl<'a> RangeBound<'a> {
         let score = score
             .filter(|score| !score.is_nan())
             .ok_or(CommandError::text("ERR min or max is not a float"))?;
-        Ok(Self::BeforeScore(score_key(score) + u128::from(is_inclusive == is_max)))
+
+        let is_after_score = match side {
+            BoundSide::Min => !is_inclusive,
+            BoundSide::Max => is_inclusive,
+        };
+        let sort_key = score_key(score);
+        Ok(Self::BeforeScore(if is_after_score { sort_key + 1 } else { sort_key }))
     }
 
     fn rank(
@@ -74,7 +95,9 @@ impl<'a> RangeBound<'a> {
         context: &mut CommandContext<'_>,
         set: &Collection,
     ) -> Result<u64, CommandError> {
-        let (view, all) = (&mut *context.view, 0..set.len());
+        let view = &mut *context.view;
+        let all = 0..set.len();
+
         Ok(match *self {
             Self::Start => 0,
             Self::End => set.len(),
@@ -89,23 +112,31 @@ impl<'a> SortedRange<'a> {
     fn parse(by: RangeBy, min: &'a [u8], max: &'a [u8]) -> Result<Self, CommandError> {
         Ok(match by {
             RangeBy::Rank => Self::Indexes(parse_integer(min)?, parse_integer(max)?),
-            _ => {
-                Self::Between(RangeBound::parse(by, min, false)?, RangeBound::parse(by, max, true)?)
-            }
+            RangeBy::Score => Self::Between(
+                RangeBound::parse_score(min, BoundSide::Min)?,
+                RangeBound::parse_score(max, BoundSide::Max)?,
+            ),
+            RangeBy::Member => Self::Between(
+                RangeBound::parse_member(min, BoundSide::Min)?,
+                RangeBound::parse_member(max, BoundSide::Max)?,
+            ),
         })
     }
 
-    /// Returns the ranks in the range. With `reverse`, indexes count from the highest score.
+    /// Returns the ranks in the range. In reverse, indexes count from the highest score.
     fn ranks(
         &self,
         context: &mut CommandContext<'_>,
         set: &Collection,
-        reverse: bool,
+        direction: Direction,
     ) -> Result<Range<u64>, CommandError> {
         Ok(match self {
             Self::Indexes(start, stop) => {
                 let range = index_range(set.len(), *start, *stop);
-                if reverse { set.len() - range.end..set.len() - range.start } else { range }
+                match direction {
+                    Forward => range,
+                    Reverse => set.len() - range.end..set.len() - range.start,
+                }
             }
             Self::Between(min, max) => {
                 let start = min.rank(context, set)?;
@@ -115,76 +146,153 @@ impl<'a> SortedRange<'a> {
     }
 }
 
-/// Implements `ZRANGE` and its older forms, such as `ZREVRANGEBYSCORE`. For an older form, `fixed`
-/// specifies the kind of range and whether the order is reversed.
-pub(super) fn zrange(
+/// The value of `LIMIT`'s count that is equivalent to omitting the option.
+const NO_LIMIT: i64 = -1;
+
+/// The commands that read a range. They differ in the options that they accept.
+#[derive(Clone, Copy)]
+enum RangeCommand<'a> {
+    Range,
+    Store {
+        destination: &'a Bytes,
+    },
+    /// An older form such as `ZREVRANGEBYSCORE`, whose name determines these two options.
+    Fixed(RangeBy, Direction),
+}
+
+/// The options of `ZRANGE`.
+struct RangeOptions {
+    by: RangeBy,
+    direction: Direction,
+    with_scores: bool,
+    offset: i64,
+    limit: i64,
+}
+
+impl RangeOptions {
+    fn parse(command: RangeCommand<'_>, mut arguments: &[Bytes]) -> Result<Self, CommandError> {
+        let is_fixed = matches!(command, RangeCommand::Fixed(..));
+        let is_store = matches!(command, RangeCommand::Store { .. });
+        let (by, direction) = match command {
+            RangeCommand::Fixed(by, direction) => (by, direction),
+            _ => (RangeBy::Rank, Forward),
+        };
+        let mut options = Self { by, direction, with_scores: false, offset: 0, limit: NO_LIMIT };
+
+        while let Some((option, rest)) = arguments.split_first() {
+            arguments = rest;
+            match (keyword(option).as_str(), rest) {
+                ("withscores", _) if !is_store => options.with_scores = true,
+                ("limit", [offset, limit, rest @ ..]) => {
+                    options.offset = parse_integer(offset)?;
+                    options.limit = parse_integer(limit)?;
+                    arguments = rest;
+                }
+                _ if is_fixed => return Err(SYNTAX),
+                ("rev", _) if options.direction == Forward => options.direction = Reverse,
+                ("byscore", _) if options.by == RangeBy::Rank => options.by = RangeBy::Score,
+                ("bylex", _) if options.by == RangeBy::Rank => options.by = RangeBy::Member,
+                _ => return Err(SYNTAX),
+            }
+        }
+
+        options.validate()?;
+        Ok(options)
+    }
+
+    fn validate(&self) -> Result<(), CommandError> {
+        match self.by {
+            RangeBy::Rank if self.limit != NO_LIMIT => Err(CommandError::text(
+                "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
+                 BYLEX",
+            )),
+            RangeBy::Member if self.with_scores => Err(CommandError::text(
+                "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Parses the two bounds. In reverse, the higher score or member comes first.
+    fn parse_bounds<'a>(
+        &self,
+        first: &'a [u8],
+        second: &'a [u8],
+    ) -> Result<SortedRange<'a>, CommandError> {
+        if self.direction == Reverse && self.by != RangeBy::Rank {
+            SortedRange::parse(self.by, second, first)
+        } else {
+            SortedRange::parse(self.by, first, second)
+        }
+    }
+
+    fn apply_limit(&self, range: Range<u64>) -> Range<u64> {
+        if self.by == RangeBy::Rank {
+            return range;
+        }
+
+        // A negative offset skips everything, and a negative limit allows everything.
+        let remaining = (range.end - range.start).saturating_sub(self.offset.cast_unsigned());
+        let after_offset = take(range, remaining, self.direction.opposite());
+        take(after_offset, self.limit.cast_unsigned(), self.direction)
+    }
+}
+
+pub(super) fn zrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    read_range(context, RangeCommand::Range, arguments)
+}
+
+/// Implements the older forms of `ZRANGE`, such as `ZREVRANGEBYSCORE`.
+pub(super) fn zrange_by(
     context: &mut CommandContext<'_>,
-    fixed: Option<(RangeBy, bool)>,
+    by: RangeBy,
+    direction: Direction,
     arguments: &[Bytes],
 ) -> CommandResult {
-    read_range(context, fixed, None, arguments)
+    read_range(context, RangeCommand::Fixed(by, direction), arguments)
 }
 
 pub(super) fn zrangestore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([destination], arguments) = split(arguments)?;
-    read_range(context, None, Some(destination), arguments)
+    read_range(context, RangeCommand::Store { destination }, arguments)
 }
 
 fn read_range(
     context: &mut CommandContext<'_>,
-    fixed: Option<(RangeBy, bool)>,
-    destination: Option<&Bytes>,
+    command: RangeCommand<'_>,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let ([name, first, second], mut options) = split(arguments)?;
-    let ((mut by, mut reverse), mut with_scores, mut offset, mut limit) =
-        (fixed.unzip(), false, 0, -1);
-    while let Some((option, rest)) = options.split_first() {
-        options = rest;
-        match (keyword(option).as_str(), rest) {
-            ("withscores", _) if destination.is_none() => with_scores = true,
-            ("limit", [skipped, count, rest @ ..]) => {
-                (offset, limit, options) = (parse_integer(skipped)?, parse_integer(count)?, rest)
-            }
-            ("rev", _) if reverse.is_none() => reverse = Some(true),
-            ("byscore", _) if by.is_none() => by = Some(RangeBy::Score),
-            ("bylex", _) if by.is_none() => by = Some(RangeBy::Member),
-            _ => return Err(SYNTAX),
-        }
-    }
-    let (by, reverse) = (by.unwrap_or(RangeBy::Rank), reverse.unwrap_or(false));
-    if by == RangeBy::Rank && limit != -1 {
-        return Err(CommandError::text(
-            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
-        ));
-    }
-    if by == RangeBy::Member && with_scores {
-        return Err(CommandError::text(
-            "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
-        ));
-    }
-    let (min, max) = if reverse && by != RangeBy::Rank { (second, first) } else { (first, second) };
-    let bounds = SortedRange::parse(by, min, max)?;
+    let ([name, first, second], options) = split(arguments)?;
+    let options = RangeOptions::parse(command, options)?;
+    let bounds = options.parse_bounds(first, second)?;
+
     let set = open(context, name, SortedSet)?;
-    let mut range = bounds.ranks(context, &set, reverse)?;
-    if by != RangeBy::Rank {
-        // A negative offset skips everything, and a negative limit allows everything.
-        let remaining = (range.end - range.start).saturating_sub(offset.cast_unsigned());
-        range = take(take(range, remaining, !reverse), limit.cast_unsigned(), reverse);
-    }
-    if let Some(destination) = destination {
-        let mut elements = Vec::new();
-        set.visit(context.view, range, false, |_, element| {
-            let bytes = size_of_val(&element) + element.payload.len();
-            elements.push(element);
-            context.state.meter.add(&context.node.reply_budget, bytes).map(|()| true)
-        })?;
-        store(context, (destination, SortedSet), elements)
-    } else if with_scores {
-        map_range(context, &set, (range, reverse), member_with_score).map(Reply::Pairs)
+    let range = bounds.ranks(context, &set, options.direction)?;
+    let range = options.apply_limit(range);
+
+    if let RangeCommand::Store { destination } = command {
+        store_range(context, &set, range, destination)
+    } else if options.with_scores {
+        map_range(context, &set, range, options.direction, member_with_score).map(Reply::Pairs)
     } else {
-        payloads(context, &set, (range, reverse)).map(Reply::Array)
+        payloads(context, &set, range, options.direction).map(Reply::Array)
     }
+}
+
+fn store_range(
+    context: &mut CommandContext<'_>,
+    set: &Collection,
+    range: Range<u64>,
+    destination: &[u8],
+) -> CommandResult {
+    let mut elements = Vec::new();
+    set.visit(context.view, range, false, |_, element| {
+        let bytes = size_of_val(&element) + element.payload.len();
+        elements.push(element);
+        context.state.meter.add(&context.node.reply_budget, bytes).map(|()| true)
+    })?;
+
+    store(context, (destination, SortedSet), elements)
 }
 
 /// Implements `ZCOUNT` and `ZLEXCOUNT`.
@@ -197,7 +305,7 @@ pub(super) fn zcount(
     let bounds = SortedRange::parse(by, min, max)?;
 
     let set = open(context, name, SortedSet)?;
-    let range = bounds.ranks(context, &set, false)?;
+    let range = bounds.ranks(context, &set, Forward)?;
     Ok((range.end - range.start).into())
 }
 
@@ -210,15 +318,16 @@ pub(super) fn zremrange(
     let bounds = SortedRange::parse(by, min, max)?;
 
     update(context, name, SortedSet, |context, set| {
-        let range = bounds.ranks(context, set, false)?;
-        let removed = remove_range(context, set, range.clone(), true)?;
-        if let (Some(batch), &SortedRange::Indexes(start, stop)) =
-            (&mut context.state.removal, &bounds)
+        let range = bounds.ranks(context, set, Forward)?;
+        let removed = remove_range(context, set, range.clone(), Reverse)?;
+
+        // The next batch must select the rest of the range in the smaller set.
+        if let Some(batch) = &mut context.state.removal
+            && let SortedRange::Indexes(start, stop) = bounds
         {
-            batch.indexes = Some([
-                if start < 0 { start + removed.cast_signed() } else { start },
-                if stop < 0 { stop } else { (range.end - removed).cast_signed() - 1 },
-            ]);
+            let start = if start < 0 { start + removed.cast_signed() } else { start };
+            let stop = if stop < 0 { stop } else { (range.end - removed).cast_signed() - 1 };
+            batch.indexes = Some([start, stop]);
         }
         Ok(removed.into())
     })

@@ -5,8 +5,8 @@ use kvstore_service::{Collection, Element, MemberUse, parse_score, score_key};
 use kvstore_types::CollectionKind::SortedSet;
 
 use super::collections::{
-    RandomSample, detached, open, parse_count, parse_multi_pop, parse_timeout, read_members, take,
-    update,
+    Direction, MultiPop, PopMode, RandomSample, detached, open, parse_count, parse_timeout,
+    read_members, take, update,
 };
 use super::reply_limit::ReplyLimit;
 use crate::{
@@ -33,22 +33,22 @@ impl AddOptions {
     /// Parses the options, and returns them with the pairs of a score and a member that follow.
     fn parse(mut self, mut arguments: &[Bytes]) -> Result<(Self, &[[Bytes; 2]]), CommandError> {
         while let Some((option, rest)) = arguments.split_first() {
-            *match keyword(option).as_str() {
-                "nx" => &mut self.nx,
-                "xx" => &mut self.xx,
-                "gt" => &mut self.gt,
-                "lt" => &mut self.lt,
-                "ch" => &mut self.ch,
-                "incr" => &mut self.incr,
+            match keyword(option).as_str() {
+                "nx" => self.nx = true,
+                "xx" => self.xx = true,
+                "gt" => self.gt = true,
+                "lt" => self.lt = true,
+                "ch" => self.ch = true,
+                "incr" => self.incr = true,
                 _ => break,
-            } = true;
+            }
             arguments = rest;
         }
 
         let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(SYNTAX) };
         let problem = if self.nx && self.xx {
             "ERR XX and NX options at the same time are not compatible"
-        } else if u8::from(self.nx) + u8::from(self.gt) + u8::from(self.lt) > 1 {
+        } else if (self.gt && self.lt) || (self.nx && (self.gt || self.lt)) {
             "ERR GT, LT, and/or NX options at the same time are not compatible"
         } else if self.incr && pairs.len() > 1 {
             "ERR INCR option supports a single increment-element pair"
@@ -81,20 +81,29 @@ pub(super) fn member_with_score(element: Element) -> [Reply; 2] {
     [Reply::Bulk(element.payload), score]
 }
 
-/// Implements `ZADD`, or `ZINCRBY` if `incr` is set.
-pub(super) fn zadd(
+pub(super) fn zadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    add_members(context, AddOptions::default(), arguments)
+}
+
+pub(super) fn zincrby(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    add_members(context, AddOptions { incr: true, ..AddOptions::default() }, arguments)
+}
+
+fn add_members(
     context: &mut CommandContext<'_>,
-    incr: bool,
+    defaults: AddOptions,
     arguments: &[Bytes],
 ) -> CommandResult {
     let ([name], arguments) = split(arguments)?;
-    let (options, pairs) = AddOptions { incr, ..AddOptions::default() }.parse(arguments)?;
+    let (options, pairs) = defaults.parse(arguments)?;
     let scores: Option<Vec<_>> =
         pairs.iter().map(|[score, member]| Some((parse_score(score)?, member))).collect();
     let scores = scores.ok_or(NOT_FLOAT)?;
 
     update(context, name, SortedSet, |context, set| {
-        let (mut counted, mut result) = (0_u64, None);
+        let mut counted = 0_u64;
+        let mut new_score = None;
+
         for (index, &(score, member)) in scores.iter().enumerate() {
             set.prefetch(context.view, (&scores, index), |(score, member)| {
                 (member, MemberUse::MoveTo(score_key(*score)))
@@ -102,13 +111,18 @@ pub(super) fn zadd(
             context.check_deadline()?;
 
             let previous = set.sort_key_of(context.view, member)?;
-            result = options.new_score(previous.map(score_of), score)?;
-            if let Some(sort_key) = result.map(score_key).filter(|key| Some(*key) != previous) {
+            new_score = options.new_score(previous.map(score_of), score)?;
+            if let Some(sort_key) = new_score.map(score_key)
+                && previous != Some(sort_key)
+            {
                 set.set_score(context.view, previous, Element::new(sort_key, member.clone()))?;
-                counted += u64::from(previous.is_none() || options.ch);
+                if previous.is_none() || options.ch {
+                    counted += 1;
+                }
             }
         }
-        Ok(if options.incr { result.map_or(Reply::Null, Reply::Double) } else { counted.into() })
+
+        Ok(if options.incr { new_score.map_or(Reply::Null, Reply::Double) } else { counted.into() })
     })
 }
 
@@ -134,9 +148,10 @@ pub(super) fn zmscore(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 /// Implements `ZRANK` and `ZREVRANK`.
 pub(super) fn zrank(
     context: &mut CommandContext<'_>,
-    reverse: bool,
+    direction: Direction,
     arguments: &[Bytes],
 ) -> CommandResult {
+    let reverse = direction.is_reverse();
     let ([name, member], options) = split(arguments)?;
     let with_score = match options {
         [] => false,
@@ -155,17 +170,21 @@ pub(super) fn zrank(
     Ok(if with_score { Reply::Array(vec![rank, Reply::Double(score_of(sort_key))]) } else { rank })
 }
 
+/// Pops from the lowest score, or from the highest in reverse. Each member is followed by its
+/// score.
 fn pop_members(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    highest: bool,
+    direction: Direction,
     count: u64,
     mut limit: ReplyLimit,
 ) -> Result<Vec<Reply>, CommandError> {
     update(context, name, SortedSet, |context, set| {
-        let range = take(0..set.len(), count, highest);
-        let popped = limit.read(context, set, (range.clone(), highest), member_with_score)?;
-        set.remove(context.view, take(range, popped.len() as u64 / 2, highest))?;
+        let range = take(0..set.len(), count, direction);
+        let popped = limit.read(context, set, range.clone(), direction, member_with_score)?;
+
+        let member_count = popped.len() as u64 / 2;
+        set.remove(context.view, take(range, member_count, direction))?;
         Ok(popped)
     })
 }
@@ -173,13 +192,15 @@ fn pop_members(
 /// Implements `ZPOPMIN` and `ZPOPMAX`.
 pub(super) fn zpop(
     context: &mut CommandContext<'_>,
-    highest: bool,
+    direction: Direction,
     arguments: &[Bytes],
 ) -> CommandResult {
     match arguments {
-        [name] => pop_members(context, name, highest, 1, ReplyLimit::NONE).map(Reply::Array),
-        [name, count] => pop_members(context, name, highest, parse_count(count)?, ReplyLimit::NONE)
-            .map(Reply::Pairs),
+        [name] => pop_members(context, name, direction, 1, ReplyLimit::NONE).map(Reply::Array),
+        [name, count] => {
+            let count = parse_count(count)?;
+            pop_members(context, name, direction, count, ReplyLimit::NONE).map(Reply::Pairs)
+        }
         _ => Err(SYNTAX),
     }
 }
@@ -187,14 +208,14 @@ pub(super) fn zpop(
 /// Makes one attempt of `BZPOPMIN` or `BZPOPMAX`.
 pub(super) fn bzpop(
     context: &mut CommandContext<'_>,
-    highest: bool,
+    direction: Direction,
     arguments: &[Bytes],
 ) -> CommandResult {
     let (timeout, names) = arguments.split_last().ok_or(SYNTAX)?;
     parse_timeout(timeout)?;
 
     for name in names {
-        let mut popped = pop_members(context, name, highest, 1, ReplyLimit::NONE)?;
+        let mut popped = pop_members(context, name, direction, 1, ReplyLimit::NONE)?;
         if !popped.is_empty() {
             popped.insert(0, Reply::Bulk(name.clone()));
             return Ok(Reply::Array(popped));
@@ -207,18 +228,14 @@ pub(super) fn bzpop(
 /// Implements `ZMPOP`, and makes one attempt of `BZMPOP`.
 pub(super) fn multi_pop(
     context: &mut CommandContext<'_>,
-    has_timeout: bool,
+    mode: PopMode,
     arguments: &[Bytes],
 ) -> CommandResult {
-    let (names, highest, count) =
-        parse_multi_pop(arguments, has_timeout, |end| match keyword(end).as_str() {
-            "min" => Ok(false),
-            "max" => Ok(true),
-            _ => Err(SYNTAX),
-        })?;
-    let limit = if has_timeout { ReplyLimit::large(context) } else { ReplyLimit::NONE };
+    let MultiPop { names, end, count } = MultiPop::parse(arguments, mode, parse_pop_end)?;
+    let limit = mode.reply_limit(context);
+
     for name in names {
-        let popped = pop_members(context, name, highest, count, limit)?;
+        let popped = pop_members(context, name, end, count, limit)?;
         if !popped.is_empty() {
             let pairs = popped.chunks(2).map(|pair| Reply::Array(pair.to_vec())).collect();
             return Ok(Reply::Array(vec![Reply::Bulk(name.clone()), Reply::Array(pairs)]));
@@ -228,10 +245,19 @@ pub(super) fn multi_pop(
     Ok(Reply::NullArray)
 }
 
+fn parse_pop_end(argument: &[u8]) -> Result<Direction, CommandError> {
+    match keyword(argument).as_str() {
+        "min" => Ok(Direction::Forward),
+        "max" => Ok(Direction::Reverse),
+        _ => Err(SYNTAX),
+    }
+}
+
 pub(super) fn zrandmember(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
-    let (sample, set) =
-        (RandomSample::parse(options, "withscores")?, open(context, name, SortedSet)?);
+    let sample = RandomSample::parse(options, "withscores")?;
+
+    let set = open(context, name, SortedSet)?;
     sample.read(context, &set, |element| {
         [Reply::Bulk(detached(element.payload.clone())), Reply::Double(element.score())]
     })

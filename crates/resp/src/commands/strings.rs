@@ -7,10 +7,9 @@ use kvstore_types::Key;
 
 use super::{
     expiry::{EX, EXAT, Expiration, PX, PXAT, TimeUnit, future_ttl},
-    values::{read_string, read_text},
+    values::{edited_string, padded_copy, position_of_index, read_string, read_text},
 };
 use crate::{
-    data::hash::is_json,
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
@@ -30,6 +29,12 @@ enum ExpiryOption<'a> {
     At(TimeUnit, &'a [u8]),
 }
 
+impl<'a> ExpiryOption<'a> {
+    fn at(unit: TimeUnit, time: Option<&'a Bytes>) -> Result<Self, CommandError> {
+        Ok(Self::At(unit, time.ok_or(SYNTAX)?))
+    }
+}
+
 #[derive(Debug, Default)]
 struct SetOptions<'a> {
     /// `Some(true)` for `XX` (the key must exist) and `Some(false)` for `NX` (it must not).
@@ -42,38 +47,46 @@ impl<'a> SetOptions<'a> {
     /// Parses the options. As in Redis, an option may be repeated, but conflicting options are an
     /// error.
     fn parse(command: &str, arguments: &'a [Bytes]) -> Result<Self, CommandError> {
-        let (mut options, mut arguments) = (Self::default(), arguments.iter());
+        let mut options = Self::default();
+        let mut arguments = arguments.iter();
+
         while let Some(option) = arguments.next() {
-            let mut read_time_option =
-                |unit| arguments.next().map(|time| ExpiryOption::At(unit, time)).ok_or(SYNTAX);
-            let expiry = match (command, keyword(option).as_str()) {
-                ("set", must_exist @ ("nx" | "xx"))
-                    if options.must_exist != Some(must_exist == "nx") =>
-                {
-                    options.must_exist = Some(must_exist == "xx");
-                    continue;
+            match (command, keyword(option).as_str()) {
+                ("set", "nx") if options.must_exist != Some(true) => {
+                    options.must_exist = Some(false)
                 }
-                ("set", "get") => {
-                    options.returns_previous = true;
-                    continue;
+                ("set", "xx") if options.must_exist != Some(false) => {
+                    options.must_exist = Some(true)
                 }
-                ("set", "keepttl") => ExpiryOption::Keep,
-                ("getex", "persist") => ExpiryOption::Persist,
-                (_, "ex") => read_time_option(EX)?,
-                (_, "px") => read_time_option(PX)?,
-                (_, "exat") => read_time_option(EXAT)?,
-                (_, "pxat") => read_time_option(PXAT)?,
-                _ => return Err(SYNTAX),
-            };
-            match (options.expiry, expiry) {
-                (ExpiryOption::At(previous, _), ExpiryOption::At(unit, _)) if previous == unit => {}
-                (previous, _) if previous == ExpiryOption::Unspecified || previous == expiry => {}
+                ("set", "get") => options.returns_previous = true,
+                ("set", "keepttl") => options.set_expiry(ExpiryOption::Keep)?,
+                ("getex", "persist") => options.set_expiry(ExpiryOption::Persist)?,
+                (_, "ex") => options.set_expiry(ExpiryOption::at(EX, arguments.next())?)?,
+                (_, "px") => options.set_expiry(ExpiryOption::at(PX, arguments.next())?)?,
+                (_, "exat") => options.set_expiry(ExpiryOption::at(EXAT, arguments.next())?)?,
+                (_, "pxat") => options.set_expiry(ExpiryOption::at(PXAT, arguments.next())?)?,
                 _ => return Err(SYNTAX),
             }
-            options.expiry = expiry;
         }
 
         Ok(options)
+    }
+
+    /// Fails if a different expiration option has already been given.
+    fn set_expiry(&mut self, expiry: ExpiryOption<'a>) -> Result<(), CommandError> {
+        let is_compatible = match (self.expiry, expiry) {
+            (ExpiryOption::Unspecified, _) => true,
+            (ExpiryOption::At(previous_unit, _), ExpiryOption::At(unit, _)) => {
+                previous_unit == unit
+            }
+            (previous, _) => previous == expiry,
+        };
+        if !is_compatible {
+            return Err(SYNTAX);
+        }
+
+        self.expiry = expiry;
+        Ok(())
     }
 }
 
@@ -154,7 +167,7 @@ fn store(
 
     let key = context.key(name)?;
     let previous =
-        options.returns_previous.then(|| value(context, &key).map(Reply::from)).transpose()?;
+        if options.returns_previous { Some(Reply::from(value(context, &key)?)) } else { None };
     if let Some(must_exist) = options.must_exist
         && context.view.contains(&key, Permission::Write)? != must_exist
     {
@@ -221,12 +234,14 @@ pub(super) fn getdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 pub(super) fn getex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
-    let (options, key) = (SetOptions::parse("getex", options)?, context.key(name)?);
+    let options = SetOptions::parse("getex", options)?;
+    let key = context.key(name)?;
+
     let Some(content) = read_text(context, &key)? else { return Ok(Reply::Null) };
     match options.expiry {
         ExpiryOption::At(unit, time) => {
-            Expiration::parse_positive("getex", unit, time, context.now_ms())?
-                .apply(context, &key)?
+            let expiration = Expiration::parse_positive("getex", unit, time, context.now_ms())?;
+            expiration.apply(context, &key)?;
         }
         ExpiryOption::Persist if content.ttl.is_some() => context.view.set_ttl(&key, None)?,
         _ => {}
@@ -272,13 +287,14 @@ pub(super) fn strlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 pub(super) fn getrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, start, end], _) = split(arguments)?;
-    let (start, end) = (parse_integer(start)?, parse_integer(end)?);
+    let start = parse_integer(start)?;
+    let end = parse_integer(end)?;
+
     let bytes = value(context, &context.key(name)?)?.unwrap_or_default();
-    let resolve_index = |index: i64| {
-        let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
-        if index < 0 { bytes.len().saturating_sub(distance) } else { distance }
-    };
-    let range = resolve_index(start)..resolve_index(end).saturating_add(1).min(bytes.len());
+    let first = position_of_index(start, bytes.len());
+    let last = position_of_index(end, bytes.len());
+    let range = first..last.saturating_add(1).min(bytes.len());
+
     let is_empty = range.is_empty() || (start < 0 && start > end);
     Ok(Reply::Bulk(if is_empty { Bytes::new() } else { bytes.slice(range) }))
 }
@@ -318,14 +334,13 @@ fn overwrite(
     if length > context.node.service.limits().value_bytes_max {
         return Err(CommandError::string_too_large());
     }
-    let mut new = Vec::with_capacity(length);
-    new.extend_from_slice(&previous.bytes);
-    new.resize(length, 0);
+
+    // The padding makes the range valid.
+    let mut new = padded_copy(&previous.bytes, length);
     if let Some(part) = new.get_mut(offset..offset + bytes.len()) {
         part.copy_from_slice(bytes);
     }
-    // The edited value may no longer be valid JSON, and it must not be treated as a hash.
-    let media_type = previous.media_type.clone().filter(|_| !is_json(previous));
-    context.view.put(key, TransactionValue { bytes: new.into(), media_type, ttl: previous.ttl })?;
+
+    context.view.put(key, edited_string(previous, new))?;
     Ok(Reply::count(length))
 }

@@ -5,7 +5,7 @@ use kvstore_service::{Collection, TransactionValue};
 use kvstore_types::{CollectionKind, Key, Projection};
 
 use crate::{
-    data::hash::is_hash,
+    data::hash::{is_hash, is_json},
     error::{CommandError, WRONG_TYPE},
     handler::command::CommandContext,
 };
@@ -29,6 +29,21 @@ pub(super) fn read_string(
     }
 }
 
+/// Copies a string and pads it with zeros to `length` bytes.
+pub(super) fn padded_copy(bytes: &[u8], length: usize) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(length);
+    copy.extend_from_slice(bytes);
+    copy.resize(length, 0);
+    copy
+}
+
+/// Returns the value that replaces `previous` after a command has edited its bytes.
+pub(super) fn edited_string(previous: &TransactionValue, bytes: Vec<u8>) -> TransactionValue {
+    // The edited value may no longer be valid JSON, and it must not be treated as a hash.
+    let media_type = if is_json(previous) { None } else { previous.media_type.clone() };
+    TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl }
+}
+
 /// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, and for a
 /// hash whose text would exceed `max_value_bytes`.
 pub(super) fn read_text(
@@ -46,4 +61,11 @@ pub(super) fn read_text(
         }
         Some(_) => Err(WRONG_TYPE),
     }
+}
+
+/// Converts an index, which counts from the end if it is negative, to a position in a string. An
+/// index before the start means position 0, but the result can be beyond the end.
+pub(super) fn position_of_index(index: i64, length: usize) -> usize {
+    let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+    if index < 0 { length.saturating_sub(distance) } else { distance }
 }

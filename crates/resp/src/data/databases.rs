@@ -40,12 +40,10 @@ pub(crate) struct DatabaseNumber(u8);
 
 impl DatabaseNumber {
     pub(crate) fn parse(argument: &[u8]) -> Result<Self, CommandError> {
-        let number = u8::try_from(integer(argument).ok_or(NOT_INTEGER)?)
-            .ok()
-            .filter(|number| *number < DATABASES);
-        number.map(Self).ok_or_else(|| {
-            CommandError::over_limit("databases", "ERR DB index is out of range".into())
-        })
+        match u8::try_from(integer(argument).ok_or(NOT_INTEGER)?) {
+            Ok(number) if number < DATABASES => Ok(Self(number)),
+            _ => Err(CommandError::over_limit("databases", "ERR DB index is out of range".into())),
+        }
     }
 
     pub(crate) fn all() -> impl Iterator<Item = Self> {
@@ -57,6 +55,7 @@ impl DatabaseNumber {
     }
 
     pub(crate) fn prefix(self) -> &'static str {
+        // Every number below `DATABASES` has a prefix.
         redis_names::database_prefix(self.0).unwrap_or_default()
     }
 
@@ -64,7 +63,11 @@ impl DatabaseNumber {
     pub(crate) fn key_text(self, name: &[u8]) -> Result<Cow<'_, str>, CommandError> {
         redis_names::stored_key(self.0, name).ok_or_else(|| {
             let bytes = name.len();
-            CommandError::over_limit("key name", format!("ERR the key is {bytes} bytes long, but keys can have at most {REDIS_NAME_BYTES_MAX} bytes"))
+            let text = format!(
+                "ERR the key is {bytes} bytes long, but keys can have at most \
+                 {REDIS_NAME_BYTES_MAX} bytes"
+            );
+            CommandError::over_limit("key name", text)
         })
     }
 

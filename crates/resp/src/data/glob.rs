@@ -21,7 +21,8 @@ impl<'a> Glob<'a> {
 
     /// Returns the literal prefix that all matches share, truncated to valid UTF-8.
     pub(crate) fn prefix(self) -> String {
-        let (mut literal, mut rest) = (Vec::new(), self.0);
+        let mut literal = Vec::new();
+        let mut rest = self.0;
         loop {
             match rest {
                 [] | [b'*' | b'?' | b'[', ..] => break,

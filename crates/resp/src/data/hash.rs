@@ -26,6 +26,8 @@ type FieldMap = IndexMap<Bytes, Bytes, foldhash::fast::RandomState>;
 const FIELD_BYTES: usize = 96;
 /// The parser reserves more memory each time it has read this many fields.
 const RESERVE_EVERY_FIELDS: usize = 1_024;
+/// The two quotes, the colon and the separator that each field adds to the document.
+const FIELD_PUNCTUATION_BYTES: usize = 4;
 
 pub(crate) fn is_json(content: &TransactionValue) -> bool {
     content.media_type.as_ref().is_some_and(MediaType::is_json)
@@ -60,10 +62,13 @@ impl RedisHash {
         {
             return Ok(Self { plain, ..Self::default() });
         }
-        let json = is_hash(content)
-            .then(|| std::str::from_utf8(&content.bytes).ok())
-            .flatten()
-            .ok_or(WRONG_TYPE)?;
+
+        if !is_hash(content) {
+            return Err(WRONG_TYPE);
+        }
+        let json = std::str::from_utf8(&content.bytes).map_err(|_| WRONG_TYPE)?;
+
+        // The parser replaces this error if it fails to reserve memory.
         let mut error = WRONG_TYPE;
         let parser = HashParser { document: &content.bytes, reserve, error: &mut error };
         let fields =
@@ -107,15 +112,17 @@ impl RedisHash {
     /// Returns whether a paged hash would show the same JSON values. That requires strings that
     /// survive the conversion to bytes and back.
     pub(crate) fn has_only_strings(&self) -> bool {
-        let survives = |text: &str| escape::to_text(&escape::to_bytes(text)) == text;
         self.pairs().flatten().all(|element| match element {
-            HashElement::Name(name, _) => survives(&String::from_utf8_lossy(name)),
-            HashElement::Value(json, _) => unquote(json).is_some_and(|text| survives(&text)),
+            HashElement::Name(name, _) => survives_round_trip(&String::from_utf8_lossy(name)),
+            HashElement::Value(json, _) => {
+                unquote(json).is_some_and(|text| survives_round_trip(&text))
+            }
         })
     }
 
     /// Sets a field and returns whether it is new.
     pub(crate) fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
+        // Serializing a string cannot fail.
         self.set_json(field, serde_json::to_string(&escape::to_text(value)).unwrap_or_default())
     }
 
@@ -130,20 +137,29 @@ impl RedisHash {
     /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         self.build_index();
-        let json = self.fields.get_mut(escape::to_text(field).as_bytes());
-        let existed = json.is_some_and(|json| !std::mem::take(json).is_empty());
-        self.deleted += usize::from(existed);
-        self.is_changed |= existed;
-        existed
+        let Some(json) = self.fields.get_mut(escape::to_text(field).as_bytes()) else {
+            return false;
+        };
+        if json.is_empty() {
+            return false;
+        }
+
+        *json = Bytes::new();
+        self.deleted += 1;
+        self.is_changed = true;
+        true
     }
 
     pub(crate) fn to_json(&self) -> Bytes {
         if let Some(plain) = &self.plain {
             return plain.json.clone();
         }
-        let mut json = Vec::with_capacity(
-            self.fields.iter().map(|(name, value)| name.len() + value.len() + 4).sum::<usize>() + 1,
-        );
+
+        let field_bytes = self
+            .fields
+            .iter()
+            .map(|(name, value)| name.len() + value.len() + FIELD_PUNCTUATION_BYTES);
+        let mut json = Vec::with_capacity(field_bytes.sum::<usize>() + 1);
         for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
             json.push(if json.is_empty() { b'{' } else { b',' });
             // Writing a string to memory cannot fail.
@@ -173,7 +189,8 @@ impl RedisHash {
             && let Some(plain) = &mut self.plain
             && plain.replace(name.as_bytes(), json.as_bytes()).is_some()
         {
-            (self.is_changed, self.added_bytes) = (true, plain.json.len());
+            self.is_changed = true;
+            self.added_bytes = plain.json.len();
             return false;
         }
 
@@ -222,6 +239,10 @@ impl<'a> HashElement<'a> {
     }
 }
 
+fn survives_round_trip(text: &str) -> bool {
+    escape::to_text(&escape::to_bytes(text)) == text
+}
+
 /// Returns the contents of a JSON string, or `None` for any other JSON value.
 fn unquote(json: &[u8]) -> Option<Cow<'_, str>> {
     let [b'"', inner @ .., b'"'] = json else { return None };
@@ -248,9 +269,9 @@ impl<'de> Visitor<'de> for HashParser<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = FieldMap::default();
         while let Some((name, value)) = map.next_entry::<&RawValue, &RawValue>()? {
-            let name = match unquote(name.get().as_bytes())
-                .ok_or_else(|| de::Error::custom("invalid field name"))?
-            {
+            let name = unquote(name.get().as_bytes())
+                .ok_or_else(|| de::Error::custom("invalid field name"))?;
+            let name = match name {
                 Cow::Borrowed(name) => self.document.slice_ref(name.as_bytes()),
                 Cow::Owned(name) => name.into(),
             };

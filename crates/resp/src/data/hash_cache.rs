@@ -34,6 +34,13 @@ pub(crate) struct OpenHash {
     reservation: Option<Reservation>,
 }
 
+/// The number of bytes that a command can add to a stored hash, and the limit on its size.
+#[derive(Clone, Copy)]
+pub(crate) struct HashGrowth {
+    pub(crate) added_bytes_max: usize,
+    pub(crate) value_bytes_max: usize,
+}
+
 impl HashCache {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -67,29 +74,22 @@ impl HashCache {
         }
     }
 
-    /// Runs a command that can add up to `growth_bytes` to the stored value. The command must not
-    /// fail after it has changed the hash.
+    /// Runs a command that can add `growth` to the stored value. The command must not fail after it
+    /// has changed the hash.
     pub(crate) fn update<T>(
         &mut self,
-        (view, budget): (&mut TransactionView, &Budget),
+        view: &mut TransactionView,
+        budget: &Budget,
         key: Key,
-        (growth_bytes, value_bytes_max): (usize, usize),
+        growth: HashGrowth,
         command: impl FnOnce(&mut RedisHash) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         let mut open = self.open(view, budget, &key)?;
-        // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
-        // fields than one transaction can convert.
-        let is_conversion_due = open.hash.len() >= DEFERRED_FIELDS_MAX
-            && is_large(view, open.stored_bytes + open.hash.memory_bytes())
-            && !is_large(view, open.stored_bytes);
-        let can_defer_write = open.stored_bytes >= CACHED_BYTES_MIN
-            && !is_conversion_due
-            && open.stored_bytes + open.growth_bytes + growth_bytes <= value_bytes_max
-            && reserve(&mut open.reservation, budget, open.hash.memory_bytes() + growth_bytes)
-                .is_ok();
-        if can_defer_write {
-            open.growth_bytes += growth_bytes;
+
+        let is_deferred = open.try_defer_write(view, budget, growth);
+        if is_deferred {
             let result = command(&mut open.hash);
+            // The view must always know whether the hash exists.
             let is_deleted = open.hash.is_changed && open.hash.len() == 0;
             let written = if is_deleted { open.write(view, &key) } else { Ok(()) };
             self.put_back(key, open);
@@ -118,13 +118,17 @@ impl HashCache {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<(), CommandError> {
-        self.0.get_mut(key).map_or(Ok(()), |open| open.write_if_present(view, key))?;
+        if let Some(open) = self.0.get_mut(key) {
+            open.write_if_present(view, key)?;
+        }
         self.0.remove(key);
         Ok(())
     }
 
     pub(crate) fn evict_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
-        self.write_all(view).map(|()| self.discard())
+        self.write_all(view)?;
+        self.discard();
+        Ok(())
     }
 
     /// Forgets all hashes, including their unwritten changes.
@@ -135,13 +139,45 @@ impl HashCache {
 
 impl OpenHash {
     fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
-        let (mut reservation, stored_bytes) = (None, content.bytes.len());
+        let mut reservation = None;
         let hash =
             RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
+
+        let stored_bytes = content.bytes.len();
         if stored_bytes >= CACHED_BYTES_MIN {
             reserve(&mut reservation, budget, hash.memory_bytes())?;
         }
         Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
+    }
+
+    /// Returns whether the changes of the next command can stay in the cache. If so, this reserves
+    /// memory for them and adds them to `growth_bytes`.
+    fn try_defer_write(
+        &mut self,
+        view: &TransactionView,
+        budget: &Budget,
+        growth: HashGrowth,
+    ) -> bool {
+        // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
+        // fields than one transaction can convert.
+        let is_conversion_due = self.hash.len() >= DEFERRED_FIELDS_MAX
+            && is_large(view, self.stored_bytes + self.hash.memory_bytes())
+            && !is_large(view, self.stored_bytes);
+        if self.stored_bytes < CACHED_BYTES_MIN || is_conversion_due {
+            return false;
+        }
+
+        let growth_bytes = self.growth_bytes + growth.added_bytes_max;
+        if self.stored_bytes + growth_bytes > growth.value_bytes_max {
+            return false;
+        }
+
+        let memory_bytes = self.hash.memory_bytes() + growth.added_bytes_max;
+        let is_reserved = reserve(&mut self.reservation, budget, memory_bytes).is_ok();
+        if is_reserved {
+            self.growth_bytes = growth_bytes;
+        }
+        is_reserved
     }
 
     /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
@@ -165,18 +201,33 @@ impl OpenHash {
         }
 
         self.stored_bytes = if self.hash.len() == 0 {
-            view.delete(key).map(|()| 0)?
+            view.delete(key)?;
+            0
         } else {
-            let (bytes, ttl) = (self.hash.to_json(), view.ttl_before_write(key)?.flatten());
-            let length = bytes.len();
-            if is_large(view, length) && self.write_paged(view, key, |_, _| Ok(()))?.is_some() {
-                0
-            } else {
-                view.put_edited_json(key, bytes, ttl).map(|()| length)?
-            }
+            self.write_fields(view, key)?
         };
-        (self.hash.is_changed, self.growth_bytes) = (false, 0);
+
+        self.hash.is_changed = false;
+        self.growth_bytes = 0;
         Ok(())
+    }
+
+    /// Stores a hash that has fields. Returns the length of the JSON object, or 0 if the hash has
+    /// been converted to a paged hash.
+    fn write_fields(&self, view: &mut TransactionView, key: &Key) -> Result<usize, CommandError> {
+        let json = self.hash.to_json();
+        let ttl = view.ttl_before_write(key)?.flatten();
+        let length = json.len();
+
+        if is_large(view, length) {
+            let converted = self.write_paged(view, key, |_, _| Ok(()))?;
+            if converted.is_some() {
+                return Ok(0);
+            }
+        }
+
+        view.put_edited_json(key, json, ttl)?;
+        Ok(length)
     }
 
     /// Stores the hash as a paged hash, after applying `edit`. Returns `None` and changes nothing
@@ -206,7 +257,8 @@ impl OpenHash {
             }
 
             let result = edit(&mut paged, view)?;
-            Ok(paged.save(view).map(|()| Some(result))?)
+            paged.save(view)?;
+            Ok(Some(result))
         });
 
         match result {

@@ -17,6 +17,16 @@ const SPARSE: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const SPARSE_BYTES_MAX: usize = 3_000;
 const SPARSE_RANK_MAX: u8 = 32;
+/// The dense encoding packs four registers into three bytes.
+const DENSE_BYTES: usize = REGISTERS / 4 * 3;
+const RANK_MASK: u8 = 0b11_1111;
+/// The first byte of a run of zeros whose length needs two bytes, without the length.
+const LONG_ZEROS: u8 = 0b0100_0000;
+/// The byte of a run of registers that are not zero, without their rank and the length.
+const RANK_RUN: u8 = 0b1000_0000;
+const RANK_RUN_LENGTH_MAX: usize = 4;
+/// The bit of the cached count that marks it as outdated.
+const COUNT_OUTDATED: u64 = 1 << 63;
 
 const INVALID: CommandError =
     CommandError::text("WRONGTYPE Key is not a valid HyperLogLog string value.");
@@ -38,19 +48,8 @@ impl HyperLogLog {
             Some(([b'H', b'Y', b'L', b'L', SPARSE, ..], runs)) => {
                 self.merge_sparse(runs).ok_or(CORRUPT)
             }
-            Some(([b'H', b'Y', b'L', b'L', DENSE, ..], packed))
-                if packed.len() == REGISTERS / 4 * 3 =>
-            {
-                for (registers, &[a, b, c]) in
-                    self.registers.as_chunks_mut::<4>().0.iter_mut().zip(packed.as_chunks().0)
-                {
-                    let ranks = [a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2];
-                    registers
-                        .iter_mut()
-                        .zip(ranks)
-                        .for_each(|(own, rank)| *own = (rank & 63).max(*own));
-                }
-                self.is_dense = true;
+            Some(([b'H', b'Y', b'L', b'L', DENSE, ..], packed)) if packed.len() == DENSE_BYTES => {
+                self.merge_dense(packed);
                 Ok(())
             }
             _ => Err(INVALID),
@@ -61,54 +60,99 @@ impl HyperLogLog {
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur2::murmur64a(element, SEED);
         let rank = ((hash >> INDEX_BITS).trailing_zeros() as u8 + 1).min(RANK_MAX as u8);
-        let register = self.registers.get_mut(hash as usize % REGISTERS);
-        register.is_some_and(|own| std::mem::replace(own, rank.max(*own)) < rank)
+
+        // The remainder is always a valid index.
+        let Some(register) = self.registers.get_mut(hash as usize % REGISTERS) else {
+            return false;
+        };
+        let is_changed = rank > *register;
+        *register = rank.max(*register);
+        is_changed
     }
 
     /// Computes the improved raw estimate from Otmar Ertl's "New cardinality estimation algorithms
     /// for HyperLogLog sketches" (2017), which Redis also uses.
     pub(crate) fn count(&self) -> u64 {
-        let (mut histogram, m) = ([0_u32; RANK_MAX + 1], REGISTERS as f64);
+        // A stored dense counter can have ranks above the maximum, which are not counted.
+        let mut histogram = [0_u32; RANK_MAX + 1];
         for rank in &self.registers {
-            histogram.get_mut(usize::from(*rank)).into_iter().for_each(|count| *count += 1);
+            if let Some(count) = histogram.get_mut(usize::from(*rank)) {
+                *count += 1;
+            }
         }
+
+        // The names `m` and `z` are those of the paper.
+        let m = REGISTERS as f64;
         let [empty, ref middle @ .., full] = histogram.map(f64::from);
         let z = middle.iter().rfold(m * tau((m - full) / m), |z, count| (z + count) / 2.0);
         (0.5 / std::f64::consts::LN_2 * m * m / (z + m * sigma(empty / m))).round() as u64
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.encode_sparse().unwrap_or_else(|| {
-            let pack = |&[a, b, c, d]: &[u8; 4]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2];
-            let packed = Vec::from_iter(self.registers.as_chunks().0.iter().map(pack));
-            [&header(DENSE), packed.as_flattened()].concat()
-        })
+        self.encode_sparse().unwrap_or_else(|| self.encode_dense())
     }
 
-    fn merge_sparse(&mut self, runs: &[u8]) -> Option<()> {
-        let (mut runs, mut rest) = (runs.iter().copied(), &mut self.registers[..]);
-        while let Some(code) = runs.next() {
-            let (rank, extra) = match code {
-                ..0x40 => (0, code.into()),
-                0x40..0x80 => (0, u16::from_be_bytes([code & 0x3f, runs.next()?])),
-                0x80.. => ((code >> 2 & 31) + 1, (code & 3).into()),
-            };
-            rest.split_off_mut(..=usize::from(extra))?
-                .iter_mut()
-                .for_each(|own| *own = rank.max(*own));
+    fn merge_dense(&mut self, packed: &[u8]) {
+        let (quads, _) = self.registers.as_chunks_mut::<4>();
+        let (triples, _) = packed.as_chunks();
+
+        for (registers, &[a, b, c]) in quads.iter_mut().zip(triples) {
+            let ranks = [a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2];
+            for (register, rank) in registers.iter_mut().zip(ranks) {
+                *register = (rank & RANK_MASK).max(*register);
+            }
         }
+
+        self.is_dense = true;
+    }
+
+    /// Returns `None` unless the runs cover exactly all registers.
+    fn merge_sparse(&mut self, runs: &[u8]) -> Option<()> {
+        let mut runs = runs.iter().copied();
+        let mut rest = &mut self.registers[..];
+
+        while let Some(code) = runs.next() {
+            // A run has one register more than its encoded length.
+            let (rank, extra) = match code {
+                ..LONG_ZEROS => (0, code.into()),
+                LONG_ZEROS..RANK_RUN => (0, u16::from_be_bytes([code & !LONG_ZEROS, runs.next()?])),
+                RANK_RUN.. => ((code >> 2 & 0b1_1111) + 1, (code & 0b11).into()),
+            };
+            for register in rest.split_off_mut(..=usize::from(extra))? {
+                *register = rank.max(*register);
+            }
+        }
+
         rest.is_empty().then_some(())
     }
 
+    fn encode_dense(&self) -> Vec<u8> {
+        let (quads, _) = self.registers.as_chunks();
+        let packed: Vec<[u8; 3]> = quads
+            .iter()
+            .map(|&[a, b, c, d]| [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2])
+            .collect();
+        [&header(DENSE), packed.as_flattened()].concat()
+    }
+
+    /// Returns `None` if the counter needs the dense encoding.
     fn encode_sparse(&self) -> Option<Vec<u8>> {
-        let mut out = (!self.is_dense).then(|| header(SPARSE))?;
+        if self.is_dense {
+            return None;
+        }
+
+        let mut out = header(SPARSE);
         for run in self.registers.chunk_by(u8::eq) {
-            match (*run.first()?, run.len() - 1) {
-                (0, extra @ ..0x40) => out.push(extra as u8),
-                (0, extra) => out.extend((0x4000 | extra as u16).to_be_bytes()),
-                (rank @ ..=SPARSE_RANK_MAX, _) => out.extend(
-                    run.chunks(4).map(|part| 0x80 | (rank - 1) << 2 | (part.len() as u8 - 1)),
-                ),
+            let extra = run.len() - 1;
+            match *run.first()? {
+                0 if extra < usize::from(LONG_ZEROS) => out.push(extra as u8),
+                0 => out.extend((u16::from(LONG_ZEROS) << 8 | extra as u16).to_be_bytes()),
+                rank @ ..=SPARSE_RANK_MAX => {
+                    let parts = run.chunks(RANK_RUN_LENGTH_MAX);
+                    out.extend(
+                        parts.map(|part| RANK_RUN | (rank - 1) << 2 | (part.len() as u8 - 1)),
+                    );
+                }
                 _ => return None,
             }
         }
@@ -118,7 +162,7 @@ impl HyperLogLog {
 }
 
 fn header(encoding: u8) -> Vec<u8> {
-    [&b"HYLL"[..], &[encoding, 0, 0, 0], &(1_u64 << 63).to_le_bytes()].concat()
+    [&b"HYLL"[..], &[encoding, 0, 0, 0], &COUNT_OUTDATED.to_le_bytes()].concat()
 }
 
 /// The paper's correction for empty registers. The series converges long before 64 terms.
@@ -134,6 +178,6 @@ fn sigma(x: f64) -> f64 {
 /// The paper's correction for full registers.
 fn tau(x: f64) -> f64 {
     let roots = std::iter::successors(Some(x.sqrt()), |root| Some(root.sqrt()));
-    roots.zip(1..64).fold(1.0 - x, |sum, (root, k)| sum - (1.0 - root).powi(2) * 0.5_f64.powi(k))
-        / 3.0
+    let terms = roots.zip(1..64).map(|(root, k)| (1.0 - root).powi(2) * 0.5_f64.powi(k));
+    terms.fold(1.0 - x, |sum, term| sum - term) / 3.0
 }

@@ -58,19 +58,23 @@ impl KeyListing {
         wanted: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
-        let intersect = |granted: &str| match granted {
-            _ if wanted.starts_with(granted) => Some(wanted.to_owned()),
-            _ => granted.starts_with(wanted).then(|| granted.to_owned()),
-        };
-        let mut prefixes: Vec<String> =
-            caller.prefixes(permission)?.into_iter().filter_map(intersect).collect();
+        let granted = caller.prefixes(permission)?;
+        let mut prefixes: Vec<String> = granted
+            .into_iter()
+            .filter_map(|granted| intersect_prefixes(wanted, granted).map(str::to_owned))
+            .collect();
+
         // Drop prefixes that belong to another database. They contain no visible keys, and skipping
         // that database would move the cursor out of their range.
         prefixes.retain(|prefix| {
             database.is_none_or(|database| DatabaseNumber::containing(prefix) == database)
         });
+
+        // In sorted order, a prefix is followed by all the prefixes that it covers.
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
+
+        // Drop the prefixes that the cursor has passed.
         prefixes.retain(|prefix| {
             after.as_ref().is_none_or(|after| {
                 after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
@@ -107,10 +111,12 @@ impl KeyListing {
         let owner = DatabaseNumber::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after =
-            is_foreign.then(|| last_key_with_prefix(owner.prefix())).flatten().unwrap_or(next);
+            if is_foreign { last_key_with_prefix(owner.prefix()).unwrap_or(next) } else { next };
+
         let is_in_range =
             self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
-        if !is_in_range || self.after.as_ref().is_some_and(|previous| after <= *previous) {
+        let has_advanced = self.after.as_ref().is_none_or(|previous| after > *previous);
+        if !is_in_range || !has_advanced {
             return Err(CommandError::Limit(
                 "the listing made no progress and was stopped; please report this bug",
             ));
@@ -122,7 +128,18 @@ impl KeyListing {
 
     /// Returns the key after which a later listing resumes, or `None` at the end.
     pub(crate) fn into_cursor(self) -> Option<Key> {
-        self.after.filter(|_| !self.prefixes.is_empty())
+        if self.prefixes.is_empty() { None } else { self.after }
+    }
+}
+
+/// Returns the prefix of the keys that start with both prefixes, if there can be any.
+fn intersect_prefixes<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
+    if first.starts_with(second) {
+        Some(first)
+    } else if second.starts_with(first) {
+        Some(second)
+    } else {
+        None
     }
 }
 

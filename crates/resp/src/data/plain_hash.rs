@@ -19,7 +19,9 @@ impl PlainHash {
         if json.len() > PLAIN_HASH_BYTES_MAX || memchr::memchr(b'\\', json).is_some() {
             return None;
         }
-        let (mut rest, mut fields) = (json.strip_prefix(b"{")?, Vec::with_capacity(json.len() / 8));
+
+        let mut rest = json.strip_prefix(b"{")?;
+        let mut fields = Vec::with_capacity(json.len() / 8);
         loop {
             let value = skip_string(rest)?.strip_prefix(b":")?;
             fields.push([rest, value].map(|text| (json.len() - text.len()) as u16));
@@ -36,15 +38,15 @@ impl PlainHash {
 
     /// Returns the unquoted name and the JSON value of each field.
     pub(super) fn pairs(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        self.spans().filter_map(|(name, value)| self.json.get(name).zip(self.json.get(value)))
+        self.spans().filter_map(|(name, value)| Some((self.json.get(name)?, self.json.get(value)?)))
     }
 
     pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         self.json.get(self.find(name)?)
     }
 
-    /// Replaces the value of an existing field with a JSON string. Returns `None` and changes nothing
-    /// if there is no such field, or if the hash would not stay plain.
+    /// Replaces the value of an existing field with a JSON string. Returns `None` and changes
+    /// nothing if there is no such field, or if the hash would not stay plain.
     pub(super) fn replace(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let old = self.find(name)?;
         if self.json.len() + value.len() > PLAIN_HASH_BYTES_MAX || value.contains(&b'\\') {
@@ -59,16 +61,23 @@ impl PlainHash {
     }
 
     fn find(&self, wanted: &[u8]) -> Option<Range<usize>> {
-        // Most names differ in their length or their last byte.
-        let is_wanted = |name: &[u8]| name.last() == wanted.last() && name == wanted;
-        self.spans().find_map(|(name, value)| is_wanted(self.json.get(name)?).then_some(value))
+        self.spans().find_map(|(name, value)| {
+            let name = self.json.get(name)?;
+            // Most names differ in their length or their last byte.
+            let is_wanted = name.last() == wanted.last() && name == wanted;
+            is_wanted.then_some(value)
+        })
     }
 
+    /// Returns the ranges of each field's unquoted name and JSON value. [`Self::open`] and
+    /// [`Self::replace`] keep the offsets within `json`.
     fn spans(&self) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
         self.fields.iter().enumerate().map(|(index, offsets)| {
             let [name, value] = offsets.map(usize::from);
             let next =
                 self.fields.get(index + 1).map_or(self.json.len(), |[next, _]| (*next).into());
+
+            // A name ends before `":`, and a value ends before `,` or `}`.
             (name + 1..value - 2, value..next - 1)
         })
     }

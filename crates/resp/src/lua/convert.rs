@@ -13,14 +13,13 @@ use crate::{
     protocol::reply::{Reply, decode_strings, nest_pairs},
 };
 
+const COMMAND_TOO_LARGE: CommandError = CommandError::Limit("the script's command is too large");
+
 /// Converts a command's reply to a Lua value.
 pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Result<Value> {
-    let tagged = |tag, text: &[u8]| {
-        lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
-    };
     match reply {
-        Reply::Status(text) => tagged("ok", &text),
-        Reply::Error(text) => tagged("err", &text),
+        Reply::Status(text) => tagged_table(lua, quota, "ok", &text),
+        Reply::Error(text) => tagged_table(lua, quota, "err", &text),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(number) => to_lua(lua, quota, Reply::bulk(format_double(number))),
         Reply::Strings(_, encoded) => to_lua(lua, quota, decode_strings(&encoded)),
@@ -36,12 +35,17 @@ pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Resul
         | Reply::Push(elements) => {
             quota.check(lua, elements.len() * ELEMENT_BYTES)?;
             let table = lua.create_table_with_capacity(elements.len(), 0)?;
-            elements
-                .into_iter()
-                .try_for_each(|element| table.raw_push(to_lua(lua, quota, element)?))?;
+            for element in elements {
+                table.raw_push(to_lua(lua, quota, element)?)?;
+            }
             Ok(Value::Table(table))
         }
     }
+}
+
+/// Creates a table such as `{ok = "..."}`.
+fn tagged_table(lua: &Lua, quota: ScriptQuota, tag: &str, text: &[u8]) -> mlua::Result<Value> {
+    lua.create_table_from([(tag, quota.create_string(lua, text)?)]).map(Value::Table)
 }
 
 /// Returns the shortest string that parses back to the same number.
@@ -76,18 +80,25 @@ impl<'a> LuaValueExporter<'a> {
         count: usize,
         bytes_max: usize,
     ) -> Result<Vec<Bytes>, CommandError> {
-        let too_large = CommandError::Limit("the script's command is too large");
         if count > ARGUMENTS_MAX {
-            return Err(too_large);
+            return Err(COMMAND_TOO_LARGE);
         }
-        let mut bytes = 0;
-        let argument = |index| match values.raw_get(index).map_err(lua_error)? {
+
+        let mut bytes_left = bytes_max;
+        (1..=count).map(|index| self.argument(values, index, &mut bytes_left)).collect()
+    }
+
+    /// Converts one argument. The length of a string is subtracted from `bytes_left`.
+    fn argument(
+        &mut self,
+        values: &Table,
+        index: usize,
+        bytes_left: &mut usize,
+    ) -> Result<Bytes, CommandError> {
+        match values.raw_get(index).map_err(lua_error)? {
             Value::String(text) => {
                 let text = text.as_bytes();
-                bytes += text.len();
-                if bytes > bytes_max {
-                    return Err(too_large.clone());
-                }
+                *bytes_left = bytes_left.checked_sub(text.len()).ok_or(COMMAND_TOO_LARGE)?;
                 self.meter.add(self.budget, size_of::<Bytes>() + text.len())?;
                 Ok(Bytes::copy_from_slice(&text))
             }
@@ -96,8 +107,7 @@ impl<'a> LuaValueExporter<'a> {
             _ => Err(CommandError::text(
                 "ERR Lua redis lib command arguments must be strings or integers",
             )),
-        };
-        (1..=count).map(argument).collect()
+        }
     }
 
     /// Converts a script's result to the reply for the client.
@@ -140,30 +150,36 @@ impl<'a> LuaValueExporter<'a> {
 
         let double = field(table, "double")?;
         let big_number = field(table, "big_number")?;
-        Ok(match (double, big_number, field(table, "verbatim_string")?) {
-            (Value::Integer(number), ..) => Some(Reply::Double(number as f64)),
-            (Value::Number(number), ..) => Some(Reply::Double(number)),
-            (_, Value::String(digits), _) => {
-                let digits = self.copy(&digits.as_bytes())?;
-                let on_one_line =
-                    |byte: &u8| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte };
-                Some(Reply::BigNumber(digits.iter().map(on_one_line).collect()))
-            }
-            (_, _, Value::Table(verbatim)) => {
-                match (field(&verbatim, "format")?, field(&verbatim, "string")?) {
-                    (Value::String(name), Value::String(text)) => {
-                        let mut format = *b"   ";
-                        format
-                            .iter_mut()
-                            .zip(until_nul(&name.as_bytes()))
-                            .for_each(|(target, byte)| *target = *byte);
-                        Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?))
-                    }
-                    _ => None,
-                }
-            }
-            _ => None,
-        })
+        let verbatim = field(table, "verbatim_string")?;
+        match (double, big_number, verbatim) {
+            (Value::Integer(number), ..) => Ok(Some(Reply::Double(number as f64))),
+            (Value::Number(number), ..) => Ok(Some(Reply::Double(number))),
+            (_, Value::String(digits), _) => self.big_number(&digits.as_bytes()).map(Some),
+            (_, _, Value::Table(verbatim)) => self.verbatim_string(&verbatim),
+            _ => Ok(None),
+        }
+    }
+
+    /// Replaces line breaks with spaces, because a big number is sent as one line.
+    fn big_number(&mut self, digits: &[u8]) -> CommandResult {
+        let digits = self.copy(digits)?;
+        let line =
+            digits.iter().map(|&byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { byte });
+        Ok(Reply::BigNumber(line.collect()))
+    }
+
+    /// Converts a table of the form `{format = "...", string = "..."}`.
+    fn verbatim_string(&mut self, table: &Table) -> Result<Option<Reply>, CommandError> {
+        let name = field(table, "format")?;
+        let text = field(table, "string")?;
+        let (Value::String(name), Value::String(text)) = (name, text) else { return Ok(None) };
+
+        // The format's name is truncated or padded to three bytes.
+        let mut format = *b"   ";
+        for (target, byte) in format.iter_mut().zip(until_nul(&name.as_bytes())) {
+            *target = *byte;
+        }
+        Ok(Some(Reply::Verbatim(format, self.copy(&text.as_bytes())?)))
     }
 
     fn collection(&mut self, table: &Table, depth: usize) -> CommandResult {
@@ -211,15 +227,18 @@ impl AggregateKind {
     /// recursive stack frames.
     #[inline(never)]
     fn values(self, table: &Table) -> Box<dyn Iterator<Item = Result<Value, CommandError>> + '_> {
-        let pairs = || table.pairs::<Value, Value>().map(|pair| pair.map_err(lua_error));
         match self {
-            Self::Map => Box::new(pairs().flat_map(|pair| {
+            Self::Map => Box::new(pairs(table).flat_map(|pair| {
                 [pair.clone().map(|(name, _)| name), pair.map(|(_, value)| value)]
             })),
-            Self::Set => Box::new(pairs().map(|pair| pair.map(|(member, _)| member))),
+            Self::Set => Box::new(pairs(table).map(|pair| pair.map(|(member, _)| member))),
             Self::Array => Box::new(table.sequence_values().map(|value| value.map_err(lua_error))),
         }
     }
+}
+
+fn pairs(table: &Table) -> impl Iterator<Item = Result<(Value, Value), CommandError>> {
+    table.pairs().map(|pair| pair.map_err(lua_error))
 }
 
 #[inline(never)]

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use foldhash::HashMap;
 use kvstore_service::Budget;
 use mlua::{
-    Function, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
+    Function, IntoLuaMulti, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
     chunk::{ChunkMode, Compiler},
 };
 
@@ -37,6 +37,12 @@ static LIBRARY: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
     [include_str!("interruptible.luau"), include_str!("struct.luau"), include_str!("library.luau")]
         .map(|source| Compiler::new().compile(source).unwrap_or_default())
 });
+
+/// Even a tiny function needs some memory, so each loaded script counts as at least this size.
+const LOADED_SCRIPT_BYTES_MIN: usize = LOADED_SCRIPTS_BYTES_MAX / 64;
+
+/// The quota of the running script, which the interpreter shares with its native functions.
+type SharedQuota = Rc<Cell<ScriptQuota>>;
 
 type CommandCallback<'a> = dyn FnMut(&Lua, &Table, usize) -> mlua::Result<Value> + 'a;
 
@@ -72,10 +78,34 @@ pub(super) enum ScriptInterruption {
 pub(super) struct Interpreter {
     environment: Table,
     runner: Function,
-    /// The recently run scripts, keyed by SHA-1 digest. The number is their total bytecode size.
-    loaded: RefCell<(HashMap<String, Function>, usize)>,
-    quota: Rc<Cell<ScriptQuota>>,
+    loaded: RefCell<LoadedScripts>,
+    quota: SharedQuota,
     lua: Lua,
+}
+
+/// The recently run scripts.
+#[derive(Default)]
+struct LoadedScripts {
+    /// The functions, keyed by the SHA-1 digest of their source.
+    functions: HashMap<String, Function>,
+    /// The total size of their bytecode.
+    bytes: usize,
+}
+
+impl LoadedScripts {
+    /// Remembers a script unless it is too large. If there is no room, all others are forgotten.
+    fn insert(&mut self, invocation: &ScriptInvocation<'_>, function: &Function) {
+        let size = invocation.bytecode.len().max(LOADED_SCRIPT_BYTES_MIN);
+        if self.bytes + size > LOADED_SCRIPTS_BYTES_MAX {
+            self.functions.clear();
+            self.bytes = 0;
+        }
+
+        if size <= LOADED_SCRIPTS_BYTES_MAX {
+            self.functions.insert(invocation.sha.to_owned(), function.clone());
+            self.bytes += size;
+        }
+    }
 }
 
 impl Interpreter {
@@ -84,52 +114,17 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
         let quota = Rc::new(Cell::new(quota));
-        let [for_encode, for_decode, for_pack, for_unpack, for_interrupt, for_match] =
-            [(); 6].map(|()| Rc::clone(&quota));
-        let command = lua.create_function(|lua, (arguments, count): (Table, usize)| {
-            ScriptQuota::suspend(lua, || COMMAND.with(|command| command(lua, &arguments, count)))
-        })?;
-        let natives = (
-            command,
-            lua.create_function(|lua, text: LuaString| ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes()))))?,
-            lua.create_function(|_, text: LuaString| {
-                tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
-                Ok(())
-            })?,
-            lua.create_function(move |lua, (value, depth_max, allows_invalid_numbers): (Value, usize, bool)| {
-                ScriptQuota::suspend(lua, || LuaCodecError::into_lua(lua, encode(lua, for_encode.get(), &value, depth_max, allows_invalid_numbers)))
-            })?,
-            lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-                ScriptQuota::suspend(lua, || LuaCodecError::into_lua(lua, decode(lua, for_decode.get(), &json.as_bytes(), depth_max)))
-            })?,
-            lua.create_function(move |lua, (values, count): (Table, u32)| {
-                ScriptQuota::suspend(lua, || pack(lua, for_pack.get(), &values, count))
-            })?,
-            lua.create_function(move |lua, (input, limit, offset): (LuaString, f64, f64)| {
-                ScriptQuota::suspend(lua, || {
-                    let (input, quota) = (input.as_bytes(), for_unpack.get());
-                    let results = unpack(lua, quota, &input, limit as i64, offset as i64);
-                    LuaCodecError::into_lua(lua, results)
-                })
-            })?,
-            Value::NULL,
-            TABLE_DEPTH_MAX,
-        );
+
+        let natives = native_functions(&lua, &quota)?;
         let [interruptible, structs, library] = LIBRARY
             .each_ref()
             .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
-        let require_thread = lua.create_function(move |lua, ()| {
-            let needs_thread = || {
-                lua.set_app_data(ScriptInterruption::NeedsThread);
-                mlua::Error::runtime("the script needs a blocking thread")
-            };
-            ScriptQuota::suspend(lua, || {
-                for_match.get().is_on_thread.then_some(()).ok_or_else(needs_thread)
-            })
-        })?;
-        interruptible.call::<()>(require_thread)?;
-        let (environment, runner) = library.call((structs.call::<Table>(())?, natives))?;
-        lua.set_interrupt(move |_| for_interrupt.get().check_time().map(|()| VmState::Continue));
+        interruptible.call::<()>(require_thread_function(&lua, Rc::clone(&quota))?)?;
+        let struct_library = structs.call::<Table>(())?;
+        let (environment, runner) = library.call((struct_library, natives))?;
+
+        let interrupt_quota = Rc::clone(&quota);
+        lua.set_interrupt(move |_| interrupt_quota.get().check_time().map(|()| VmState::Continue));
         Ok(Self { environment, runner, loaded: RefCell::default(), quota, lua })
     }
 
@@ -161,8 +156,8 @@ impl Interpreter {
     /// Returns the script as a function. Loading a large script takes about as long as running it,
     /// and a function can be reused because its environment is read-only.
     fn load(&self, invocation: &ScriptInvocation<'_>) -> mlua::Result<Function> {
-        let (functions, bytes) = &mut *self.loaded.borrow_mut();
-        if let Some(function) = functions.get(invocation.sha) {
+        let mut loaded = self.loaded.borrow_mut();
+        if let Some(function) = loaded.functions.get(invocation.sha) {
             return Ok(function.clone());
         }
 
@@ -170,16 +165,8 @@ impl Interpreter {
         let environment = self.environment.clone();
         let function =
             chunk.set_name("@user_script").set_environment(environment).into_function()?;
-        // Even a tiny function needs some memory.
-        let size = invocation.bytecode.len().max(LOADED_SCRIPTS_BYTES_MAX / 64);
-        if *bytes + size > LOADED_SCRIPTS_BYTES_MAX {
-            functions.clear();
-            *bytes = 0;
-        }
-        if size <= LOADED_SCRIPTS_BYTES_MAX {
-            functions.insert(invocation.sha.to_owned(), function.clone());
-            *bytes += size;
-        }
+
+        loaded.insert(invocation, &function);
         Ok(function)
     }
 
@@ -192,16 +179,15 @@ impl Interpreter {
         host: ScriptHost<'_>,
         fatal: &mut Option<CommandError>,
     ) -> mlua::Result<CommandResult> {
-        let (lua, quota, ScriptHost { call, command_bytes_max, budget }) =
-            (&self.lua, self.quota.get(), host);
+        let ScriptHost { call, command_bytes_max, budget } = host;
+        let lua = &self.lua;
+        let quota = self.quota.get();
+
         let script = self.load(invocation)?;
-        let list = |items: &[Bytes]| {
-            quota.check(lua, items.len() * ELEMENT_BYTES)?;
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            items.iter().try_for_each(|item| table.raw_push(quota.create_string(lua, item)?))?;
-            mlua::Result::Ok(table)
-        };
-        let inputs = (script, list(invocation.keys)?, list(invocation.values)?);
+        let keys = create_list(lua, quota, invocation.keys)?;
+        let values = create_list(lua, quota, invocation.values)?;
+        let inputs = (script, keys, values);
+
         let mut command = |lua: &Lua, arguments: &Table, count: usize| {
             let mut exporter = LuaValueExporter::new(quota, budget);
             let arguments = exporter.arguments(arguments, count, command_bytes_max);
@@ -222,8 +208,9 @@ impl Interpreter {
             (Some(false), Value::String(text)) => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
-                Ok(Err(format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha)
-                    .into()))
+                let text =
+                    format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha);
+                Ok(Err(text.into()))
             }
             _ => Err(mlua::Error::runtime("the script was stopped")),
         }
@@ -232,6 +219,98 @@ impl Interpreter {
 
 pub(crate) fn sha1_hex(bytes: &[u8]) -> String {
     sha1_smol::Sha1::from(bytes).digest().to_string()
+}
+
+fn create_list(lua: &Lua, quota: ScriptQuota, items: &[Bytes]) -> mlua::Result<Table> {
+    quota.check(lua, items.len() * ELEMENT_BYTES)?;
+    let table = lua.create_table_with_capacity(items.len(), 0)?;
+    for item in items {
+        table.raw_push(quota.create_string(lua, item)?)?;
+    }
+    Ok(table)
+}
+
+/// Creates the native functions and constants, in the order in which `library.luau` receives them.
+fn native_functions(lua: &Lua, quota: &SharedQuota) -> mlua::Result<impl IntoLuaMulti + use<>> {
+    Ok((
+        command_function(lua)?,
+        sha1_function(lua)?,
+        log_function(lua)?,
+        json_encode_function(lua, Rc::clone(quota))?,
+        json_decode_function(lua, Rc::clone(quota))?,
+        pack_function(lua, Rc::clone(quota))?,
+        unpack_function(lua, Rc::clone(quota))?,
+        Value::NULL,
+        TABLE_DEPTH_MAX,
+    ))
+}
+
+fn command_function(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|lua, (arguments, count): (Table, usize)| {
+        ScriptQuota::suspend(lua, || COMMAND.with(|command| command(lua, &arguments, count)))
+    })
+}
+
+fn sha1_function(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|lua, text: LuaString| {
+        ScriptQuota::suspend(lua, || lua.create_string(sha1_hex(&text.as_bytes())))
+    })
+}
+
+fn log_function(lua: &Lua) -> mlua::Result<Function> {
+    lua.create_function(|_, text: LuaString| {
+        tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
+        Ok(())
+    })
+}
+
+fn json_encode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+    lua.create_function(move |lua, arguments: (Value, usize, bool)| {
+        let (value, depth_max, allows_invalid_numbers) = arguments;
+        ScriptQuota::suspend(lua, || {
+            let json = encode(lua, quota.get(), &value, depth_max, allows_invalid_numbers);
+            LuaCodecError::into_lua(lua, json)
+        })
+    })
+}
+
+fn json_decode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+    lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
+        ScriptQuota::suspend(lua, || {
+            let value = decode(lua, quota.get(), &json.as_bytes(), depth_max);
+            LuaCodecError::into_lua(lua, value)
+        })
+    })
+}
+
+fn pack_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+    lua.create_function(move |lua, (values, count): (Table, u32)| {
+        ScriptQuota::suspend(lua, || pack(lua, quota.get(), &values, count))
+    })
+}
+
+fn unpack_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+    lua.create_function(move |lua, (input, limit, offset): (LuaString, f64, f64)| {
+        ScriptQuota::suspend(lua, || {
+            let results = unpack(lua, quota.get(), &input.as_bytes(), limit as i64, offset as i64);
+            LuaCodecError::into_lua(lua, results)
+        })
+    })
+}
+
+/// Creates the function with which `interruptible.luau` stops a script that runs on an async
+/// worker, so that it is repeated on a blocking thread.
+fn require_thread_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
+    lua.create_function(move |lua, ()| {
+        ScriptQuota::suspend(lua, || {
+            if quota.get().is_on_thread {
+                return Ok(());
+            }
+
+            lua.set_app_data(ScriptInterruption::NeedsThread);
+            Err(mlua::Error::runtime("the script needs a blocking thread"))
+        })
+    })
 }
 
 #[cfg(test)]

@@ -7,68 +7,122 @@ use mlua::{Lua, Table, Value};
 
 use super::{codec_error::LuaCodecError, quota::ScriptQuota};
 
+/// The length of an escape sequence of the form `\uXXXX`.
+const UNICODE_ESCAPE_BYTES: usize = 6;
+
 pub(super) fn decode(
     lua: &Lua,
     quota: ScriptQuota,
     json: &[u8],
     depth_max: usize,
 ) -> Result<Value, LuaCodecError> {
-    let mut lexer = JsonLexer { lua, quota, json, start: 0, end: 0 };
-    // The stack of open tables. For an object, the entry also has the name of the field that is
-    // being read.
-    let mut open: Vec<(Table, Option<Value>)> = Vec::new();
-    let mut token = lexer.next()?;
+    let lexer = JsonLexer { lua, quota, json, start: 0, end: 0 };
+    let mut parser = JsonParser { lexer, depth_max, open: Vec::new() };
+
+    let mut step = ParseStep::StartValue(parser.lexer.next()?);
     loop {
-        let mut value = match token {
-            JsonToken::Scalar(value) => value,
-            JsonToken::Punctuation(bracket @ (b'{' | b'[')) => {
-                if open.len() >= depth_max {
-                    let message = format!(
-                        "Found too many nested data structures ({}) at character {}",
-                        open.len() + 1,
-                        lexer.end
-                    );
-                    return Err(LuaCodecError::Invalid(message));
-                }
-                let table = lua.create_table()?;
-                match (bracket, lexer.next()?) {
-                    (b'{', JsonToken::Punctuation(b'}')) | (b'[', JsonToken::Punctuation(b']')) => {
-                        Value::Table(table)
-                    }
-                    (_, first) => {
-                        let (name, next) = lexer.element(first, bracket == b'{')?;
-                        open.push((table, name));
-                        token = next;
-                        continue;
-                    }
-                }
-            }
-            other => return Err(lexer.unexpected("value", &other)),
+        step = match step {
+            ParseStep::StartValue(token) => parser.start_value(token)?,
+            ParseStep::StoreValue(value) => match parser.open.pop() {
+                Some(parent) => parser.store_value(parent, value)?,
+                None => return parser.finish(value),
+            },
         };
-        // Store the value, and close each table that ends after it.
-        token = loop {
-            let Some((table, name)) = open.pop() else {
-                return match lexer.next()? {
-                    JsonToken::End => Ok(value),
-                    other => Err(lexer.unexpected("the end", &other)),
-                };
-            };
-            let is_object = name.is_some();
-            name.map_or_else(|| table.raw_push(&value), |name| table.raw_set(name, &value))?;
-            match (is_object, lexer.next()?) {
-                (true, JsonToken::Punctuation(b'}')) | (false, JsonToken::Punctuation(b']')) => {
-                    value = Value::Table(table)
-                }
-                (_, JsonToken::Punctuation(b',')) => {
-                    let first = lexer.next()?;
-                    let (name, next) = lexer.element(first, is_object)?;
-                    open.push((table, name));
-                    break next;
-                }
-                (true, other) => return Err(lexer.unexpected("comma or object end", &other)),
-                (false, other) => return Err(lexer.unexpected("comma or array end", &other)),
+    }
+}
+
+/// The parser's next action. The parser runs these in a loop instead of recursing.
+enum ParseStep {
+    /// Read the value that starts with this token.
+    StartValue(JsonToken),
+    /// Store this complete value in the innermost open table.
+    StoreValue(Value),
+}
+
+/// An array or an object whose elements are being read.
+struct OpenTable {
+    table: Table,
+    /// For an object, the name of the field that is being read.
+    name: Option<Value>,
+}
+
+struct JsonParser<'a> {
+    lexer: JsonLexer<'a>,
+    depth_max: usize,
+    /// The stack of open tables.
+    open: Vec<OpenTable>,
+}
+
+impl JsonParser<'_> {
+    fn start_value(&mut self, token: JsonToken) -> Result<ParseStep, LuaCodecError> {
+        match token {
+            JsonToken::Scalar(value) => Ok(ParseStep::StoreValue(value)),
+            JsonToken::Punctuation(bracket @ (b'{' | b'[')) => self.start_table(bracket),
+            other => Err(self.lexer.unexpected("value", &other)),
+        }
+    }
+
+    fn start_table(&mut self, bracket: u8) -> Result<ParseStep, LuaCodecError> {
+        if self.open.len() >= self.depth_max {
+            return Err(LuaCodecError::Invalid(format!(
+                "Found too many nested data structures ({}) at character {}",
+                self.open.len() + 1,
+                self.lexer.end
+            )));
+        }
+
+        let table = self.lexer.lua.create_table()?;
+        match (bracket, self.lexer.next()?) {
+            (b'{', JsonToken::Punctuation(b'}')) | (b'[', JsonToken::Punctuation(b']')) => {
+                Ok(ParseStep::StoreValue(Value::Table(table)))
             }
-        };
+            (_, first) => {
+                let is_object = bracket == b'{';
+                self.start_element(table, first, is_object)
+            }
+        }
+    }
+
+    /// Opens `table` for the element that starts with the token `first`.
+    fn start_element(
+        &mut self,
+        table: Table,
+        first: JsonToken,
+        is_object: bool,
+    ) -> Result<ParseStep, LuaCodecError> {
+        let (name, token) = self.lexer.element(first, is_object)?;
+        self.open.push(OpenTable { table, name });
+        Ok(ParseStep::StartValue(token))
+    }
+
+    /// Stores an element, and then either closes its table or starts the next element.
+    fn store_value(&mut self, parent: OpenTable, value: Value) -> Result<ParseStep, LuaCodecError> {
+        let OpenTable { table, name } = parent;
+        let is_object = name.is_some();
+        match name {
+            Some(name) => table.raw_set(name, &value)?,
+            None => table.raw_push(&value)?,
+        }
+
+        match (is_object, self.lexer.next()?) {
+            (true, JsonToken::Punctuation(b'}')) | (false, JsonToken::Punctuation(b']')) => {
+                Ok(ParseStep::StoreValue(Value::Table(table)))
+            }
+            (_, JsonToken::Punctuation(b',')) => {
+                let first = self.lexer.next()?;
+                self.start_element(table, first, is_object)
+            }
+            (true, other) => Err(self.lexer.unexpected("comma or object end", &other)),
+            (false, other) => Err(self.lexer.unexpected("comma or array end", &other)),
+        }
+    }
+
+    /// Returns the value of the document, which nothing may follow.
+    fn finish(&mut self, value: Value) -> Result<Value, LuaCodecError> {
+        match self.lexer.next()? {
+            JsonToken::End => Ok(value),
+            other => Err(self.lexer.unexpected("the end", &other)),
+        }
     }
 }
 
@@ -132,8 +186,10 @@ impl JsonLexer<'_> {
 
     fn next(&mut self) -> mlua::Result<JsonToken> {
         self.quota.check(self.lua, 0)?;
-        let is_space = |byte: &&u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
-        self.end += self.rest().iter().take_while(is_space).count();
+
+        let spaces =
+            self.rest().iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\r' | b'\n'));
+        self.end += spaces.count();
         self.start = self.end;
 
         let (length, token) = match self.rest() {
@@ -163,9 +219,8 @@ impl JsonLexer<'_> {
             let (length, character) = match self.rest() {
                 [b'"', ..] => {
                     self.end += 1;
-                    return Ok(JsonToken::Scalar(Value::String(
-                        self.quota.create_string(self.lua, &text)?,
-                    )));
+                    let text = self.quota.create_string(self.lua, &text)?;
+                    return Ok(JsonToken::Scalar(Value::String(text)));
                 }
                 [] | [0, ..] => break "unexpected end of string",
                 [_, byte @ (b'"' | b'\\' | b'/'), ..] => (2, char::from(*byte)),
@@ -208,11 +263,19 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
 
 /// Reads `\uXXXX` or a surrogate pair, and returns its length.
 fn unicode_escape(json: &[u8]) -> Option<(usize, char)> {
-    let unit = |at: usize| {
-        let digits = json.get(at..at + 6)?.strip_prefix(b"\\u")?;
-        let append = |unit: u32, digit: &u8| Some(unit << 4 | char::from(*digit).to_digit(16)?);
-        u16::try_from(digits.iter().try_fold(0, append)?).ok()
-    };
-    let character = char::decode_utf16([unit(0)?].into_iter().chain(unit(6))).next()?.ok()?;
-    Some((character.len_utf16() * 6, character))
+    let first = code_unit(json, 0)?;
+    let second = code_unit(json, UNICODE_ESCAPE_BYTES);
+    let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
+    Some((character.len_utf16() * UNICODE_ESCAPE_BYTES, character))
+}
+
+/// Reads the UTF-16 code unit of the `\uXXXX` at position `at`.
+fn code_unit(json: &[u8], at: usize) -> Option<u16> {
+    let digits = json.get(at..at + UNICODE_ESCAPE_BYTES)?.strip_prefix(b"\\u")?;
+
+    let mut unit = 0;
+    for digit in digits {
+        unit = unit << 4 | char::from(*digit).to_digit(16)?;
+    }
+    u16::try_from(unit).ok()
 }

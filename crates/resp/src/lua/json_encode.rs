@@ -6,6 +6,12 @@ use super::{codec_error::LuaCodecError, convert::format_number, quota::ScriptQuo
 
 /// Strings are escaped in chunks of this size, and the quota is checked before each chunk.
 const CHUNK_BYTES: usize = 16 << 10;
+/// An array is rejected as sparse if its last index exceeds both this length and
+/// [`SPARSE_RATIO`] times its number of elements.
+const SPARSE_SAFE_LENGTH: i64 = 10;
+const SPARSE_RATIO: i64 = 2;
+const BACKSPACE: u8 = 0x08;
+const FORM_FEED: u8 = 0x0c;
 
 pub(super) fn encode(
     lua: &Lua,
@@ -67,7 +73,11 @@ impl LuaJsonEncoder<'_> {
         pairs: &mut impl Iterator<Item = mlua::Result<(Value, Value)>>,
     ) -> Result<Option<Value>, LuaCodecError> {
         let Some((name, value)) = pairs.next().transpose()? else { return Ok(None) };
-        self.json.extend((self.json.last() != Some(&b'{')).then_some(b','));
+        let is_first_field = self.json.last() == Some(&b'{');
+        if !is_first_field {
+            self.json.push(b',');
+        }
+
         match name {
             Value::String(_) => self.scalar(&name)?,
             Value::Integer(_) | Value::Number(_) => {
@@ -94,13 +104,17 @@ impl LuaJsonEncoder<'_> {
             )));
         }
         self.check_quota()?;
-        let (mut count, mut last) = (0, 0);
+
+        let mut count = 0;
+        let mut last = 0;
         for pair in table.pairs::<Value, Value>() {
             let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
-            (count, last) = (count + 1, index.max(last));
+            count += 1;
+            last = index.max(last);
             self.quota.check_time()?;
         }
-        if last > 10 && last > count * 2 {
+
+        if last > SPARSE_SAFE_LENGTH && last > count * SPARSE_RATIO {
             Err(unsupported("table", "excessively sparse array"))
         } else {
             Ok(last)
@@ -133,16 +147,16 @@ impl LuaJsonEncoder<'_> {
 
         for chunk in text.chunks(CHUNK_BYTES) {
             self.check_quota()?;
-            for byte in chunk {
+            for &byte in chunk {
                 match byte {
-                    b'"' | b'\\' | b'/' => self.json.extend([b'\\', *byte]),
-                    8 => self.json.extend_from_slice(b"\\b"),
-                    12 => self.json.extend_from_slice(b"\\f"),
+                    b'"' | b'\\' | b'/' => self.json.extend([b'\\', byte]),
+                    BACKSPACE => self.json.extend_from_slice(b"\\b"),
+                    FORM_FEED => self.json.extend_from_slice(b"\\f"),
                     b'\t' | b'\n' | b'\r' => self.json.extend(byte.escape_ascii()),
                     ..0x20 | 0x7F => {
                         self.json.extend_from_slice(format!("\\u{byte:04x}").as_bytes())
                     }
-                    _ => self.json.push(*byte),
+                    _ => self.json.push(byte),
                 }
             }
         }

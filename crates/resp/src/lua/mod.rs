@@ -23,11 +23,12 @@ use self::{
 use crate::{
     error::{CommandError, display_bytes},
     handler::{
-        command::{CommandContext, CommandResult},
+        command::{CommandContext, CommandResult, CommandSpec},
         properties::CommandKind,
     },
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
     node::script_cache::CompiledScript,
+    protocol::reply::Reply,
 };
 
 pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};
@@ -50,30 +51,42 @@ pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError
         let message = format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes");
         return Err(CommandError::over_limit("script size", message));
     }
-    let (shebang, body) = source.split_at(if source.starts_with(b"#!") {
-        memchr::memchr(b'\n', source).unwrap_or(source.len())
-    } else {
-        0
-    });
+
+    let (shebang, body) = split_shebang(source);
     let is_read_only = has_no_writes_flag(shebang)?;
+    let bytecode = compile_on_large_stack(body)?;
+
+    Ok(Arc::new(CompiledScript {
+        sha: sha1_hex(source),
+        source: Bytes::copy_from_slice(source),
+        uses_node: false.into(),
+        bytecode: bytecode.into(),
+        is_read_only,
+        runs_on_thread: 0.into(),
+    }))
+}
+
+/// Splits a script into its shebang line, which is empty if there is none, and its body.
+fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
+    if !source.starts_with(b"#!") {
+        return (&[], source);
+    }
+    source.split_at(memchr::memchr(b'\n', source).unwrap_or(source.len()))
+}
+
+fn compile_on_large_stack(body: &[u8]) -> Result<Vec<u8>, CommandError> {
     let compiled = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        let compile_body = || Compiler::new().compile(body).map_err(error_text);
-        thread.spawn_scoped(scope, compile_body).ok()?.join().ok()
+        let handle =
+            thread.spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text));
+        handle.ok()?.join().ok()
     });
-    match compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))? {
-        Ok(bytecode) => Ok(Arc::new(CompiledScript {
-            sha: sha1_hex(source),
-            source: Bytes::copy_from_slice(source),
-            uses_node: false.into(),
-            bytecode: bytecode.into(),
-            is_read_only,
-            runs_on_thread: 0.into(),
-        })),
-        Err(message) => {
-            Err(format!("ERR Error compiling script (new function): user_script:{message}").into())
-        }
-    }
+
+    let compiled =
+        compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))?;
+    compiled.map_err(|message| {
+        format!("ERR Error compiling script (new function): user_script:{message}").into()
+    })
 }
 
 fn error_text(error: mlua::Error) -> String {
@@ -124,40 +137,24 @@ pub(crate) fn run(
     invocation: &ScriptInvocation<'_>,
     access: ScriptAccess,
 ) -> CommandResult {
-    let (node, database) = (context.node, context.client.database);
-    let budget_bytes = usize::try_from(node.service.budget().limit()).unwrap_or(usize::MAX);
+    let budget_bytes = usize::try_from(context.node.service.budget().limit()).unwrap_or(usize::MAX);
+
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
         let heap_bytes = if heap_bytes < budget_bytes { heap_bytes } else { budget_bytes / 2 };
-        if attempt > 0 {
+        let _reservation = if attempt > 0 {
             context.view.require_thread()?;
-        }
-        let _reservation = (attempt > 0).then(|| context.view.reserve(heap_bytes)).transpose()?;
-        let interpreter = INTERPRETER.take().map_or_else(Interpreter::new, Ok);
-        let interpreter = interpreter.map_err(|error| format!("ERR {error}"))?;
-        let is_on_thread = context.view.is_on_thread();
-        let quota = ScriptQuota { deadline: context.deadline.at, heap_bytes, is_on_thread };
-        let charged = context.state.meter.bytes();
-        let result = context.atomically(|context| {
-            let call = &mut |arguments: &[Bytes]| {
-                // The reply to the previous command has already been copied to the script's heap.
-                context.state.meter.release_to(charged);
-                call_command(context, access, arguments)
-            };
-            let command_bytes_max = node.service.limits().body_bytes_max;
-            let host = ScriptHost { call, command_bytes_max, budget: &node.reply_budget };
-            interpreter.run(invocation, quota, host)
-        });
-        context.state.meter.release_to(charged);
-        if result.is_err() {
-            // The cache held no unwritten changes when the script began, so this undoes exactly the
-            // script's changes.
-            context.state.hashes.discard();
-        }
-        // A `SELECT` inside a script only lasts until the script ends.
-        if context.client.database != database {
-            context.settings_mut().database = database;
-        }
+            Some(context.view.reserve(heap_bytes)?)
+        } else {
+            None
+        };
+
+        let interpreter = match INTERPRETER.take() {
+            Some(cached) => cached,
+            None => Interpreter::new().map_err(|error| format!("ERR {error}"))?,
+        };
+
+        let result = run_attempt(context, &interpreter, invocation, access, heap_bytes);
         match result {
             Err(ScriptInterruption::NeedsThread) => context.view.require_thread()?,
             Err(ScriptInterruption::OutOfMemory) => {}
@@ -175,6 +172,45 @@ pub(crate) fn run(
     ))
 }
 
+/// Runs a script once with a heap of this size, and undoes its changes if it does not finish.
+fn run_attempt(
+    context: &mut CommandContext<'_>,
+    interpreter: &Interpreter,
+    invocation: &ScriptInvocation<'_>,
+    access: ScriptAccess,
+    heap_bytes: usize,
+) -> Result<Reply, ScriptInterruption> {
+    let node = context.node;
+    let database = context.client.database;
+    let charged = context.state.meter.bytes();
+    let is_on_thread = context.view.is_on_thread();
+    let quota = ScriptQuota { deadline: context.deadline.at, heap_bytes, is_on_thread };
+
+    let result = context.atomically(|context| {
+        let call = &mut |arguments: &[Bytes]| {
+            // The reply to the previous command has already been copied to the script's heap.
+            context.state.meter.release_to(charged);
+            call_command(context, access, arguments)
+        };
+        let command_bytes_max = node.service.limits().body_bytes_max;
+        let host = ScriptHost { call, command_bytes_max, budget: &node.reply_budget };
+        interpreter.run(invocation, quota, host)
+    });
+
+    context.state.meter.release_to(charged);
+    if result.is_err() {
+        // The cache held no unwritten changes when the script began, so this undoes exactly the
+        // script's changes.
+        context.state.hashes.discard();
+    }
+
+    // A `SELECT` inside a script only lasts until the script ends.
+    if context.client.database != database {
+        context.settings_mut().database = database;
+    }
+    result
+}
+
 /// Implements `redis.call` and `redis.pcall`.
 fn call_command(
     context: &mut CommandContext<'_>,
@@ -188,13 +224,35 @@ fn call_command(
         context.node.unsupported.log(&[name]);
         CommandError::text("ERR Unknown Redis command called from script")
     })?;
-    let subcommand = spec.options.subcommands.zip(rest.first());
-    if !spec.accepts(arguments.len())
-        || subcommand.is_some_and(|(known, name)| known.has_wrong_arity(name, arguments.len()))
-    {
+
+    check_arity(spec, rest)?;
+    check_allowed(spec, access, name, rest)?;
+    context.call(spec, rest)
+}
+
+/// Checks the number of arguments of a command and of its subcommand. `arguments` excludes the
+/// command's name.
+fn check_arity(spec: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandError> {
+    let count = arguments.len() + 1;
+    let has_wrong_subcommand_arity = match (spec.options.subcommands, arguments) {
+        (Some(subcommands), [name, ..]) => subcommands.has_wrong_arity(name, count),
+        _ => false,
+    };
+
+    if !spec.accepts(count) || has_wrong_subcommand_arity {
         let message = "ERR Wrong number of args calling Redis command from script";
         return Err(CommandError::text(message));
     }
+    Ok(())
+}
+
+/// Checks that a script may call the command. `name` is the command's name as the script wrote it.
+fn check_allowed(
+    spec: &CommandSpec,
+    access: ScriptAccess,
+    name: &[u8],
+    arguments: &[Bytes],
+) -> Result<(), CommandError> {
     if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
         return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
@@ -203,10 +261,12 @@ fn call_command(
         let message = "ERR Write commands are not allowed from read-only scripts.";
         return Err(CommandError::text(message));
     }
-    if !spec.writes() && spec.options.waits.is_some_and(|waits| waits(rest).is_some()) {
+
+    if !spec.writes() && spec.options.waits.is_some_and(|waits| waits(arguments).is_some()) {
         let name = display_bytes(name);
         let message = format!("ERR {name} command is not allowed with BLOCK option from scripts");
         return Err(message.into());
     }
-    context.call(spec, rest)
+
+    Ok(())
 }

@@ -34,8 +34,11 @@ pub(super) fn unpack(
     })?;
 
     let mut decoder = MessagePackDecoder { lua, quota, rest };
+    let results = lua.create_table_with_capacity(2, 1)?;
+
+    // The offset occupies the first result, although it is known only at the end.
     let returns_offset = limit != 0 || offset != 0;
-    let (results, mut count) = (lua.create_table_with_capacity(2, 1)?, i64::from(returns_offset));
+    let mut count = if returns_offset { 1 } else { 0 };
     while !decoder.rest.is_empty() && (!returns_offset || count <= limit) {
         count += 1;
         results.raw_set(count, decoder.value()?)?;
@@ -53,6 +56,12 @@ enum MessagePackToken {
     Scalar(Value),
     Array(u32),
     Map(u32),
+}
+
+impl MessagePackToken {
+    const fn number(number: f64) -> Self {
+        Self::Scalar(Value::Number(number))
+    }
 }
 
 /// An array or a map whose elements are being read.
@@ -123,7 +132,7 @@ impl MessagePackDecoder<'_> {
         self.quota.check(self.lua, 0)?;
         let input = &mut self.rest;
         let marker = Marker::from_u8(*input.first().ok_or_else(|| truncated(()))?);
-        let number = |number: f64| MessagePackToken::Scalar(Value::Number(number));
+
         Ok(match marker {
             Marker::Null => {
                 decode::read_nil(input).map_err(truncated)?;
@@ -140,11 +149,18 @@ impl MessagePackDecoder<'_> {
             | Marker::I8
             | Marker::I16
             | Marker::I32
-            | Marker::I64 => number(decode::read_int::<i64, _>(input).map_err(truncated)? as f64),
+            | Marker::I64 => MessagePackToken::number(
+                decode::read_int::<i64, _>(input).map_err(truncated)? as f64,
+            ),
             // Redis reads this type as a signed number too.
-            Marker::U64 => number(decode::read_u64(input).map_err(truncated)?.cast_signed() as f64),
-            Marker::F32 => number(decode::read_f32(input).map_err(truncated)?.into()),
-            Marker::F64 => number(decode::read_f64(input).map_err(truncated)?),
+            Marker::U64 => {
+                let number = decode::read_u64(input).map_err(truncated)?;
+                MessagePackToken::number(number.cast_signed() as f64)
+            }
+            Marker::F32 => {
+                MessagePackToken::number(decode::read_f32(input).map_err(truncated)?.into())
+            }
+            Marker::F64 => MessagePackToken::number(decode::read_f64(input).map_err(truncated)?),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 let length = decode::read_str_len(input).map_err(truncated)? as usize;
                 let text = input.split_off(..length).ok_or_else(|| truncated(()))?;

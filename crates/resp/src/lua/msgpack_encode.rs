@@ -40,10 +40,13 @@ impl MessagePackEncoder<'_> {
     /// Writes an array if the table's keys are exactly 1 to n, and a map otherwise. An empty table
     /// is an array.
     fn table(&mut self, table: &Table, depth: usize) -> mlua::Result<()> {
-        let (mut count, mut last) = (0_u32, 0);
+        let mut count = 0_u32;
+        let mut last = 0;
         table.for_each(|key: Value, _: Value| {
+            // Any other key counts as an index that is too large for an array.
             let index = if let Value::Integer(index @ 1..) = key { index } else { i64::MAX };
-            (count, last) = (count + 1, index.max(last));
+            count += 1;
+            last = index.max(last);
             self.quota.check_time()
         })?;
 

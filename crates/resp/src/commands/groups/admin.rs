@@ -1,6 +1,7 @@
 //! `XGROUP`, which creates and deletes groups and consumers.
 
 use bytes::Bytes;
+use kvstore_service::{Collection, ConsumerGroup};
 use kvstore_types::CollectionKind::Stream;
 
 use super::common::{no_such_group, now, subcommand_syntax};
@@ -26,6 +27,9 @@ pub(crate) const XGROUP: Subcommands = Subcommands {
     ],
 };
 
+/// The most arguments that can follow the group's name: an ID, `MKSTREAM` and `ENTRIESREAD n`.
+const POSITION_ARGUMENTS_MAX: usize = 4;
+
 pub(crate) fn only_removes(arguments: &[Bytes]) -> bool {
     arguments
         .first()
@@ -38,67 +42,140 @@ pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let [key, name, rest @ ..] = arguments else {
         return XGROUP.other(subcommand, arguments.len());
     };
-    let (action, syntax) = (keyword(subcommand), || subcommand_syntax("XGROUP", subcommand));
-    let (mut creates_stream, mut entries_read, mut options) = (false, None, rest.iter().skip(1));
-    while let Some(option) = options.next() {
-        match keyword(option).as_str() {
-            "mkstream" if action == "create" => creates_stream = true,
-            "entriesread" => match parse_integer(options.next().ok_or_else(syntax)?)? {
-                ..-1 => {
-                    return Err(CommandError::text(
-                        "ERR value for ENTRIESREAD must be positive or -1",
-                    ));
-                }
-                count => entries_read = u64::try_from(count).ok(),
-            },
-            _ => return Err(syntax()),
-        }
-    }
+    let action = keyword(subcommand);
+    let options = GroupOptions::parse(subcommand, &action, rest)?;
+
     update(context, key, Stream, |context, stream| {
-        if !stream.exists() && !creates_stream {
+        if !stream.exists() && !options.creates_stream {
             return Err(CommandError::text(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
                  want to use the MKSTREAM option to create an empty stream automatically.",
             ));
         }
-        let (last_id, now) = (stream.last_id(), now(context));
-        let mut groups = stream.groups(context.view);
-        match (action.as_str(), groups.group(name)?, rest) {
+
+        let existing = stream.groups(context.view).group(name)?;
+        match (action.as_str(), existing, rest) {
             ("destroy", None, _) => Ok(false.into()),
-            ("destroy", Some(group), _) => Ok(groups.delete_group(group).map(|()| true.into())?),
+            ("destroy", Some(group), _) => {
+                stream.groups(context.view).delete_group(group)?;
+                Ok(true.into())
+            }
             (_, None, _) if action != "create" => Err(no_such_group(key, name)),
-            ("create" | "setid", existing, [id, ..]) if rest.len() <= 4 => {
-                let id = match (&**id, action.as_str()) {
-                    (b"$", _) => last_id,
-                    (b"-", "setid") => 0,
-                    (b"+", "setid") => u128::MAX,
-                    _ => parse_id(id)?,
-                };
+            ("create" | "setid", existing, [id, ..]) if rest.len() <= POSITION_ARGUMENTS_MAX => {
+                let id = parse_position(stream, &action, id)?;
                 if action == "create" && existing.is_some() {
                     return Err(CommandError::text("BUSYGROUP Consumer Group name already exists"));
                 }
-                let mut group = groups.group_or_new(name)?;
-                (group.last_delivered_id, group.entries_read) = (id, entries_read);
-                Ok(groups.save_group(&group).map(|()| Reply::OK)?)
+                set_position(context, stream, name, id, options.entries_read)
             }
             ("createconsumer", Some(group), [consumer]) => {
-                let is_new = groups.consumer(&group, consumer)?.is_none();
-                if is_new {
-                    let mut consumer = groups.consumer_or_new(&group, consumer)?;
-                    consumer.seen_time = now;
-                    groups.save_consumer(&consumer)?;
-                }
-                Ok(is_new.into())
+                create_consumer(context, stream, &group, consumer)
             }
-            ("delconsumer", Some(mut group), [consumer]) => {
-                let Some(consumer) = groups.consumer(&group, consumer)? else {
-                    return Ok(Reply::Integer(0));
-                };
-                let pending = consumer.pending_count();
-                groups.delete_consumer(&mut group, consumer)?;
-                Ok(groups.save_group(&group).map(|()| pending.into())?)
+            ("delconsumer", Some(group), [consumer]) => {
+                delete_consumer(context, stream, group, consumer)
             }
-            _ => Err(syntax()),
+            _ => Err(subcommand_syntax("XGROUP", subcommand)),
         }
     })
+}
+
+/// The options of `XGROUP CREATE` and `XGROUP SETID`.
+#[derive(Default)]
+struct GroupOptions {
+    creates_stream: bool,
+    entries_read: Option<u64>,
+}
+
+impl GroupOptions {
+    /// Parses the arguments after the group's name. The first one is an ID or a consumer, and is
+    /// skipped. `action` is the subcommand in lowercase.
+    fn parse(subcommand: &[u8], action: &str, arguments: &[Bytes]) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+        let mut arguments = arguments.iter().skip(1);
+
+        while let Some(option) = arguments.next() {
+            match keyword(option).as_str() {
+                "mkstream" if action == "create" => options.creates_stream = true,
+                "entriesread" => {
+                    let count =
+                        arguments.next().ok_or_else(|| subcommand_syntax("XGROUP", subcommand))?;
+                    options.entries_read = parse_entries_read(count)?;
+                }
+                _ => return Err(subcommand_syntax("XGROUP", subcommand)),
+            }
+        }
+
+        Ok(options)
+    }
+}
+
+/// Returns `None` for -1, which means that the count is unknown.
+fn parse_entries_read(argument: &[u8]) -> Result<Option<u64>, CommandError> {
+    match parse_integer(argument)? {
+        ..-1 => Err(CommandError::text("ERR value for ENTRIESREAD must be positive or -1")),
+        count => Ok(u64::try_from(count).ok()),
+    }
+}
+
+/// Parses the ID after which a group continues to read.
+fn parse_position(stream: &Collection, action: &str, id: &[u8]) -> Result<u128, CommandError> {
+    match (id, action) {
+        (b"$", _) => Ok(stream.last_id()),
+        (b"-", "setid") => Ok(0),
+        (b"+", "setid") => Ok(u128::MAX),
+        _ => parse_id(id),
+    }
+}
+
+/// Sets the position of a group, and creates the group if it does not exist.
+fn set_position(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    name: &[u8],
+    last_delivered_id: u128,
+    entries_read: Option<u64>,
+) -> CommandResult {
+    let mut groups = stream.groups(context.view);
+    let mut group = groups.group_or_new(name)?;
+
+    group.last_delivered_id = last_delivered_id;
+    group.entries_read = entries_read;
+    groups.save_group(&group)?;
+    Ok(Reply::OK)
+}
+
+fn create_consumer(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    group: &ConsumerGroup,
+    name: &[u8],
+) -> CommandResult {
+    let now = now(context);
+    let mut groups = stream.groups(context.view);
+    if groups.consumer(group, name)?.is_some() {
+        return Ok(false.into());
+    }
+
+    let mut consumer = groups.consumer_or_new(group, name)?;
+    consumer.seen_time = now;
+    groups.save_consumer(&consumer)?;
+    Ok(true.into())
+}
+
+/// Deletes a consumer, and replies with the number of entries that were pending for it.
+fn delete_consumer(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    mut group: ConsumerGroup,
+    name: &[u8],
+) -> CommandResult {
+    let mut groups = stream.groups(context.view);
+    let Some(consumer) = groups.consumer(&group, name)? else {
+        return Ok(Reply::Integer(0));
+    };
+
+    let pending = consumer.pending_count();
+    groups.delete_consumer(&mut group, consumer)?;
+    groups.save_group(&group)?;
+    Ok(pending.into())
 }

@@ -19,13 +19,15 @@ pub(super) fn find_group(
     suffix: &str,
 ) -> Result<ConsumerGroup, CommandError> {
     stream.groups(context.view).group(name)?.ok_or_else(|| {
-        let (key, name) = (display_bytes(key), display_bytes(name));
+        let key = display_bytes(key);
+        let name = display_bytes(name);
         format!("NOGROUP No such key '{key}' or consumer group '{name}'{suffix}").into()
     })
 }
 
 pub(super) fn no_such_group(key: &[u8], name: &[u8]) -> CommandError {
-    let (key, name) = (display_bytes(key), display_bytes(name));
+    let key = display_bytes(key);
+    let name = display_bytes(name);
     format!("NOGROUP No such consumer group '{name}' for key name '{key}'").into()
 }
 
@@ -35,9 +37,13 @@ pub(super) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> CommandErro
         .into()
 }
 
+/// Each batch of a [`PendingScan`] is this many times as long as the previous one.
+const BATCH_GROWTH_FACTOR: u64 = 4;
+
 /// Iterates over pending entries while a command changes them. It reads growing batches, so that a
 /// command that stops early reads little.
 pub(super) struct PendingScan {
+    /// The ID at which the next batch starts, or `None` after the last batch.
     from: Option<u128>,
     batch: std::vec::IntoIter<PendingEntry>,
     batch_len: u64,
@@ -48,16 +54,21 @@ impl PendingScan {
         Self { from, batch: Default::default(), batch_len: 1 }
     }
 
+    /// Returns the next pending entry of the consumer, or of the whole group without a consumer.
     pub(super) fn next(
         &mut self,
         context: &mut CommandContext<'_>,
         stream: &mut Collection,
-        list: (&mut ConsumerGroup, Option<&mut Consumer>),
+        group: &mut ConsumerGroup,
+        consumer: Option<&mut Consumer>,
     ) -> Result<Option<PendingEntry>, CommandError> {
-        if let (0, Some(from)) = (self.batch.len(), self.from) {
+        if self.batch.len() == 0
+            && let Some(from) = self.from
+        {
             context.check_deadline()?;
-            self.batch_len = self.batch_len.saturating_mul(4);
-            let batch = stream.groups(context.view).pending(list, from, self.batch_len)?;
+            self.batch_len = self.batch_len.saturating_mul(BATCH_GROWTH_FACTOR);
+            let batch =
+                stream.groups(context.view).pending((group, consumer), from, self.batch_len)?;
             self.from = batch.last().and_then(|last| last.id.checked_add(1));
             self.batch = batch.into_iter();
         }
@@ -81,7 +92,8 @@ pub(super) fn entries_up_to(
     id: u128,
     counted: Option<u64>,
 ) -> Result<Option<u64>, CommandError> {
-    let (added, deleted) = (stream.counters().entries_added, stream.counters().max_deleted_id);
+    let added = stream.counters().entries_added;
+    let deleted = stream.counters().max_deleted_id;
     if added == 0 {
         return Ok(Some(0));
     }
@@ -91,11 +103,14 @@ pub(super) fn entries_up_to(
 
     let first = first_id(context, stream)?;
     let has_gaps = !stream.is_empty() && deleted >= first;
+    let trimmed = added.saturating_sub(stream.len());
+
     Ok(match counted {
         Some(_) if !has_gaps => counted,
         _ if id > stream.last_id() => None,
         _ if id == stream.last_id() || stream.is_empty() => Some(added),
-        _ => (!has_gaps && id <= first)
-            .then(|| added.saturating_sub(stream.len()) + u64::from(id == first)),
+        _ if has_gaps || id > first => None,
+        _ if id == first => Some(trimmed + 1),
+        _ => Some(trimmed),
     })
 }

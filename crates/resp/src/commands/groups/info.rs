@@ -9,8 +9,11 @@ use super::common::{
 };
 use crate::{
     commands::{
-        collections::{open, take},
-        streams::{entries, id_reply, parse_bound},
+        collections::{
+            Direction::{self, Forward, Reverse},
+            open, take,
+        },
+        streams::{entries, id_reply, parse_end_bound, parse_start_bound},
     },
     error::{CommandError, NO_KEY, SYNTAX},
     handler::{
@@ -29,99 +32,147 @@ const FULL_COUNT: u64 = 10;
 
 pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([key, group], options) = split(arguments)?;
-    let (min_idle, options) = match options {
-        [] => return pending_summary(context, [key, group]),
-        _ if !(3..=6).contains(&options.len()) => return Err(SYNTAX),
-        [option, idle, rest @ ..] if keyword(option) == "idle" => {
-            (parse_integer(idle)?.max(0).unsigned_abs(), rest)
-        }
-        _ => (0, options),
-    };
-    let ([start, end, count], name) = split(options)?;
-    let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
-    let (start, end) = (parse_bound(start, false)?, parse_bound(end, true)?);
+    if options.is_empty() {
+        return pending_summary(context, key, group);
+    }
+    let query = PendingQuery::parse(options)?;
+
     let stream = &mut open(context, key, Stream)?;
-    let (mut group, mut rows) = (find_group(context, stream, [key, group], "")?, Vec::new());
-    let consumer = name.first().map(|name| stream.groups(context.view).consumer(&group, name));
-    let mut consumer = match consumer.transpose()? {
-        Some(None) => return Ok(Reply::Array(rows)),
-        consumer => consumer.flatten(),
-    };
-    let mut scan = PendingScan::new(Some(start));
-    while rows.len() < count
-        && let Some(entry) = scan
-            .next(context, stream, (&mut group, consumer.as_mut()))?
-            .filter(|entry| entry.id <= end)
+    let mut group = find_group(context, stream, [key, group], "")?;
+    let mut consumer = None;
+    if let Some(name) = query.consumer {
+        consumer = stream.groups(context.view).consumer(&group, name)?;
+        if consumer.is_none() {
+            return Ok(Reply::Array(Vec::new()));
+        }
+    }
+
+    let mut rows = Vec::new();
+    let mut scan = PendingScan::new(Some(query.start));
+    while rows.len() < query.count
+        && let Some(entry) = scan.next(context, stream, &mut group, consumer.as_mut())?
+        && entry.id <= query.end
     {
         let idle = now(context).saturating_sub(entry.delivery_time);
-        if idle >= min_idle {
+        if idle >= query.min_idle {
             let owner = Reply::Bulk(stream.groups(context.view).owner(&entry)?.name);
             let row = vec![id_reply(entry.id), owner, idle.into(), entry.deliveries.into()];
             rows.push(charged(context, Reply::Array(row))?);
         }
     }
-    Ok(Reply::Array(rows))
-}
 
-fn pending_summary(
-    context: &mut CommandContext<'_>,
-    names @ [key, _]: [&[u8]; 2],
-) -> CommandResult {
-    let stream = &mut open(context, key, Stream)?;
-    let mut group = find_group(context, stream, names, "")?;
-    let (count, mut groups) = (group.pending_count(), stream.groups(context.view));
-    let mut id_at =
-        |rank| groups.pending_id_at(&mut group, rank).map(|id| id.map_or(Reply::Null, id_reply));
-    let (first, last) = (id_at(0)?, id_at(count.saturating_sub(1))?);
-    let owners = match count {
-        0 => Reply::NullArray,
-        _ => consumers(context, stream, &mut group, |_, _, _, consumer| {
-            let count = Some(consumer.pending_count()).filter(|count| *count > 0);
-            Ok(count.map(|count| {
-                Reply::Array(vec![Reply::Bulk(consumer.name), Reply::bulk(count.to_string())])
-            }))
-        })?,
-    };
-    Ok(Reply::Array(vec![count.into(), first, last, owners]))
+    Ok(Reply::Array(rows))
 }
 
 pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
     XINFO.check(subcommand, arguments.len() + 2)?;
     let [key, rest @ ..] = arguments else { return XINFO.other(subcommand, 0) };
-    let stream = &mut Some(open(context, key, Stream)?).filter(Collection::exists).ok_or(NO_KEY)?;
+
+    let stream = &mut open(context, key, Stream)?;
+    if !stream.exists() {
+        return Err(NO_KEY);
+    }
+
     match (keyword(subcommand).as_str(), rest) {
-        ("groups", _) => groups(context, stream, None),
+        ("groups", _) => describe_groups(context, stream, Detail::Summary),
         ("consumers", [name]) => {
             let mut group =
                 stream.groups(context.view).group(name)?.ok_or_else(|| no_such_group(key, name))?;
-            consumers(context, stream, &mut group, |context, _, _, consumer| {
-                let since = |time| Reply::from(now(context).saturating_sub(time));
-                Ok(Some(Reply::map([
-                    ("name", Reply::Bulk(consumer.name.clone())),
-                    ("pending", consumer.pending_count().into()),
-                    ("idle", since(consumer.seen_time)),
-                    ("inactive", consumer.active_time.map_or(Reply::Integer(-1), since)),
-                ])))
+            consumer_rows(context, stream, &mut group, |context, _, _, consumer| {
+                Ok(Some(consumer_summary(&consumer, now(context))))
             })
         }
-        (_, []) => describe_stream(context, stream, None),
+        (_, []) => describe_stream(context, stream, Detail::Summary),
         (_, [full]) if keyword(full) == "full" => {
-            describe_stream(context, stream, Some(FULL_COUNT))
+            describe_stream(context, stream, Detail::Full { count: FULL_COUNT })
         }
         (_, [full, option, count]) if keyword(full) == "full" && keyword(option) == "count" => {
-            let count = u64::try_from(parse_integer(count)?).unwrap_or(FULL_COUNT);
-            describe_stream(context, stream, Some(if count == 0 { u64::MAX } else { count }))
+            let count = match parse_integer(count)? {
+                ..0 => FULL_COUNT,
+                0 => u64::MAX,
+                count => count.unsigned_abs(),
+            };
+            describe_stream(context, stream, Detail::Full { count })
         }
         _ => Err(subcommand_syntax("XINFO", subcommand)),
     }
 }
 
-/// `full` is the number of entries to show in each list, if `FULL` was given.
+/// The arguments of the extended form of `XPENDING`.
+struct PendingQuery<'a> {
+    min_idle: u64,
+    start: u128,
+    end: u128,
+    count: usize,
+    consumer: Option<&'a Bytes>,
+}
+
+impl<'a> PendingQuery<'a> {
+    /// Parses `[IDLE min-idle-time] start end count [consumer]`.
+    fn parse(arguments: &'a [Bytes]) -> Result<Self, CommandError> {
+        if !(3..=6).contains(&arguments.len()) {
+            return Err(SYNTAX);
+        }
+
+        let (min_idle, arguments) = match arguments {
+            [option, idle, rest @ ..] if keyword(option) == "idle" => {
+                (parse_integer(idle)?.max(0).unsigned_abs(), rest)
+            }
+            _ => (0, arguments),
+        };
+
+        let ([start, end, count], rest) = split(arguments)?;
+        let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
+        let start = parse_start_bound(start)?;
+        let end = parse_end_bound(end)?;
+        Ok(Self { min_idle, start, end, count, consumer: rest.first() })
+    }
+}
+
+/// How much `XINFO` reports about a stream and its groups.
+#[derive(Clone, Copy)]
+enum Detail {
+    Summary,
+    /// `FULL` was given, and each list shows up to `count` entries.
+    Full {
+        count: u64,
+    },
+}
+
+fn pending_summary(context: &mut CommandContext<'_>, key: &[u8], name: &[u8]) -> CommandResult {
+    let stream = &mut open(context, key, Stream)?;
+    let mut group = find_group(context, stream, [key, name], "")?;
+    let count = group.pending_count();
+
+    let mut groups = stream.groups(context.view);
+    let first = groups.pending_id_at(&mut group, 0)?.map_or(Reply::Null, id_reply);
+    let last_rank = count.saturating_sub(1);
+    let last = groups.pending_id_at(&mut group, last_rank)?.map_or(Reply::Null, id_reply);
+
+    let owners = match count {
+        0 => Reply::NullArray,
+        _ => {
+            consumer_rows(context, stream, &mut group, |_, _, _, consumer| Ok(owner_row(consumer)))?
+        }
+    };
+    Ok(Reply::Array(vec![count.into(), first, last, owners]))
+}
+
+/// Returns a consumer's name and its number of pending entries, unless it has none.
+fn owner_row(consumer: Consumer) -> Option<Reply> {
+    match consumer.pending_count() {
+        0 => None,
+        count => {
+            Some(Reply::Array(vec![Reply::Bulk(consumer.name), Reply::bulk(count.to_string())]))
+        }
+    }
+}
+
 fn describe_stream(
     context: &mut CommandContext<'_>,
     stream: &mut Collection,
-    full: Option<u64>,
+    detail: Detail,
 ) -> CommandResult {
     let mut fields = vec![
         ("length", stream.len().into()),
@@ -132,74 +183,132 @@ fn describe_stream(
         ("entries-added", stream.counters().entries_added.into()),
         ("recorded-first-entry-id", id_reply(first_id(context, stream)?)),
     ];
-    let mut read =
-        |count, from_end| entries(context, stream, (take(0..stream.len(), count, from_end), false));
-    if let Some(count) = full {
-        fields.push(("entries", Reply::Array(read(count, false)?)));
-        fields.push(("groups", groups(context, stream, full)?));
-    } else {
-        fields.push(("groups", stream.group_count().into()));
-        fields.push(("first-entry", read(1, false)?.pop().unwrap_or(Reply::Null)));
-        fields.push(("last-entry", read(1, true)?.pop().unwrap_or(Reply::Null)));
+
+    match detail {
+        Detail::Full { count } => {
+            let range = take(0..stream.len(), count, Forward);
+            fields.push(("entries", Reply::Array(entries(context, stream, range, Forward)?)));
+            fields.push(("groups", describe_groups(context, stream, detail)?));
+        }
+        Detail::Summary => {
+            fields.push(("groups", stream.group_count().into()));
+            fields.push(("first-entry", first_entry(context, stream, Forward)?));
+            fields.push(("last-entry", first_entry(context, stream, Reverse)?));
+        }
     }
-    Ok(Reply::Map(
-        fields.into_iter().flat_map(|(name, value)| [Reply::bulk(name), value]).collect(),
-    ))
+
+    let fields = fields.into_iter().flat_map(|(name, value)| [Reply::bulk(name), value]);
+    Ok(Reply::Map(fields.collect()))
 }
 
-fn groups(
+/// Returns the first entry in the given direction, or null if the stream is empty.
+fn first_entry(
+    context: &mut CommandContext<'_>,
+    stream: &Collection,
+    direction: Direction,
+) -> CommandResult {
+    let range = take(0..stream.len(), 1, direction);
+    Ok(entries(context, stream, range, Forward)?.pop().unwrap_or(Reply::Null))
+}
+
+fn describe_groups(
     context: &mut CommandContext<'_>,
     stream: &mut Collection,
-    full: Option<u64>,
+    detail: Detail,
 ) -> CommandResult {
     let mut rows = Vec::new();
     for name in stream.groups(context.view).names(None)? {
         let Some(mut group) = stream.groups(context.view).group(&name)? else { continue };
-        let position = entries_up_to(context, stream, group.last_delivered_id, group.entries_read)?;
-        // Entries that were trimmed before the group read them are not part of its lag.
-        let removed_up_to = group.last_delivered_id.max(stream.counters().max_deleted_id);
-        let lag = if stream.is_empty() || removed_up_to < first_id(context, stream)? {
-            Some(stream.len().cast_signed())
-        } else {
-            position.map(|read| stream.counters().entries_added.wrapping_sub(read).cast_signed())
-        };
-        let (name, pending) = (("name", Reply::Bulk(name)), group.pending_count().into());
-        let last = ("last-delivered-id", id_reply(group.last_delivered_id));
-        let read = ("entries-read", group.entries_read.map_or(Reply::Null, Reply::from));
-        let lag = ("lag", lag.map_or(Reply::Null, Reply::Integer));
-        let row = if let Some(count) = full {
-            let entries = pending_rows(context, stream, (&mut group, None), count)?;
-            let consumers =
-                consumers(context, stream, &mut group, |context, stream, group, mut consumer| {
-                    let active_time = consumer.active_time.map_or(Reply::Integer(-1), Reply::from);
-                    let rows = pending_rows(context, stream, (group, Some(&mut consumer)), count)?;
-                    Ok(Some(Reply::map([
-                        ("name", Reply::Bulk(consumer.name.clone())),
-                        ("seen-time", consumer.seen_time.min(now(context)).into()),
-                        ("active-time", active_time),
-                        ("pel-count", consumer.pending_count().into()),
-                        ("pending", rows),
-                    ])))
-                })?;
-            Reply::map([
-                name,
-                last,
-                read,
-                lag,
-                ("pel-count", pending),
-                ("pending", entries),
-                ("consumers", consumers),
-            ])
-        } else {
-            let consumers = stream.groups(context.view).consumer_count(&group)?.into();
-            Reply::map([name, ("consumers", consumers), ("pending", pending), last, read, lag])
-        };
+        let row = describe_group(context, stream, name, &mut group, detail)?;
         rows.push(charged(context, row)?);
     }
     Ok(Reply::Array(rows))
 }
 
-fn consumers(
+fn describe_group(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    name: Bytes,
+    group: &mut ConsumerGroup,
+    detail: Detail,
+) -> CommandResult {
+    let name = ("name", Reply::Bulk(name));
+    let lag = ("lag", lag(context, stream, group)?.map_or(Reply::Null, Reply::Integer));
+    let last = ("last-delivered-id", id_reply(group.last_delivered_id));
+    let read = ("entries-read", group.entries_read.map_or(Reply::Null, Reply::from));
+    let pending = group.pending_count().into();
+
+    let Detail::Full { count } = detail else {
+        let consumers = ("consumers", stream.groups(context.view).consumer_count(group)?.into());
+        return Ok(Reply::map([name, consumers, ("pending", pending), last, read, lag]));
+    };
+
+    let entries = pending_rows(context, stream, group, None, count)?;
+    let consumers = consumer_rows(context, stream, group, |context, stream, group, consumer| {
+        consumer_details(context, stream, group, consumer, count).map(Some)
+    })?;
+
+    Ok(Reply::map([
+        name,
+        last,
+        read,
+        lag,
+        ("pel-count", pending),
+        ("pending", entries),
+        ("consumers", consumers),
+    ]))
+}
+
+/// Returns the number of entries that a group has not read yet, if it is known.
+fn lag(
+    context: &mut CommandContext<'_>,
+    stream: &Collection,
+    group: &ConsumerGroup,
+) -> Result<Option<i64>, CommandError> {
+    let position = entries_up_to(context, stream, group.last_delivered_id, group.entries_read)?;
+
+    // Entries that were trimmed before the group read them are not part of its lag.
+    let removed_up_to = group.last_delivered_id.max(stream.counters().max_deleted_id);
+    if stream.is_empty() || removed_up_to < first_id(context, stream)? {
+        return Ok(Some(stream.len().cast_signed()));
+    }
+
+    Ok(position.map(|read| stream.counters().entries_added.wrapping_sub(read).cast_signed()))
+}
+
+/// Returns a consumer's row of `XINFO CONSUMERS`.
+fn consumer_summary(consumer: &Consumer, now: u64) -> Reply {
+    let inactive = consumer.active_time.map(|time| now.saturating_sub(time));
+    Reply::map([
+        ("name", Reply::Bulk(consumer.name.clone())),
+        ("pending", consumer.pending_count().into()),
+        ("idle", now.saturating_sub(consumer.seen_time).into()),
+        ("inactive", inactive.map_or(Reply::Integer(-1), Reply::from)),
+    ])
+}
+
+/// Returns a consumer's row of `XINFO STREAM FULL`, with up to `count` pending entries.
+fn consumer_details(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    group: &mut ConsumerGroup,
+    mut consumer: Consumer,
+    count: u64,
+) -> CommandResult {
+    let active_time = consumer.active_time.map_or(Reply::Integer(-1), Reply::from);
+    let rows = pending_rows(context, stream, group, Some(&mut consumer), count)?;
+
+    Ok(Reply::map([
+        ("name", Reply::Bulk(consumer.name.clone())),
+        ("seen-time", consumer.seen_time.min(now(context)).into()),
+        ("active-time", active_time),
+        ("pel-count", consumer.pending_count().into()),
+        ("pending", rows),
+    ]))
+}
+
+/// Returns an array with the row that `describe` builds for each consumer, if it builds one.
+fn consumer_rows(
     context: &mut CommandContext<'_>,
     stream: &mut Collection,
     group: &mut ConsumerGroup,
@@ -222,15 +331,19 @@ fn consumers(
     Ok(Reply::Array(rows))
 }
 
+/// Lists the pending entries of a consumer, or those of the whole group with their owners.
 fn pending_rows(
     context: &mut CommandContext<'_>,
     stream: &mut Collection,
-    (group, mut consumer): (&mut ConsumerGroup, Option<&mut Consumer>),
+    group: &mut ConsumerGroup,
+    mut consumer: Option<&mut Consumer>,
     count: u64,
 ) -> CommandResult {
-    let (mut scan, mut rows) = (PendingScan::new(Some(0)), Vec::new());
+    let mut scan = PendingScan::new(Some(0));
+    let mut rows = Vec::new();
+
     while (rows.len() as u64) < count
-        && let Some(entry) = scan.next(context, stream, (group, consumer.as_deref_mut()))?
+        && let Some(entry) = scan.next(context, stream, group, consumer.as_deref_mut())?
     {
         let mut row = vec![id_reply(entry.id), entry.delivery_time.into(), entry.deliveries.into()];
         if consumer.is_none() {

@@ -1,6 +1,8 @@
 //! The commands for the consumer groups of streams.
 
 pub(super) mod admin;
+pub(super) mod claim;
 mod common;
-pub(super) mod delivery;
+mod delivery;
 pub(super) mod info;
+pub(super) mod read;
