@@ -69,6 +69,6 @@ pub use redis::commands::{RedisBatch, RedisBatchMode, RedisCommandRunner, RedisF
 pub use redis::long_names::LongName;
 pub use service::{Service, ServiceLimits};
 pub use transactions::{
-    DeclaredKeys, InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionManager,
-    TransactionSpec, TransactionValue, TransactionView, ViewError,
+    DeclaredKeys, InlineRead, KeyExpiry, ReadObstacle, ReadPool, ReadRequirement,
+    TransactionManager, TransactionSpec, TransactionValue, TransactionView, ViewError,
 };

@@ -20,6 +20,8 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 
+use crate::engine::ExpiredEntry;
+
 use crate::log::{commit_record::is_out_of_line, wal::RecordId};
 
 /// The tables of a database. A storage engine needs to know only their access patterns.
@@ -188,14 +190,14 @@ pub(crate) fn first_expiry_key_after(time: Timestamp) -> Vec<u8> {
 }
 
 /// Parses the expiry time, revision and entry key from an expiry index key.
-pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<(Timestamp, Revision, Key), DecodeError> {
+pub(crate) fn parse_expiry_key(bytes: &[u8]) -> Result<ExpiredEntry, DecodeError> {
     let (time, rest) = bytes.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let (revision, key) = rest.split_first_chunk::<8>().ok_or(DecodeError::Truncated)?;
     let key = Key::from_stored(key).map_err(|_| DecodeError::OutOfRange)?;
 
     let expires_at = Timestamp::from_micros(i64::from_be_bytes(*time));
     let revision = Revision(u64::from_be_bytes(*revision));
-    Ok((expires_at, revision, key))
+    Ok(ExpiredEntry { expires_at, revision, key })
 }
 
 /// Encodes the value of an expiry index record.
@@ -367,7 +369,10 @@ mod tests {
         let key = Key::new("k").expect("a key");
         let stored = expiry_key(&key, Revision(5), Timestamp::from_micros(6));
         assert_eq!(parse_value_key(&value_key(&key, Revision(5))), Ok((key.clone(), Revision(5))));
-        assert_eq!(parse_expiry_key(&stored), Ok((Timestamp::from_micros(6), Revision(5), key)));
+        assert_eq!(
+            parse_expiry_key(&stored),
+            Ok(ExpiredEntry { expires_at: Timestamp::from_micros(6), revision: Revision(5), key })
+        );
         for placement in [ValuePlacement::Inline, ValuePlacement::OutOfLine] {
             assert_eq!(decode_expiry(&encode_expiry(placement)), Ok(placement));
         }

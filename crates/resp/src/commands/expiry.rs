@@ -2,6 +2,7 @@
 //! `GETEX`.
 
 use bytes::Bytes;
+use kvstore_service::KeyExpiry;
 use kvstore_types::{Edit, Expiry, Key, Projection, Timestamp, Ttl};
 
 use crate::{
@@ -173,9 +174,12 @@ pub(super) fn expire(
     let expiration = Expiration::new(command, unit, parse_integer(time)?, context.now_ms())?;
 
     let key = context.key(name)?;
-    let Some(current_ttl) = context.view.ttl_before_write(&key)? else { return Ok(false.into()) };
-    let current_ms = current_ttl.map(|ttl| expires_ms(context, ttl));
+    let current = context.view.expiry_before_write(&key)?;
+    if current == KeyExpiry::NoKey {
+        return Ok(false.into());
+    }
 
+    let current_ms = current.ttl().map(|ttl| expires_ms(context, ttl));
     let applies = conditions.allow(current_ms, expiration.at_ms);
     if applies {
         expiration.apply(context, &key)?;
@@ -205,7 +209,7 @@ pub(super) fn persist(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     let ([name], _) = split(arguments)?;
     let key = context.key(name)?;
 
-    let expires = context.view.ttl_before_write(&key)?.flatten().is_some();
+    let expires = context.view.expiry_before_write(&key)?.ttl().is_some();
     if expires {
         context.view.set_ttl(&key, None)?;
     }

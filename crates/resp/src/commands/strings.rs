@@ -177,7 +177,7 @@ fn store(
     let ttl = match expiration {
         Some(expiration) => expiration.ttl(context)?,
         None if options.expiry == ExpiryOption::Keep => {
-            context.view.ttl_before_write(&key)?.flatten()
+            context.view.expiry_before_write(&key)?.ttl()
         }
         None => None,
     };

@@ -216,7 +216,7 @@ impl OpenHash {
     /// been converted to a paged hash.
     fn write_fields(&self, view: &mut TransactionView, key: &Key) -> Result<usize, CommandError> {
         let json = self.hash.to_json();
-        let ttl = view.ttl_before_write(key)?.flatten();
+        let ttl = view.expiry_before_write(key)?.ttl();
         let length = json.len();
 
         if is_large(view, length) {
@@ -249,7 +249,7 @@ impl OpenHash {
             return Ok(None);
         }
 
-        let ttl = view.ttl_before_write(key)?.flatten();
+        let ttl = view.expiry_before_write(key)?.ttl();
         let result = view.atomically(|view| {
             let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
             for [field, value] in self.hash.pairs() {

@@ -107,7 +107,7 @@ pub use self::{
     reads::{InlineRead, ReadObstacle},
     slot::TransactionValue,
     threads::ReadPool,
-    view::TransactionView,
+    view::{KeyExpiry, TransactionView},
     view_error::ViewError,
 };
 use crate::{

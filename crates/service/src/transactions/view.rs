@@ -68,6 +68,26 @@ pub(super) struct PendingCommit {
     pub(super) pages: CheckedPages,
 }
 
+/// Whether and when a key expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyExpiry {
+    NoKey,
+    Never,
+    Expires(Ttl),
+}
+
+impl KeyExpiry {
+    /// Returns the TTL with which a write keeps this expiry.
+    #[must_use]
+    pub const fn ttl(self) -> Option<Ttl> {
+        match self {
+            Self::Expires(ttl) => Some(ttl),
+            Self::NoKey | Self::Never => None,
+        }
+    }
+}
+
 /// The store and the limits that a view works with.
 pub(super) struct ViewResources {
     pub(super) store: Arc<dyn Store>,
@@ -230,11 +250,14 @@ impl TransactionView {
         Ok(self.read_value(key, Projection::Header, ReadDependency::Presence)?.is_some())
     }
 
-    /// Returns the TTL of a key that is about to be written, or `None` if the key does not exist.
-    pub fn ttl_before_write(&mut self, key: &Key) -> Result<Option<Option<Ttl>>, ViewError> {
+    /// Returns the expiry of a key that is about to be written.
+    pub fn expiry_before_write(&mut self, key: &Key) -> Result<KeyExpiry, ViewError> {
         self.caller.check_key(Permission::Write, key)?;
-        let content = self.read_value(key, Projection::Header, ReadDependency::Revision)?;
-        Ok(content.map(|content| content.ttl))
+        match self.read_value(key, Projection::Header, ReadDependency::Revision)? {
+            None => Ok(KeyExpiry::NoKey),
+            Some(TransactionValue { ttl: None, .. }) => Ok(KeyExpiry::Never),
+            Some(TransactionValue { ttl: Some(ttl), .. }) => Ok(KeyExpiry::Expires(ttl)),
+        }
     }
 
     /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.

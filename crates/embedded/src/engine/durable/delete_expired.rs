@@ -48,9 +48,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 return Ok(ControlFlow::Break(()));
             }
 
-            let (expires_at, revision, key) = parse_expiry_key(index_key)?;
+            expired_entries.push(parse_expiry_key(index_key)?);
             bytes += index_key.len();
-            expired_entries.push(ExpiredEntry { expires_at, revision, key });
             Ok(ControlFlow::Continue(()))
         })?;
 
@@ -62,8 +61,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.write_back(WhenFull::Wait)?;
         let span = ScanRange { lower: first_expiry_key_after(after), ..ScanRange::default() };
         self.storage.scan(Table::Expiry, span, None, ReadMode::Cached, |index_key, _| {
-            let (expires_at, _, _) = parse_expiry_key(index_key)?;
-            Ok(ControlFlow::Break(expires_at))
+            Ok(ControlFlow::Break(parse_expiry_key(index_key)?.expires_at))
         })
     }
 

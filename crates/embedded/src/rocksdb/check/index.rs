@@ -5,6 +5,7 @@ use kvstore_types::{Header, Key, Revision, Timestamp};
 
 use super::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
+    engine::ExpiredEntry,
     rocksdb::column_families::{ENTRIES, EXPIRY},
     tables::layout::{EntryRecord, ValuePlacement, decode_expiry, expiry_key, parse_expiry_key},
 };
@@ -25,7 +26,7 @@ impl IntegrityCheck<'_> {
 
     /// Checks one index record, and returns whether it matches a current entry.
     fn check_index_record(&mut self, stored_key: &[u8], value: &[u8]) -> bool {
-        let (at, revision, key) = match parse_expiry_key(stored_key) {
+        let ExpiredEntry { expires_at, revision, key } = match parse_expiry_key(stored_key) {
             Ok(parsed) => parsed,
             Err(error) => {
                 let message = format!("its key is not that of an expiry: {error}");
@@ -40,7 +41,7 @@ impl IntegrityCheck<'_> {
             self.finding(EXPIRY, Some(key.as_bytes()), error.to_string());
         }
 
-        let Some(header) = self.indexed_entry(&key, revision, at) else { return false };
+        let Some(header) = self.indexed_entry(&key, revision, expires_at) else { return false };
         if placement.is_ok_and(|placement| placement != ValuePlacement::of(header.value_len)) {
             let message = "the index says wrongly where the entry's value lies";
             self.finding(EXPIRY, Some(key.as_bytes()), message);
