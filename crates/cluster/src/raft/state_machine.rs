@@ -15,7 +15,7 @@ use kvstore_embedded::{
     replication::{CommitRecord, LogOffset, Replica, mutant},
 };
 use kvstore_storage::{EngineError, Position, RecordId};
-use kvstore_types::{Timestamp, encoding::Reader as _};
+use kvstore_types::{DecodeError, Timestamp, encoding::Reader as _};
 use openraft::{
     EntryPayload, OptionalSend, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -162,11 +162,20 @@ impl StateMachine {
 fn hide_skipped_entries(replica: &dyn Replica, feed: &ChangeFeed) -> Result<(), EngineError> {
     let Some(skipped) = replica.meta("passed-over")? else { return Ok(()) };
 
-    let mut indexes = &skipped[..];
-    if let Some(last) = std::iter::from_fn(|| indexes.take_varint().ok()).last() {
-        feed.invalidate_until(last + 1);
+    if let Some(end) = end_of_skipped_entries(&skipped)? {
+        feed.invalidate_until(end);
     }
     Ok(())
+}
+
+/// Returns the index after the last one in an encoded list, or `None` if the list is empty.
+fn end_of_skipped_entries(mut indexes: &[u8]) -> Result<Option<u64>, DecodeError> {
+    let mut end = None;
+    while !indexes.is_empty() {
+        let index = indexes.take_varint()?;
+        end = Some(index.checked_add(1).ok_or(DecodeError::OutOfRange)?);
+    }
+    Ok(end)
 }
 
 fn next_expiry(replica: &dyn Replica) -> Result<Timestamp, EngineError> {
@@ -390,5 +399,17 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             meta: self.meta(),
             snapshot: SnapshotData::Live(self.0.snapshots.clone()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damaged_list_of_skipped_entries_is_an_error() {
+        assert_eq!(end_of_skipped_entries(&[]), Ok(None));
+        assert_eq!(end_of_skipped_entries(&[0, 5]), Ok(Some(6)));
+        assert!(end_of_skipped_entries(&[0, 5, 0x80]).is_err());
     }
 }

@@ -120,7 +120,10 @@ pub(super) fn databases(root: &Path) -> io::Result<Vec<String>> {
 /// Returns the next unused database name.
 pub(super) fn next_name(root: &Path) -> io::Result<String> {
     let last = databases(root)?.last().and_then(|name| database_number(name)).unwrap_or(0);
-    Ok(format!("{PREFIX}{:0DIGITS_MIN$}", last + 1))
+    let Some(next) = last.checked_add(1) else {
+        return Err(io::Error::other(format!("no database name can follow {PREFIX}{last}")));
+    };
+    Ok(format!("{PREFIX}{next:0DIGITS_MIN$}"))
 }
 
 fn parse_database_name(text: &str) -> Option<String> {
@@ -136,6 +139,13 @@ fn database_number(name: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn largest_database_number_is_an_error() {
+        let root = tempfile::TempDir::new().expect("a directory");
+        fs::create_dir(root.path().join(format!("{PREFIX}{}", u64::MAX))).expect("created");
+        assert!(next_name(root.path()).is_err());
+    }
 
     #[test]
     fn current_file_round_trips_and_rejects_invalid_names() {

@@ -29,6 +29,8 @@ const CHECKSUMMED_BYTES: usize = 48;
 const IDENTITY_BYTES: usize = 32;
 /// The number in a file name is padded with zeros to this width.
 const NAME_DIGITS: usize = 10;
+/// No log reaches this segment number, and counting on from it cannot overflow.
+const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// Identifies a segment file and the store that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,9 +116,13 @@ pub(super) fn list(dir: &Path, store: &str) -> io::Result<Vec<SegmentName>> {
 
     let mut segments = Vec::new();
     for file in files {
-        if let Some(number) = segment_number(&file?.path()) {
-            segments.push(SegmentName::new(dir, store, number));
+        let path = file?.path();
+        let Some(number) = segment_number(&path) else { continue };
+        if number > NUMBER_MAX {
+            let problem = format!("{} has an impossible number for a log file", path.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
         }
+        segments.push(SegmentName::new(dir, store, number));
     }
 
     segments.sort_by_key(|segment| segment.number);

@@ -279,6 +279,14 @@ fn torn_last_record_is_truncated_and_quarantined() {
 }
 
 #[test]
+fn impossible_segment_number_is_an_error() {
+    let test_log = TestLog::new();
+    test_log.append(1);
+    fs::write(test_log.path().join(format!("{}.log", u64::MAX)), b"").expect("written");
+    assert!(WalRecovery::read(&test_log.path(), STORE, RecordId::default()).is_err());
+}
+
+#[test]
 fn missing_or_foreign_segments_are_detected() {
     let test_log = TestLog::new();
     for _ in 0..4 {
