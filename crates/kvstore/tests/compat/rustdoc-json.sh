@@ -6,4 +6,5 @@ arguments=()
 for argument; do
     [ "$argument" = --test ] || arguments+=("$argument")
 done
-RUSTC_BOOTSTRAP=1 exec rustdoc -D warnings -Zunstable-options --output-format=json --out-dir "$JSON_DIR" "${arguments[@]}"
+# Programs can use hidden items too, so those count as part of the API.
+RUSTC_BOOTSTRAP=1 exec rustdoc -D warnings -Zunstable-options --document-hidden-items --output-format=json --out-dir "$JSON_DIR" "${arguments[@]}"

@@ -202,7 +202,7 @@ pub(super) fn run_jobs(
 ) -> PendingCommit {
     // A bundle holds the locks of all its jobs, so one slow job would delay the clients of the others.
     let limits = view.time_limits();
-    let limit = if view.is_on_thread() { limits.group } else { 2 * limits.inline };
+    let limit = if view.is_on_thread() { limits.bundle } else { 2 * limits.inline };
     let mut now = Instant::now();
     let bundle_end = (jobs.len() > 1).then(|| now + limit);
 
