@@ -48,6 +48,7 @@ impl Collection {
         if CollectionKind::of(value.media_type.as_ref()) != Some(kind) {
             return Err(ViewError::WrongType);
         }
+
         let known = view.parts.split_heads.get(&value.bytes);
         let head = match known.and_then(|it| CollectionHead::split(kind, &value.bytes, Some(it))) {
             Some(head) => head,
@@ -213,6 +214,7 @@ impl Collection {
             Some(rank) if is_match => found(rank),
             _ => Ok(true),
         };
+
         let Some(head) = self.head.paged() else {
             return self.visit(view, range, reverse, |_, element| step(element.payload == payload));
         };
@@ -327,9 +329,11 @@ impl Collection {
         if self.is_empty() && self.kind != CollectionKind::Stream {
             return view.delete(&self.key);
         }
+
         if !self.exists && !view.supports_collections() {
             return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
         }
+
         if self.head.groups.is_some() {
             self.make_paged(view)?;
         }
@@ -343,6 +347,7 @@ impl Collection {
             self.make_paged(view)?;
             bytes = self.head.encode(self.kind);
         }
+
         view.parts.split_heads.insert(&bytes, &self.head);
         let media_type = Some(self.kind.media_type());
         view.put(&self.key, TransactionValue { bytes, media_type, ttl: self.ttl })
@@ -371,6 +376,7 @@ impl Collection {
         if range.start > range.end || range.end > self.len() {
             return Err(view.inconsistent_parts(&self.key));
         }
+
         self.is_changed = true;
         match &mut self.head.body {
             HeadBody::Inline(elements) => {
@@ -393,6 +399,7 @@ impl Collection {
     fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
         let HeadBody::Inline(elements) = &mut self.head.body else { return Ok(()) };
         let elements = std::mem::take(elements);
+
         let tree = new_tree(view, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
         view.parts.new_trees.insert(tree);

@@ -48,8 +48,10 @@ impl Service {
             "Deleted large collections whose elements are waiting for garbage collection. The \
              count includes only the collections that the garbage collector has found so far."
         );
+
         counter!(DELETED_PARTS).increment(0);
         gauge!(BACKLOG).set(0);
+
         loop {
             sleep(self.collections.collect_every).await;
             self.collect_garbage_or_warn().await;
@@ -106,6 +108,7 @@ impl Service {
         if name.is_empty() {
             return Ok(true);
         }
+
         let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
         let read = |projection| self.store.read_retained(&key, projection);
         // The key may now hold a large value, so look at its type first.
@@ -124,6 +127,7 @@ impl Service {
         if self.store.capabilities().store_wide_order {
             return Ok(true);
         }
+
         // A PostgreSQL database can be sharded at any time. A commit that spans shards can then
         // make an owner record visible before its head, so a live tree looks dead. Only a write
         // waits for such a commit to finish, so check the head again in a write transaction. If the
@@ -148,6 +152,7 @@ impl Service {
         let condition =
             condition.filter(|_| !kvstore_storage::mutant::is_enabled("collector-ignores-renames"));
         let guard = |mutation| Item { key: owner.key.clone(), mutation, condition };
+
         let range = tree_of(&owner)?.parts();
         let mut query = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };
         loop {
@@ -165,6 +170,7 @@ impl Service {
                 }
                 sleep(started.elapsed()).await;
             }
+
             match read.value.next {
                 None => return self.delete_parts(vec![guard(Mutation::Delete)], 1).await.map(drop),
                 next if next > query.after => query.after = next,
@@ -181,6 +187,7 @@ impl Service {
     async fn delete_parts(&self, items: Vec<Item>, parts: usize) -> Result<bool, ServiceError> {
         let batch = WriteBatch::new(items, None).map_err(|_| ServiceError::unexpected_outcome())?;
         let outcome = self.write(&Arc::new(batch), SpaceClass::Removal).await?;
+
         if matches!(outcome, BatchWriteOutcome::Applied(_)) {
             counter!(DELETED_PARTS).increment(parts as u64);
         }

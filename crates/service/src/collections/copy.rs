@@ -43,13 +43,16 @@ impl Collection {
         if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
+
         let mut copy = self.copy(view, to, std::slice::from_ref(&(0..self.len())))?;
+
         let mut cursor = self.head.groups.map(|_| GroupCursor::START);
         while let Some(from) = cursor {
             let records;
             (records, cursor) = self.groups(view).export(from, usize::MAX)?;
             copy.groups(view).import(&records)?;
         }
+
         copy.save(view)
     }
 

@@ -47,6 +47,7 @@ impl Service {
         else {
             return Ok(None);
         };
+
         let Some(size) = self.document_size(&current) else { return Ok(Some(head)) };
         if projection == Projection::Full {
             let key = head.key.clone();
@@ -56,6 +57,7 @@ impl Service {
             let Some(document) = document.await? else { return Ok(None) };
             head.value = document;
         }
+
         Ok(Some(as_document(head, size)))
     }
 
@@ -70,6 +72,7 @@ impl Service {
         if let Some(entry) = self.document_at(head, projection, consistency).await? {
             return Ok(Some(entry));
         }
+
         self.current_document(&key, projection, consistency, u32::MAX).await
     }
 
@@ -111,12 +114,14 @@ impl Service {
         if !entries.iter().any(is_hash_head) {
             return Ok(None);
         }
+
         let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
         let (mut bytes, mut last) = (0, None);
         for entry in std::mem::take(entries) {
             if last.is_some() && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
                 return Ok(last);
             }
+
             let key = entry.key.clone();
             let entry = match is_hash_head(&entry).then(|| entry.clone()) {
                 None => Some(entry),
@@ -159,6 +164,7 @@ impl Service {
 fn read_document(view: &mut TransactionView, key: &Key) -> Result<Option<Entry>, ViewError> {
     view.get(key, Projection::Full)?;
     let Some(entry) = view.stored_entry(key).cloned() else { return Ok(None) };
+
     if is_hash_head(&entry)
         && let Some(document) =
             Collection::open(view, key.clone(), CollectionKind::Hash)?.document(view)?

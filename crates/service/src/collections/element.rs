@@ -84,6 +84,7 @@ impl Element {
             let text = serde_json::from_str(json).map_err(|_| "must be a string")?;
             return Ok(Self::new(0, bytes(&text).into()));
         }
+
         let texts: Vec<JsonText<'_>> =
             serde_json::from_str(json).map_err(|_| "must be an array of strings")?;
         Self::from_strings(kind, &Vec::from_iter(texts.iter().map(|text| Bytes::from(bytes(text)))))
@@ -198,6 +199,7 @@ pub fn format_double(number: f64) -> String {
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let exponent: i32 = exponent.parse().unwrap_or_default();
+
     let is_plain = match exponent - digits + 1 {
         trailing_zeros @ 0.. => trailing_zeros < 8,
         last_place => last_place > -7 || exponent.abs() < 4,

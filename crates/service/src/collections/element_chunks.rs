@@ -24,6 +24,7 @@ pub(super) fn json_chunks(
         CollectionKind::Hash => element.fields().collect(),
         _ => vec![element.payload.clone()],
     };
+
     let (start, end) = if strings.len() == 1 { ("\"", "\"") } else { ("[\"", "\"]") };
     let separators = iter::once(start).chain(iter::repeat("\",\""));
     separators

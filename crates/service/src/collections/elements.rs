@@ -196,12 +196,14 @@ pub(super) fn read_page(
     let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
         return Ok(ElementsOutcome::BadCursor);
     };
+
     let Some(value) = view.get(key, Projection::Header)? else {
         return Ok(ElementsOutcome::NotFound);
     };
     let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else {
         return Ok(ElementsOutcome::WrongType);
     };
+
     let collection = Collection::open(view, key.clone(), kind)?;
     let has_counters = matches!(kind, CollectionKind::Set | CollectionKind::Hash);
     let tree = collection.head.paged().map(|head| hash(head.tree.as_str().as_bytes()) as u64 | 2);
@@ -272,6 +274,7 @@ fn read_groups(
         Ok(_) | Err(ViewError::WrongType) => return Ok(ElementsOutcome::BadCursor),
         Err(error) => return Err(error),
     };
+
     let (groups, next) = stream.groups(view).export(cursor, limit)?;
     Ok(ElementsOutcome::Page(ElementsPage {
         kind: CollectionKind::Stream,

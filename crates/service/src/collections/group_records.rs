@@ -74,6 +74,7 @@ impl StreamGroups<'_> {
             records.push(GroupRecord::Stream { entries_added, max_deleted_entry_id });
             return Ok(Some(start_of(0, GROUP)));
         }
+
         let Some(id) = self.children(STREAM, at.group, 1)?.pop() else { return Ok(None) };
         let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
         let (name, mut last) = (text(&group.name), None);

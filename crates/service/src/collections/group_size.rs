@@ -29,6 +29,7 @@ impl StreamGroups<'_> {
         if groups == 0 {
             return Ok(GroupsSize::default());
         }
+
         let sample = self.children(STREAM, 0, GROUP_RECORDS_MAX as u64)?;
         let (mut pending, mut records) = (0, 0);
         for id in &sample {
@@ -53,9 +54,11 @@ impl Service {
                 stream => stream?.groups(view).size(),
             }
         };
+
         if let Some(size) = self.read_parts_of(head.clone(), read.clone()).await? {
             return Ok(size);
         }
+
         let caller = Arc::clone(Caller::unrestricted());
         Ok(self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read).await??)
     }

@@ -87,6 +87,7 @@ impl<'a> StreamGroups<'a> {
                 counters: self.stream.counters(),
             },
         };
+
         self.stream.is_changed = true;
         Ok(self.stream.head.groups.insert(head))
     }
@@ -155,6 +156,7 @@ impl OpenTable<'_, '_> {
     ) -> Result<Option<Bytes>, ViewError> {
         let (rank, _) = self.tree().seek(self, &key.to_be_bytes())?;
         let previous = self.rows(rank..rank + 1)?.pop().filter(|(found, _)| *found == key);
+
         if previous.is_some() || value.is_some() {
             let cell = value.map(|value| [&key.to_be_bytes()[..], value].concat());
             self.splice(rank..rank + u64::from(previous.is_some()), cell.as_deref())?;
@@ -188,6 +190,7 @@ impl PageStore for OpenTable<'_, '_> {
             let stream = &self.groups.stream.key;
             return self.groups.view.read_page(stream, head.tree, number, KEY_BYTES);
         }
+
         if self.table.checked_root.is_none() {
             self.table.checked_root = TreePage::decode(self.table.root.clone(), KEY_BYTES);
         }
@@ -200,6 +203,7 @@ impl PageStore for OpenTable<'_, '_> {
             self.table.checked_root = page;
             return Ok(());
         }
+
         let tree = self.groups.head()?.tree;
         self.groups.view.write_page(tree, number, page)
     }

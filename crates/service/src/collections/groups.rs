@@ -100,6 +100,7 @@ impl StreamGroups<'_> {
             memory.push(self.view.reserve(name.len() + size_of::<Consumer>())?);
             names.push(name);
         }
+
         names.sort_unstable();
         Ok(names)
     }
@@ -127,6 +128,7 @@ impl StreamGroups<'_> {
         if let Some(consumer) = self.consumer(group, name)? {
             return Ok(consumer);
         }
+
         let id = self.add_child(group.id, name)?;
         Ok(Consumer { name: Bytes::copy_from_slice(name), id, ..Consumer::default() })
     }
@@ -170,6 +172,7 @@ impl StreamGroups<'_> {
                 self.table(&mut group.pending).set(id, None)?;
             }
         }
+
         self.table(&mut consumer.pending).clear()?;
         self.remove_child(group.id, consumer.id)
     }
@@ -187,6 +190,7 @@ impl StreamGroups<'_> {
             let rows = self.table(&mut group.pending).rows_from(from, count)?;
             return rows.iter().map(|(id, value)| self.decode_pending(*id, value)).collect();
         };
+
         let rows = self.table(&mut consumer.pending).rows_from(from, count)?;
         rows.iter()
             .map(|(id, _)| self.find_pending(group, *id)?.ok_or_else(|| self.inconsistency()))
@@ -220,6 +224,7 @@ impl StreamGroups<'_> {
         value.extend(consumer.id.to_be_bytes());
         value.put_varint(delivery_time);
         value.put_varint(deliveries);
+
         if let Some(previous) = self.table(&mut group.pending).set(id, Some(&value))? {
             self.take_from_owner(&self.decode_pending(id, &previous)?, Some(consumer))?;
         }
@@ -284,6 +289,7 @@ impl StreamGroups<'_> {
         if let Some(owner) = open.filter(|consumer| consumer.id == entry.owner) {
             return self.table(&mut owner.pending).set(entry.id, None).map(drop);
         }
+
         let mut owner = self.owner(entry)?;
         self.table(&mut owner.pending).set(entry.id, None)?;
         self.save_consumer(&owner)
@@ -310,6 +316,7 @@ impl StreamGroups<'_> {
             );
             return Err(ServiceError::InvalidCollection { reason, item: None }.into());
         }
+
         let id = child_id(parent, name);
         self.edit_directory(parent, id, Some(&[])).map(|()| id)
     }

@@ -97,6 +97,7 @@ impl CollectionSize {
                 .sum::<Option<_>>()?,
             HeadBody::Paged(paged) => paged.bytes,
         };
+
         Some(Self {
             length: head.len(),
             bytes,
@@ -119,6 +120,7 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
     if bytes.starts_with(PAGED_START.as_bytes()) {
         return Err("it refers to stored elements instead of containing them".into());
     }
+
     let (elements, last_key) = parse_inline(kind, bytes)?;
     let are_distinct = || {
         let mut members = HashSet::new();
@@ -157,6 +159,7 @@ impl CollectionHead {
         if let Some(head) = Self::split(kind, bytes, None) {
             return Ok(head);
         }
+
         let (elements, last_key) = parse_inline(kind, bytes)?;
         let body = HeadBody::Inline(InlineElements::new(kind, &elements));
         Ok(Self { body, last_key, groups: None })
@@ -170,6 +173,7 @@ impl CollectionHead {
         let bytes = take_number(rest, b",\"bytes\":")?;
         let last_part =
             take_number(rest, b",\"last_part\":").or_else(|| take_number(rest, b",\"parts\":"))?;
+
         let last_key = match kind {
             CollectionKind::Stream => {
                 parse_stream_id(take_string(rest, b",\"last_id\":\"")?.as_bytes(), 0)?
@@ -200,6 +204,7 @@ impl CollectionHead {
         let mut rest = &bytes[..];
         let length = usize::from(u8::try_from(take_number(&mut rest, b"{\"length\":")?).ok()?);
         let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
+
         let (elements, rest) = match known {
             Some(known) => {
                 let rest = array.strip_prefix(known.text())?.strip_prefix(b"]")?;
@@ -207,6 +212,7 @@ impl CollectionHead {
             }
             None => InlineElements::split(&array, length)?,
         };
+
         let last_key = match (kind, rest) {
             (CollectionKind::Stream, _) => {
                 parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?
@@ -215,6 +221,7 @@ impl CollectionHead {
             (_, b"}") => 0,
             _ => return None,
         };
+
         let is_complete = elements.len() == length;
         is_complete.then_some(Self { body: HeadBody::Inline(elements), last_key, groups: None })
     }
@@ -250,6 +257,7 @@ impl CollectionHead {
                 (tree.as_str(), counters.entries_added, format_stream_id(counters.max_deleted_id));
             let _ = write!(out, r#","groups":[{count},"{tree}",{last_part},{added},"{deleted}"]"#);
         }
+
         out.push(b'}');
         out.into()
     }

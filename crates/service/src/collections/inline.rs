@@ -52,6 +52,7 @@ impl InlineElements {
     pub(super) fn get(&self, kind: CollectionKind, index: usize) -> Option<Element> {
         let json = self.slice(index..index + 1)?;
         let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
+
         let mut element = match (kind, json) {
             (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
                 Element::new(0, Bytes::copy_from_slice(text))
@@ -63,6 +64,7 @@ impl InlineElements {
             }
             _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
         };
+
         if kind == CollectionKind::Set {
             element.sort_key = index as u128 + 1;
         }
@@ -74,15 +76,18 @@ impl InlineElements {
         if member.len() > self.text.len() {
             return None;
         }
+
         // Escape sequences and binary data have several spellings.
         if memchr::memchr2(b'\\', 0xF4, &self.text).is_some() {
             return (0..self.len()).find(|index| {
                 self.get(kind, *index).is_none_or(|element| element.member(kind) == member)
             });
         }
+
         let mut wanted = Vec::with_capacity(member.len() + 8);
         wanted.extend((kind != CollectionKind::Set).then_some(b'['));
         write_json_string(member, &mut wanted);
+
         // Other matches start in the middle of an element, and can overlap the right one.
         let mut from = 0;
         loop {
@@ -184,5 +189,6 @@ fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
             return Some(found.trailing_zeros() as usize / 8);
         }
     }
+
     memchr::memchr2(b'"', b'\\', text)
 }

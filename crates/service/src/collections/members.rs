@@ -49,6 +49,7 @@ impl Collection {
         let mut filter = MemberFilter { collection: self, hashes: None };
         let lookup_cost =
             if view.reads_locally() { MEMBERS_PER_LOOKUP } else { MEMBERS_PER_REMOTE_LOOKUP };
+
         if let Some(head) = self.head.paged()
             && head.length / lookup_cost < tests
             && let Ok(reservation) = view.reserve(head.length as usize * size_of::<u128>())
@@ -104,6 +105,7 @@ impl Collection {
         if self.kind != CollectionKind::SortedSet || start == self.len() {
             return Ok((start, first));
         }
+
         // Most scores are unique, so the first candidate usually decides.
         let first = match self.head.paged() {
             _ if first.is_some() => first,
@@ -118,6 +120,7 @@ impl Collection {
         if first.as_ref().is_some_and(is_at_first) {
             return Ok((start, first));
         }
+
         let end = self.rank_after(view, sort_key)?;
         Ok((self.partition_point(view, start..end, |other| other < member)?, None))
     }
@@ -223,6 +226,7 @@ impl Collection {
         let Some(sort_key) = self.sort_key_of(view, field)? else {
             return self.append_field(view, field, value).map(|()| true);
         };
+
         let rank = self.rank_of(view, sort_key)?;
         self.splice(view, rank..rank + 1, Element::packed(sort_key, &[field, value]))
             .map(|()| false)
@@ -253,6 +257,7 @@ impl Collection {
             Ok::<_, ViewError>(json.len() < size)
         })?;
         json.push(b'}');
+
         if json.len() != size {
             return Err(view.inconsistent_parts(&self.key));
         }

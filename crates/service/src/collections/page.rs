@@ -183,6 +183,7 @@ impl TreePage {
         bytes.push(level);
         bytes.extend_from_slice(self.encoded(0..range.start)?);
         offsets.extend_from_slice(self.0.offsets.get(..range.start)?);
+
         for cell in cells.iter().map(AsRef::as_ref) {
             offsets.push(bytes.len().try_into().ok()?);
             bytes.extend_from_slice(&u16::try_from(cell.len()).ok()?.to_le_bytes());

@@ -18,6 +18,7 @@ impl TransactionView {
                 let kind = CollectionKind::of(entry.media_type.as_ref())?;
                 CollectionHead::decode(kind, entry.value.as_ref()?).ok()
             });
+
             for tree in head.iter().flat_map(CollectionHead::trees) {
                 let pages = committed.pages.iter().filter(|((owner, _), _)| *owner == tree);
                 self.parts.pages.extend(pages.map(|(id, page)| (*id, page.clone())));
@@ -56,6 +57,7 @@ impl TransactionView {
         {
             self.parts.unshared_pages.push((version, page.clone()));
         }
+
         if self.parts.pages.len() >= CHECKED_PAGES_MAX {
             self.parts.pages.clear();
         }
@@ -83,6 +85,7 @@ impl TransactionView {
                 tree.part_key(number)
             }
         };
+
         self.write_part(&key, bytes, None).inspect_err(|_| self.parts.pages.clear())
     }
 }

@@ -87,12 +87,14 @@ impl PagedElements<'_> {
     ) -> Result<Vec<LeafCell>, ViewError> {
         self.leaves_max = (self.leaves_max * 8).clamp(1, PREFETCHED_PARTS_MAX);
         let mut cells = self.tree().cells(self, range.clone(), reverse, self.leaves_max)?;
+
         if reverse {
             cells.reverse();
             range.end -= cells.len() as u64;
         } else {
             range.start += cells.len() as u64;
         }
+
         let mut decoded = Vec::with_capacity(cells.len());
         for cell in cells {
             decoded.push(self.parse(cell).ok_or_else(|| self.inconsistency())?);
@@ -141,6 +143,7 @@ impl PagedElements<'_> {
                 if size > INLINE_READ_BYTES_MAX as u64 {
                     self.view.require_thread()?;
                 }
+
                 self.view.parts.has_read_large_element = true;
                 let payload = self.view.read_part(&self.head.tree.part_key(part))?;
                 Ok(Element::new(sort_key, payload.ok_or_else(|| self.inconsistency())?))
@@ -174,8 +177,10 @@ impl PagedElements<'_> {
     ) -> Result<(), ViewError> {
         let sort_key = self.encode_sort_key(element.sort_key);
         let cell = [&sort_key[..], &[IN_PAGE], &element.payload].concat();
+
         let key = self.head.tree.index_key(hash(&element.payload));
         self.view.write_part(&key, Some(sort_key.into()), None)?;
+
         let mut tree = self.tree();
         if from == to {
             return tree.splice(self, from..from + 1, Some(&cell));
@@ -192,6 +197,7 @@ impl PagedElements<'_> {
         } else {
             self.view.read_part(&key)?
         };
+
         match stored {
             Some(bytes) if bytes.len() != sort_key_bytes(self.kind) => Err(self.inconsistency()),
             bytes => Ok(bytes.as_deref().map(decode_sort_key)),
@@ -219,6 +225,7 @@ impl PagedElements<'_> {
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
+
         // Only pops benefit from reading ahead. Pops and trims both remove elements from one end,
         // but only a pop has read them first.
         let has_read = std::mem::take(&mut self.view.parts.has_read_large_element);
@@ -240,6 +247,7 @@ impl PagedElements<'_> {
             let parts = cells.iter().filter_map(LeafCell::prefetchable_part);
             keys.extend(parts.map(|part| self.head.tree.part_key(part)));
         }
+
         self.view.warm_cache(keys);
         Ok(())
     }
@@ -292,6 +300,7 @@ impl PagedElements<'_> {
     fn parse(&self, mut cell: Bytes) -> Option<LeafCell> {
         let (sort_key, mut rest) = cell.split_at_checked(sort_key_bytes(self.kind))?;
         let sort_key = decode_sort_key(sort_key);
+
         match rest.take_u8().ok()? {
             IN_PAGE => {
                 cell.advance(sort_key_bytes(self.kind) + 1);

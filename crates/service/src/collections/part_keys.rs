@@ -48,6 +48,7 @@ impl TreeId {
     pub(super) fn random() -> Result<Self, getrandom::Error> {
         let mut bytes = [0; 16];
         getrandom::fill(&mut bytes)?;
+
         let mut digits = ArrayString::new();
         push_hex(&mut digits, u128::from_le_bytes(bytes), 32);
         Ok(Self(digits))
@@ -99,6 +100,7 @@ impl TreeId {
         text.push_str(&self.0);
         text.push(separator);
         push_hex(&mut text, number, digits);
+
         key(&text)
     }
 }

@@ -99,6 +99,7 @@ impl Service {
                 _ => return Ok(None),
             }
         }
+
         let manager = TransactionManager::new(self.clone());
         let keys = || patched().map(|(_, item)| item.key.clone());
         let _locks = manager.lock_keys(keys()).await?;
@@ -185,12 +186,14 @@ fn patch_hash(
         let bytes = hash.paged_bytes().unwrap_or(0) as usize + 1;
         return Ok(Err(PatchError::TooLarge { bytes }));
     };
+
     let reservation = view.reserve(patch.memory_bytes(current.len() as u64) as usize)?;
     let current = Value::new(current, Some(MediaType::json())).map_err(|_| PatchError::NotJson);
     let document = match current.and_then(|current| patch.apply(Some(current))) {
         Ok(document) => document.keeping(reservation),
         Err(reason) => return Ok(Err(reason)),
     };
+
     let Some(fields) = string_fields(patch) else {
         return Ok(Ok(PatchedHash { document, paged: None }));
     };
@@ -213,6 +216,7 @@ fn string_fields(patch: &Patch) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     if json.bytes().filter(|byte| *byte == b'"').count() > BATCH_ITEMS_MAX * 16 {
         return None;
     }
+
     let fields: IndexMap<String, Option<String>> = serde_json::from_str(json).ok()?;
     let to_bytes = |text: String| {
         Some(Bytes::from(escape::to_bytes(&text))).filter(|bytes| escape::to_text(bytes) == text)
@@ -240,6 +244,7 @@ fn has_hash_head(applied: &Applied) -> bool {
 fn with_items(batch: &WriteBatch, items: Vec<Item>) -> Result<WriteBatch, ServiceError> {
     let (key, hash) = batch.idempotency().cloned().unzip();
     let receipts = batch.receipts().to_vec();
+
     let batch = WriteBatch::new(items, key).map_err(|_| ServiceError::unexpected_outcome())?;
     let batch = batch.with_receipts(receipts);
     Ok(match hash {

@@ -54,6 +54,7 @@ impl PagedElements<'_> {
                 sort_keys.push(*sort_key);
             }
         }
+
         sort_keys.sort_unstable();
         sort_keys.dedup();
         if sort_keys.len() < 2 {

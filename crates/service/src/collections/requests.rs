@@ -44,6 +44,7 @@ impl Session<'_> {
         reverse: bool,
     ) -> Result<ElementsOutcome, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
+
         let consistency = Consistency::Linearizable;
         let Some(head) = self.store.read(key, Projection::Full, consistency).await? else {
             return Ok(ElementsOutcome::NotFound);
@@ -55,6 +56,7 @@ impl Session<'_> {
         if let Some(outcome) = self.read_parts_of(head, read.clone()).await? {
             return Ok(outcome);
         }
+
         let caller = Arc::clone(Caller::unrestricted());
         Ok(self.read_snapshot(caller, vec![key.clone()], u32::MAX, read).await??)
     }
@@ -74,6 +76,7 @@ impl Session<'_> {
         if let Expiry::Set(ttl) = append.expiry {
             self.check_ttl(ttl, None)?;
         }
+
         let variant = if self.caller.may_use_reserve(key.as_str()) {
             AppendWithReserve
         } else if append.groups.is_empty() {
@@ -88,12 +91,14 @@ impl Session<'_> {
             let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
             return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
         }
+
         let request = Arc::new(variant(step));
         if !self.is_follower()
             && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
         {
             return Ok(outcome);
         }
+
         let body = encode(&(key.as_str(), &*request))?;
         if let Some(response) = self.forward(ForwardTopic::Collections, body, &|| false).await? {
             return serde_json::from_slice(&response)
@@ -117,6 +122,7 @@ impl Service {
         let respond = |request| self.clone().respond(request);
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, respond);
         let collect = async { tokio::join!(self.run_collector(), self.run_name_collector()) };
+
         tokio::join!(
             serve,
             self.serve_merges(&shutdown),
@@ -139,6 +145,7 @@ impl Service {
             _ if append.extras.stage.is_some() => Arc::new(Caller::root().with_staging()),
             _ => Arc::clone(Caller::unrestricted()),
         };
+
         let attached_bytes =
             append.extras.attached.as_ref().map_or(0, |element| element.payload.len());
         let steps = 1 + append.groups.len() + (append.elements.get().len() + attached_bytes) / 64;
@@ -147,6 +154,7 @@ impl Service {
             if store.is_follower() && !was_follower {
                 return Ok(None);
             }
+
             let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
             let outcome = append.run(view, &key)?;
             view.attach_receipt(id, || {
@@ -169,6 +177,7 @@ impl Service {
                 .and_then(|outcome| outcome.as_ref().map(encode).transpose()),
             None => Ok(None),
         };
+
         if !result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {
             let _ = response.send(result.unwrap_or(None));
         }

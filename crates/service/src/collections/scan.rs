@@ -51,6 +51,7 @@ impl Collection {
             let start = u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS);
             return self.paged(view, *head).scan(start, count.min(SCAN_MEMBERS_MAX));
         }
+
         let mut elements = Vec::new();
         self.visit(view, 0..self.len(), false, |_, element| {
             elements.push(element);
@@ -135,6 +136,7 @@ impl PagedElements<'_> {
                 }
             }
         }
+
         found.sort_unstable_by_key(|(cursor, _)| *cursor);
         Ok(found)
     }
@@ -152,6 +154,7 @@ impl PagedElements<'_> {
                 if bytes >= SCAN_BYTES_MAX && *cursor != previous {
                     return Ok((elements, *cursor));
                 }
+
                 let element = self.load(cell.clone())?;
                 (bytes, previous) = (bytes + element.payload.len() as u64, *cursor);
                 elements.push(element);

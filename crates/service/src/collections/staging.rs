@@ -30,6 +30,7 @@ pub(super) fn commit(
             reason: "the staged collection does not exist or has expired".into(),
             item: None,
         })?;
+
     Collection::open(view, staged.clone(), kind)?.transfer_to(view, key)?;
     view.put(key, TransactionValue { ttl: None, ..head })?;
     view.delete(&staged)

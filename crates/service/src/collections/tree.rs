@@ -76,6 +76,7 @@ impl CountedTree {
         self.visit_leaves(store, range, from_end, leaves_max, |leaf, range| {
             leaf.append_cells(range, &mut cells)
         })?;
+
         if cells.is_empty() { Err(store.inconsistency()) } else { Ok(cells) }
     }
 
@@ -109,6 +110,7 @@ impl CountedTree {
             }
             store.prefetch(children.iter().map(|(_, child)| child.page));
             children.truncate(leaves_max);
+
             if page.level() == 1 && children.len() > 1 {
                 children.sort_unstable_by_key(|(start, _)| *start);
                 for (index, (start, child)) in children.iter().enumerate() {

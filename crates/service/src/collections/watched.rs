@@ -36,6 +36,7 @@ impl WatchedDocuments {
         if !events.iter().any(is_head) {
             return Ok(AssembledPage::Events(events));
         }
+
         let last_changes: HashMap<Key, usize> =
             events.iter().enumerate().map(|(index, event)| (event.key().clone(), index)).collect();
         let (mut assembled, mut busy, mut bytes) = (Vec::new(), Vec::new(), 0);
@@ -75,6 +76,7 @@ impl WatchedDocuments {
             bytes += value_bytes(&entry);
             assembled.push(ChangeEvent::Put(entry));
         }
+
         if busy.is_empty() || self.0.is_some() {
             return Ok(AssembledPage::Events(assembled));
         }
