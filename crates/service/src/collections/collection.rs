@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Permission, ServiceError, TransactionValue, TransactionView, ViewError,
-    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX, PREFETCHED_PARTS_MAX},
+    limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX},
 };
 
 /// A collection that a transaction has opened. A missing key is an empty collection.
@@ -52,17 +52,7 @@ impl Collection {
         let known = view.parts.split_heads.get(&value.bytes);
         let head = match known.and_then(|it| CollectionHead::split(kind, &value.bytes, Some(it))) {
             Some(head) => head,
-            None => {
-                let head = CollectionHead::decode(kind, &value.bytes).map_err(|problem| {
-                    ServiceError::from(StoreError::Corrupt(format!(
-                        "the head of {key:?}: {problem}"
-                    )))
-                })?;
-                if view.is_transaction() {
-                    view.parts.split_heads.insert(&value.bytes, &head);
-                }
-                head
-            }
+            None => decode_head(view, &key, kind, &value.bytes)?,
         };
         Ok(Self { key, kind, head, ttl: value.ttl, exists: true, is_changed: false })
     }
@@ -89,8 +79,8 @@ impl Collection {
     /// Returns the kind of a paged collection if `value` is its head.
     #[must_use]
     pub fn paged_kind(value: &TransactionValue) -> Option<CollectionKind> {
-        CollectionKind::of(value.media_type.as_ref())
-            .filter(|_| is_paged_head(value.media_type.as_ref(), &value.bytes))
+        let kind = CollectionKind::of(value.media_type.as_ref())?;
+        is_paged_head(value.media_type.as_ref(), &value.bytes).then_some(kind)
     }
 
     #[must_use]
@@ -123,14 +113,16 @@ impl Collection {
 
     /// Sets the last ID of a stream, which must not be less than the ID of any entry.
     pub const fn set_last_id(&mut self, id: u128) {
-        (self.head.last_key, self.is_changed) = (id, true);
+        self.head.last_key = id;
+        self.is_changed = true;
     }
 
     /// Returns the ID for a new entry of a stream, or `None` if all IDs are used up.
     #[must_use]
     pub fn next_id(&self, view: &TransactionView) -> Option<u128> {
-        let now = u128::from(view.now().as_micros().unsigned_abs() / 1_000) << 64;
-        Some(self.head.last_key.checked_add(1)?.max(now))
+        let now_millis = view.now().as_micros().unsigned_abs() / 1_000;
+        let first_id_of_now = u128::from(now_millis) << 64;
+        Some(self.head.last_key.checked_add(1)?.max(first_id_of_now))
     }
 
     /// Passes the elements in a range of ranks to `visit`, until it returns `false`.
@@ -144,32 +136,16 @@ impl Collection {
         reverse: bool,
         mut visit: impl FnMut(&mut TransactionView, Element) -> Result<bool, E>,
     ) -> Result<(), E> {
-        match &self.head.body {
-            HeadBody::Inline(elements) => {
-                while let Some(rank) = if reverse { range.next_back() } else { range.next() } {
-                    let element =
-                        elements.get(self.kind, rank as usize).ok_or_else(|| self.corruption())?;
-                    if !visit(view, element)? {
-                        break;
-                    }
-                }
-            }
-            HeadBody::Paged(head) => {
-                let mut paged = self.paged(view, *head);
-                while !range.is_empty() {
-                    let mut cells = paged.next_cells(&mut range, reverse)?.into_iter();
-                    for index in 0..cells.len() {
-                        if index.is_multiple_of(PREFETCHED_PARTS_MAX) {
-                            let upcoming = cells.as_slice().iter().take(PREFETCHED_PARTS_MAX);
-                            paged.prefetch_payloads(upcoming);
-                        }
-                        let Some(cell) = cells.next() else { break };
-                        let element = paged.load(cell)?;
-                        if !visit(paged.view, element)? {
-                            return Ok(());
-                        }
-                    }
-                }
+        let elements = match &self.head.body {
+            HeadBody::Inline(elements) => elements,
+            HeadBody::Paged(head) => return self.paged(view, *head).visit(range, reverse, visit),
+        };
+
+        while let Some(rank) = next_rank(&mut range, reverse) {
+            let element =
+                elements.get(self.kind, rank as usize).ok_or_else(|| self.corruption())?;
+            if !visit(view, element)? {
+                break;
             }
         }
         Ok(())
@@ -191,7 +167,8 @@ impl Collection {
     pub fn get(&self, view: &mut TransactionView, rank: u64) -> Result<Element, ViewError> {
         let mut found = None;
         self.visit(view, rank..rank + 1, false, |_, element| {
-            Ok::<_, ViewError>(found.replace(element).is_some())
+            found = Some(element);
+            Ok::<_, ViewError>(false)
         })?;
         found.ok_or_else(|| view.inconsistent_parts(&self.key))
     }
@@ -209,23 +186,25 @@ impl Collection {
         mut found: impl FnMut(u64) -> Result<bool, E>,
     ) -> Result<(), E> {
         let mut ranks = range.clone();
-        let mut step = |is_match: bool| match if reverse { ranks.next_back() } else { ranks.next() }
-        {
+        let mut report = |is_match: bool| match next_rank(&mut ranks, reverse) {
             Some(rank) if is_match => found(rank),
             _ => Ok(true),
         };
 
         let Some(head) = self.head.paged() else {
-            return self.visit(view, range, reverse, |_, element| step(element.payload == payload));
+            return self
+                .visit(view, range, reverse, |_, element| report(element.payload == payload));
         };
-        let (mut paged, payload_hash) = (self.paged(view, *head), hash(payload));
+
+        let mut paged = self.paged(view, *head);
+        let payload_hash = hash(payload);
         while !range.is_empty() {
             for cell in paged.next_cells(&mut range, reverse)? {
                 let is_match = match cell {
                     LeafCell::InPage(element) => element.payload == payload,
                     LeafCell::Overflow { member_hash, .. } => member_hash == payload_hash,
                 };
-                if !step(is_match)? {
+                if !report(is_match)? {
                     return Ok(());
                 }
             }
@@ -265,27 +244,16 @@ impl Collection {
         range: Range<u64>,
         element: Element,
     ) -> Result<(), ViewError> {
-        match self.kind {
-            CollectionKind::Hash | CollectionKind::Stream => {
-                element.fields().try_for_each(|field| view.check_value_size(field.len()))?
-            }
-            _ => view.check_value_size(element.payload.len())?,
-        }
+        self.check_size(view, &element)?;
+
         if self.kind != CollectionKind::SortedSet {
             self.head.last_key = self.head.last_key.max(element.sort_key);
         }
         if let Some(groups) = &mut self.head.groups {
             groups.counters.entries_added = groups.counters.entries_added.saturating_add(1);
         }
-        let inline_bytes = match &self.head.body {
-            HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
-            _ => 0,
-        };
-        // Other collections that outgrow their head become paged when they are saved.
-        if self.kind == CollectionKind::Hash
-            || self.len() >= INLINE_ELEMENTS_MAX as u64
-            || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
-        {
+
+        if self.needs_tree_for(&range, &element) {
             self.make_paged(view)?;
         }
         self.edit(view, range, Some(element))
@@ -297,27 +265,22 @@ impl Collection {
         view: &mut TransactionView,
         range: Range<u64>,
     ) -> Result<(), ViewError> {
-        if range.is_empty() || self.try_keep_only(view, &[0..range.start, range.end..self.len()])? {
+        if range.is_empty() {
             return Ok(());
         }
+
+        let was_copied = self.try_keep_only(view, &[0..range.start, range.end..self.len()])?;
+        if was_copied {
+            return Ok(());
+        }
+
         if has_members(self.kind) && range.end - range.start > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
-        let Some(PagedHead { tree, length, .. }) =
-            self.head.paged().copied().filter(|_| range == (0..self.len()))
-        else {
-            return self.edit(view, range, None);
-        };
-        // A large tree is left to the garbage collector.
-        if length <= INLINE_ELEMENTS_MAX as u64 {
-            self.edit(view, range, None)?;
-            if self.head.groups.is_some() {
-                return Ok(());
-            }
-            view.write_part(&tree.owner_key(), None, None)?;
+        match self.head.paged() {
+            Some(head) if range == (0..head.length) => self.clear_paged(view, *head),
+            _ => self.edit(view, range, None),
         }
-        (self.head.body, self.is_changed) = (CollectionHead::EMPTY.body, true);
-        Ok(())
     }
 
     /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
@@ -338,12 +301,7 @@ impl Collection {
             self.make_paged(view)?;
         }
         let mut bytes = self.head.encode(self.kind);
-        // A collection with a single element, such as a job's result, has a higher inline limit so
-        // that it does not need a tree.
-        let limit =
-            if self.len() == 1 { INLINE_HEAD_BYTES_MAX } else { view.collections().inline_bytes() };
-        let fits = bytes.len() <= limit && view.check_value_size(bytes.len()).is_ok();
-        if !fits && !self.is_empty() && self.head.paged().is_none() {
+        if !self.fits_inline(view, bytes.len()) && !self.is_empty() && self.head.paged().is_none() {
             self.make_paged(view)?;
             bytes = self.head.encode(self.kind);
         }
@@ -365,6 +323,63 @@ impl Collection {
         head: PagedHead,
     ) -> PagedElements<'a> {
         PagedElements { view, key: &self.key, kind: self.kind, head, leaves_max: 0 }
+    }
+
+    /// Applies the limit on the size of a value to each string of an element.
+    #[inline]
+    fn check_size(&self, view: &TransactionView, element: &Element) -> Result<(), ServiceError> {
+        match self.kind {
+            CollectionKind::Hash | CollectionKind::Stream => {
+                element.fields().try_for_each(|field| view.check_value_size(field.len()))
+            }
+            _ => view.check_value_size(element.payload.len()),
+        }
+    }
+
+    /// Returns whether the collection must be paged before `element` replaces a range. Other
+    /// collections that outgrow their head become paged when they are saved.
+    #[inline]
+    fn needs_tree_for(&self, range: &Range<u64>, element: &Element) -> bool {
+        let inline_bytes = match &self.head.body {
+            HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
+            _ => 0,
+        };
+
+        self.kind == CollectionKind::Hash
+            || self.len() >= INLINE_ELEMENTS_MAX as u64
+            || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
+    }
+
+    /// Returns whether an inline head of this size may be stored.
+    #[inline]
+    fn fits_inline(&self, view: &TransactionView, head_bytes: usize) -> bool {
+        // A collection with a single element, such as a job's result, has a higher inline limit so
+        // that it does not need a tree.
+        let limit =
+            if self.len() == 1 { INLINE_HEAD_BYTES_MAX } else { view.collections().inline_bytes() };
+        head_bytes <= limit && view.check_value_size(head_bytes).is_ok()
+    }
+
+    /// Removes all elements of a paged collection.
+    fn clear_paged(
+        &mut self,
+        view: &mut TransactionView,
+        head: PagedHead,
+    ) -> Result<(), ViewError> {
+        // A large tree is left to the garbage collector.
+        if head.length <= INLINE_ELEMENTS_MAX as u64 {
+            self.edit(view, 0..head.length, None)?;
+
+            // A stream with consumer groups is always paged, so it keeps its empty tree.
+            if self.head.groups.is_some() {
+                return Ok(());
+            }
+            view.write_part(&head.tree.owner_key(), None, None)?;
+        }
+
+        self.head.body = CollectionHead::EMPTY.body;
+        self.is_changed = true;
+        Ok(())
     }
 
     fn edit(
@@ -403,10 +418,12 @@ impl Collection {
         let tree = new_tree(view, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
         view.parts.new_trees.insert(tree);
-        (0..elements.len()).try_for_each(|index| {
+
+        for index in 0..elements.len() {
             let element = elements.get(self.kind, index).ok_or_else(|| self.corruption())?;
-            self.edit(view, self.len()..self.len(), Some(element))
-        })
+            self.edit(view, self.len()..self.len(), Some(element))?;
+        }
+        Ok(())
     }
 
     fn corruption(&self) -> ViewError {
@@ -418,7 +435,32 @@ impl Collection {
 pub(super) fn new_tree(view: &mut TransactionView, owner: &Key) -> Result<TreeId, ViewError> {
     let tree = TreeId::random()
         .map_err(|error| ServiceError::from(RejectionReason::StoreFailed.caused_by(error)))?;
-    set_owner(view, tree, owner).map(|()| tree)
+    set_owner(view, tree, owner)?;
+    Ok(tree)
+}
+
+/// Decodes a head. A transaction remembers where the elements are, for its later commands.
+#[inline]
+fn decode_head(
+    view: &mut TransactionView,
+    key: &Key,
+    kind: CollectionKind,
+    bytes: &Bytes,
+) -> Result<CollectionHead, ViewError> {
+    let head = CollectionHead::decode(kind, bytes).map_err(|problem| {
+        ServiceError::from(StoreError::Corrupt(format!("the head of {key:?}: {problem}")))
+    })?;
+
+    if view.is_transaction() {
+        view.parts.split_heads.insert(bytes, &head);
+    }
+    Ok(head)
+}
+
+/// Removes the rank that a scan in this direction visits next.
+#[inline]
+fn next_rank(ranks: &mut Range<u64>, reverse: bool) -> Option<u64> {
+    if reverse { ranks.next_back() } else { ranks.next() }
 }
 
 fn set_owner(view: &mut TransactionView, tree: TreeId, key: &Key) -> Result<(), ViewError> {

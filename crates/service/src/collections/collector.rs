@@ -36,6 +36,24 @@ use crate::{
 const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
 const BACKLOG: &str = "kvstore_collector_backlog";
 
+/// The progress of one round of the collector.
+#[derive(Default)]
+struct Round {
+    /// The number of dead trees that the round has found but not deleted.
+    backlog: u32,
+    first_error: Option<ServiceError>,
+}
+
+impl Round {
+    fn record_error(&mut self, error: ServiceError) {
+        self.first_error.get_or_insert(error);
+    }
+
+    fn publish_backlog(&self) {
+        gauge!(BACKLOG).set(self.backlog);
+    }
+}
+
 impl Service {
     pub(super) async fn run_collector(&self) {
         describe_counter!(
@@ -66,61 +84,72 @@ impl Service {
     /// Runs one round. An error in one tree does not keep the others from being collected.
     pub(super) async fn collect_garbage(&self) -> Result<(), ServiceError> {
         let mut query = RangeQuery { limit: COLLECTED_PARTS_MAX, ..RangeQuery::of(owner_keys()) };
-        let (mut backlog, mut first_error) = (0_u32, None);
+        let mut round = Round::default();
+
         while self.store.may_collect_garbage() {
             let started = Instant::now();
             let page = self.store.read_range(&query, Consistency::Linearizable).await?.value;
-            let check =
-                |owner: Entry| async { self.is_dead(&owner).await.map(|dead| (owner, dead)) };
-            let checks =
-                stream::iter(page.entries).map(check).buffer_unordered(COLLECTED_TREES_MAX);
-            let mut dead = Vec::new();
-            for result in checks.collect::<Vec<_>>().await {
-                match result {
-                    Ok((owner, is_dead)) => dead.extend(is_dead.then_some(owner)),
-                    Err(error) => first_error = first_error.or(Some(error)),
-                }
-            }
-            backlog += dead.len() as u32;
-            gauge!(BACKLOG).set(backlog);
-            let rest = started.elapsed();
-            let mut deletions = stream::iter(dead)
-                .map(|owner| self.delete_tree(owner))
-                .buffer_unordered(COLLECTED_TREES_MAX);
-            while let Some(result) = deletions.next().await {
-                backlog -= u32::from(result.is_ok());
-                gauge!(BACKLOG).set(backlog);
-                first_error = first_error.or(result.err());
-            }
+            let dead = self.find_dead_trees(page.entries, &mut round).await;
+            let pause = started.elapsed();
+
+            self.delete_trees(dead, &mut round).await;
+
             if page.next.is_none() || page.next <= query.after {
                 break;
             }
             query.after = page.next;
-            sleep(rest).await;
+            sleep(pause).await;
         }
-        gauge!(BACKLOG).set(backlog);
-        first_error.map_or(Ok(()), Err)
+
+        round.publish_backlog();
+        round.first_error.map_or(Ok(()), Err)
+    }
+
+    /// Returns those owner records whose trees are dead, and adds them to the backlog.
+    async fn find_dead_trees(&self, owners: Vec<Entry>, round: &mut Round) -> Vec<Entry> {
+        let checks = stream::iter(owners)
+            .map(|owner: Entry| async { self.is_dead(&owner).await.map(|dead| (owner, dead)) })
+            .buffer_unordered(COLLECTED_TREES_MAX);
+
+        let mut dead = Vec::new();
+        for result in checks.collect::<Vec<_>>().await {
+            match result {
+                Ok((owner, true)) => dead.push(owner),
+                Ok((_, false)) => {}
+                Err(error) => round.record_error(error),
+            }
+        }
+
+        round.backlog += dead.len() as u32;
+        round.publish_backlog();
+        dead
+    }
+
+    /// Deletes several trees concurrently, and removes them from the backlog.
+    async fn delete_trees(&self, owners: Vec<Entry>, round: &mut Round) {
+        let mut deletions = stream::iter(owners)
+            .map(|owner| self.delete_tree(owner))
+            .buffer_unordered(COLLECTED_TREES_MAX);
+
+        while let Some(result) = deletions.next().await {
+            match result {
+                Ok(()) => round.backlog -= 1,
+                Err(error) => round.record_error(error),
+            }
+            round.publish_backlog();
+        }
     }
 
     /// Returns whether the key in an owner record no longer names the record's tree.
     async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
-        let (tree, name) = (tree_of(owner)?, owner.value.clone().ok_or_else(|| corrupt(owner))?);
+        let tree = tree_of(owner)?;
+        let name = owner.value.clone().ok_or_else(|| corrupt(owner))?;
         if name.is_empty() {
             return Ok(true);
         }
 
         let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
-        let read = |projection| self.store.read_retained(&key, projection);
-        // The key may now hold a large value, so look at its type first.
-        let head = match read(Projection::Header).await? {
-            Some(entry) if CollectionKind::of(entry.media_type.as_ref()).is_some() => {
-                read(Projection::Full).await?
-            }
-            _ => None,
-        };
-        let is_named = head.is_some_and(|head| {
-            may_name(tree, head.media_type.as_ref(), &head.value.unwrap_or_default())
-        });
+        let is_named = self.key_may_name(&key, tree).await?;
         if is_named || !self.store.may_collect_garbage() {
             return Ok(false);
         }
@@ -136,9 +165,9 @@ impl Service {
         let caller = Arc::new(Caller::root().with_staging());
         self.transact_on_key(caller, key.clone(), 1, move |view| {
             let head = view.get(&key, Projection::Full)?;
-            if !head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes))
-                && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name)
-            {
+            let is_named =
+                head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes));
+            if !is_named && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name) {
                 view.write_part(&tree.owner_key(), Some(Bytes::new()), None)?;
             }
             Ok(false)
@@ -146,11 +175,29 @@ impl Service {
         .await
     }
 
+    /// Reads the value of a key, and applies [`may_name`] to it.
+    async fn key_may_name(&self, key: &Key, tree: TreeId) -> Result<bool, ServiceError> {
+        // The key may now hold a large value, so look at its type first.
+        let head = match self.store.read_retained(key, Projection::Header).await? {
+            Some(entry) if CollectionKind::of(entry.media_type.as_ref()).is_some() => {
+                self.store.read_retained(key, Projection::Full).await?
+            }
+            _ => None,
+        };
+
+        // A head without a value counts as corrupt, so its tree is kept.
+        Ok(head.is_some_and(|head| {
+            may_name(tree, head.media_type.as_ref(), &head.value.unwrap_or_default())
+        }))
+    }
+
     /// Deletes the parts of a tree, unless its owner record has changed.
     pub(super) async fn delete_tree(&self, owner: Entry) -> Result<(), ServiceError> {
-        let condition = Some(Condition::Revision(owner.header.revision));
-        let condition =
-            condition.filter(|_| !kvstore_storage::mutant::is_enabled("collector-ignores-renames"));
+        let condition = if kvstore_storage::mutant::is_enabled("collector-ignores-renames") {
+            None
+        } else {
+            Some(Condition::Revision(owner.header.revision))
+        };
         let guard = |mutation| Item { key: owner.key.clone(), mutation, condition };
 
         let range = tree_of(&owner)?.parts();
@@ -159,13 +206,10 @@ impl Service {
             let read = self.store.read_range(&query, Consistency::Linearizable).await?;
             for entries in read.value.entries.chunks(COLLECTED_PARTS_MAX) {
                 let started = Instant::now();
-                let delete = |entry: &Entry| Item {
-                    key: entry.key.clone(),
-                    mutation: Mutation::Delete,
-                    condition: None,
-                };
-                let items = entries.iter().map(delete).chain([guard(Mutation::Check)]).collect();
-                if !self.delete_parts(items, entries.len()).await? {
+                let items =
+                    entries.iter().map(deletion_of).chain([guard(Mutation::Check)]).collect();
+                let is_still_dead = self.delete_parts(items, entries.len()).await?;
+                if !is_still_dead {
                     return Ok(());
                 }
                 sleep(started.elapsed()).await;
@@ -204,6 +248,10 @@ fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool 
             Err(_) => true,
         }
     })
+}
+
+fn deletion_of(part: &Entry) -> Item {
+    Item { key: part.key.clone(), mutation: Mutation::Delete, condition: None }
 }
 
 fn tree_of(owner: &Entry) -> Result<TreeId, ServiceError> {

@@ -4,7 +4,9 @@ use std::ops::Range;
 
 use kvstore_types::{Key, limits::TRANSACTION_ITEMS_MAX};
 
-use super::{collection::Collection, element::has_members, group_records::GroupCursor};
+use super::{
+    collection::Collection, element::has_members, group_records::GroupCursor, head::PagedHead,
+};
 use crate::{
     Permission, TransactionView, ViewError,
     limits::{TRIM_COPIED_BYTES_MAX, TRIMMED_IN_PLACE_MAX},
@@ -21,19 +23,17 @@ impl Collection {
         let count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
         let is_cheaper = count <= TRANSACTION_ITEMS_MAX as u64 / 2
             && self.len().saturating_sub(count) > TRIMMED_IN_PLACE_MAX.max(count * 2);
-        let Some(head) = self.head.paged().filter(|_| is_cheaper) else { return Ok(false) };
-        let (mut paged, mut bytes) = (self.paged(view, *head), 0);
-        for mut range in kept.iter().cloned() {
-            while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, false)?;
-                bytes += cells.iter().map(|cell| cell.size(self.kind)).sum::<u64>();
-                if bytes > TRIM_COPIED_BYTES_MAX {
-                    return Ok(false);
-                }
-            }
+        if !is_cheaper {
+            return Ok(false);
         }
-        (self.head.body, self.is_changed) =
-            (self.copy(view, self.key.clone(), kept)?.head.body, true);
+
+        let Some(head) = self.head.paged() else { return Ok(false) };
+        if !self.is_small_enough_to_copy(view, *head, kept)? {
+            return Ok(false);
+        }
+
+        self.head.body = self.copy(view, self.key.clone(), kept)?.head.body;
+        self.is_changed = true;
         Ok(true)
     }
 
@@ -48,12 +48,35 @@ impl Collection {
 
         let mut cursor = self.head.groups.map(|_| GroupCursor::START);
         while let Some(from) = cursor {
-            let records;
-            (records, cursor) = self.groups(view).export(from, usize::MAX)?;
+            let (records, next) = self.groups(view).export(from, usize::MAX)?;
             copy.groups(view).import(&records)?;
+            cursor = next;
         }
 
         copy.save(view)
+    }
+
+    /// Returns whether a trim may copy the elements in these ranges. It reads no overflow values.
+    fn is_small_enough_to_copy(
+        &self,
+        view: &mut TransactionView,
+        head: PagedHead,
+        ranges: &[Range<u64>],
+    ) -> Result<bool, ViewError> {
+        let mut paged = self.paged(view, head);
+        let mut bytes = 0_u64;
+
+        for mut range in ranges.iter().cloned() {
+            while !range.is_empty() {
+                let cells = paged.next_cells(&mut range, false)?;
+                bytes =
+                    cells.iter().map(|cell| cell.size(self.kind)).fold(bytes, u64::saturating_add);
+                if bytes > TRIM_COPIED_BYTES_MAX {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     fn copy(
@@ -68,7 +91,9 @@ impl Collection {
                 copy.insert(view, copy.len(), element).map(|()| true)
             })?;
         }
-        (copy.head.last_key, copy.is_changed) = (self.head.last_key, true);
+
+        copy.head.last_key = self.head.last_key;
+        copy.is_changed = true;
         Ok(copy)
     }
 }

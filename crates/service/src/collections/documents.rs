@@ -97,10 +97,12 @@ impl Service {
                 None => Entry { value: None, ..entry },
             }));
         }
-        let (caller, keys, key) =
-            (Arc::clone(Caller::unrestricted()), vec![key.clone()], key.clone());
-        let read = move |view: &mut TransactionView| read_document(view, &key);
-        Ok(self.read_snapshot(caller, keys, retries, read).await??)
+
+        let caller = Arc::clone(Caller::unrestricted());
+        let keys = vec![key.clone()];
+        let key = key.clone();
+        let read = self.read_snapshot(caller, keys, retries, move |view| read_document(view, &key));
+        Ok(read.await??)
     }
 
     /// Replaces the heads of paged hashes in a listing. If that makes the page too large or too
@@ -116,46 +118,54 @@ impl Service {
         }
 
         let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
-        let (mut bytes, mut last) = (0, None);
+        let mut bytes = 0;
+        let mut last = None;
+
         for entry in std::mem::take(entries) {
             if last.is_some() && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
                 return Ok(last);
             }
 
             let key = entry.key.clone();
-            let entry = match is_hash_head(&entry).then(|| entry.clone()) {
-                None => Some(entry),
-                Some(head) => match Box::pin(self.document_of(head, projection, consistency)).await
-                {
+            let listed = if is_hash_head(&entry) {
+                match Box::pin(self.document_of(entry.clone(), projection, consistency)).await {
                     Ok(document) => document,
                     Err(error) if cannot_be_assembled(&error) => Some(entry),
                     Err(error) if error.is_retryable() && last.is_some() => return Ok(last),
-                    Err(error)
-                        if error.reason() == Some(RejectionReason::MemoryFull)
-                            && self.may_never_fit(&entry) =>
-                    {
-                        Some(entry)
-                    }
+                    Err(error) if self.may_never_fit(&entry, &error) => Some(entry),
                     Err(error) => return Err(error),
-                },
+                }
+            } else {
+                Some(entry)
             };
-            bytes += entry.as_ref().and_then(|entry| entry.value.as_ref()).map_or(0, Bytes::len);
-            entries.extend(entry);
+
+            // The hash may have been deleted since it was listed.
+            if let Some(entry) = listed {
+                bytes += entry.value.as_ref().map_or(0, Bytes::len);
+                entries.push(entry);
+            }
             last = Some(key);
         }
         Ok(None)
     }
 
-    /// Returns whether even an idle server may lack the memory to assemble a hash. That takes the
-    /// object, two copies of its largest field and the rest of the page.
-    fn may_never_fit(&self, head: &Entry) -> bool {
-        self.document_size(head).is_some_and(|size| size > self.budget().limit() / 4)
+    /// Returns whether a hash has failed for lack of memory that even an idle server may not have.
+    /// Assembling it takes the object, two copies of its largest field and the rest of the page.
+    fn may_never_fit(&self, head: &Entry, error: &ServiceError) -> bool {
+        error.reason() == Some(RejectionReason::MemoryFull)
+            && self.document_size(head).is_some_and(|size| size > self.budget().limit() / 4)
     }
 
-    /// Returns the size of the JSON object if `entry` is a paged hash that can be assembled.
+    /// Returns the size of the JSON object if `entry` is a paged hash that can be assembled. A
+    /// corrupt head cannot be assembled, so a read returns it as it is stored.
     pub(crate) fn document_size(&self, entry: &Entry) -> Option<u64> {
-        let bytes = entry.value.as_ref().filter(|_| is_hash_head(entry))?;
-        let size = CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.paged()?.bytes + 1;
+        let bytes = entry.value.as_ref()?;
+        if !is_hash_head(entry) {
+            return None;
+        }
+
+        let size =
+            CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.paged()?.document_bytes();
         (size <= self.limits().value_bytes_max as u64).then_some(size)
     }
 }

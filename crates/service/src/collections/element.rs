@@ -20,6 +20,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 const SIGN_BIT: u64 = 1 << 63;
+/// The length from which a text is not a stream ID, even if it only has many leading zeros.
+const STREAM_ID_BYTES_LIMIT: usize = 128;
 
 /// An element of a collection.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +35,12 @@ pub struct Element {
 #[derive(Deserialize)]
 struct JsonText<'a>(#[serde(borrow)] Cow<'a, str>);
 
+impl JsonText<'_> {
+    fn unescape(&self) -> Bytes {
+        escape::to_bytes(&self.0).into()
+    }
+}
+
 impl Element {
     #[must_use]
     pub const fn new(sort_key: u128, payload: Bytes) -> Self {
@@ -43,7 +51,9 @@ impl Element {
     #[must_use]
     pub fn packed(sort_key: u128, fields: &[impl AsRef<[u8]>]) -> Self {
         let mut payload = Vec::with_capacity(fields.iter().map(|f| f.as_ref().len() + 4).sum());
-        fields.iter().for_each(|field| payload.put_bytes(field.as_ref()));
+        for field in fields {
+            payload.put_bytes(field.as_ref());
+        }
         Self { sort_key, payload: payload.into() }
     }
 
@@ -60,11 +70,20 @@ impl Element {
     }
 
     /// Returns the bytes that identify the element: a hash's field, or else the whole payload.
-    pub(super) fn member(&self, kind: CollectionKind) -> &[u8] {
+    /// Returns `None` if the payload of a hash is malformed.
+    pub(super) fn member(&self, kind: CollectionKind) -> Option<&[u8]> {
         match kind {
-            CollectionKind::Hash => unpack(&self.payload).next().unwrap_or_default(),
-            _ => &self.payload,
+            CollectionKind::Hash => unpack(&self.payload).next(),
+            _ => Some(&self.payload),
         }
+    }
+
+    /// Returns the two strings of a hash's element, or `None` if its payload is malformed.
+    pub(super) fn field_and_value(&self) -> Option<(&[u8], &[u8])> {
+        let mut rest = &self.payload[..];
+        let field = rest.take_bytes().ok()?;
+        let value = rest.take_bytes().ok()?;
+        rest.is_empty().then_some((field, value))
     }
 
     /// Returns the element's share of the collection's size. For a hash, this is its exact size in
@@ -79,15 +98,15 @@ impl Element {
     /// Parses the JSON form. The sort key is left at 0 if it is assigned later, which is the case
     /// for sets, hashes and the stream ID `*`.
     pub(super) fn from_json(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
-        let bytes = |text: &JsonText<'_>| escape::to_bytes(&text.0);
         if matches!(kind, CollectionKind::List | CollectionKind::Set) {
-            let text = serde_json::from_str(json).map_err(|_| "must be a string")?;
-            return Ok(Self::new(0, bytes(&text).into()));
+            let text: JsonText<'_> = serde_json::from_str(json).map_err(|_| "must be a string")?;
+            return Ok(Self::new(0, text.unescape()));
         }
 
         let texts: Vec<JsonText<'_>> =
             serde_json::from_str(json).map_err(|_| "must be an array of strings")?;
-        Self::from_strings(kind, &Vec::from_iter(texts.iter().map(|text| Bytes::from(bytes(text)))))
+        let strings: Vec<Bytes> = texts.iter().map(JsonText::unescape).collect();
+        Self::from_strings(kind, &strings)
     }
 
     /// Creates an element from the unescaped strings of its JSON form.
@@ -118,35 +137,29 @@ impl Element {
 
     /// Like [`Self::from_json`], but a score may also be a number, which is never the stored form.
     pub(super) fn from_request(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
-        Self::from_json(kind, json).or_else(|problem| {
-            let (member, score): (JsonText<'_>, &RawValue) = serde_json::from_str(json)
-                .ok()
-                .filter(|_| kind == CollectionKind::SortedSet)
-                .ok_or(problem)?;
-            let score = parse_score(score.get().as_bytes()).ok_or("has an invalid score")?;
-            Ok(Self::new(score_key(score), escape::to_bytes(&member.0).into()))
-        })
+        let problem = match Self::from_json(kind, json) {
+            Err(problem) if kind == CollectionKind::SortedSet => problem,
+            result => return result,
+        };
+
+        let (member, score): (JsonText<'_>, &RawValue) =
+            serde_json::from_str(json).map_err(|_| problem)?;
+        let score = parse_score(score.get().as_bytes()).ok_or("has an invalid score")?;
+        Ok(Self::new(score_key(score), member.unescape()))
     }
 
     /// Appends the JSON form.
     pub(super) fn write_json(&self, kind: CollectionKind, out: &mut Vec<u8>) {
-        let write_array = |out: &mut Vec<u8>, texts: &mut dyn Iterator<Item = &[u8]>| {
-            for (index, text) in texts.enumerate() {
-                out.push(if index == 0 { b'[' } else { b',' });
-                write_json_string(text, out);
-            }
-            out.push(b']');
-        };
         match kind {
             CollectionKind::SortedSet => {
                 let score = format_double(self.score());
-                write_array(out, &mut [&*self.payload, score.as_bytes()].into_iter());
+                write_json_array([&*self.payload, score.as_bytes()].into_iter(), out);
             }
             CollectionKind::Stream => {
                 let id = format_stream_id(self.sort_key);
-                write_array(out, &mut [id.as_bytes()].into_iter().chain(unpack(&self.payload)));
+                write_json_array([id.as_bytes()].into_iter().chain(unpack(&self.payload)), out);
             }
-            CollectionKind::Hash => write_array(out, &mut unpack(&self.payload)),
+            CollectionKind::Hash => write_json_array(unpack(&self.payload), out),
             _ => write_json_string(&self.payload, out),
         }
     }
@@ -178,11 +191,8 @@ pub const fn score_key(score: f64) -> u128 {
 pub fn parse_score(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
     let score: f64 = text.parse().ok()?;
-    let has_significant_digit = || {
-        let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
-        mantissa.bytes().any(|byte| matches!(byte, b'1'..=b'9'))
-    };
-    let is_out_of_range = (score.is_infinite() || score == 0.0) && has_significant_digit();
+
+    let is_out_of_range = (score.is_infinite() || score == 0.0) && has_significant_digit(text);
     (!score.is_nan() && !is_out_of_range).then_some(score)
 }
 
@@ -195,6 +205,8 @@ pub fn format_double(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
         return (number as i64).to_string();
     }
+
+    // A finite number in scientific notation always has an exponent.
     let scientific = format!("{number:e}");
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
@@ -210,7 +222,7 @@ pub fn format_double(number: f64) -> String {
 /// Parses `milliseconds-sequence`. The sequence number may be omitted.
 #[must_use]
 pub fn parse_stream_id(text: &[u8], default_sequence: u64) -> Option<u128> {
-    let text = std::str::from_utf8(text).ok().filter(|text| text.len() < 128)?;
+    let text = std::str::from_utf8(text).ok().filter(|text| text.len() < STREAM_ID_BYTES_LIMIT)?;
     let (milliseconds, sequence) = match text.split_once('-') {
         Some((milliseconds, sequence)) => (milliseconds, sequence.parse().ok()?),
         None => (text, default_sequence),
@@ -228,15 +240,34 @@ pub(super) fn write_json_string(bytes: &[u8], out: &mut impl io::Write) {
     let _ = serde_json::to_writer(out, &escape::to_text(bytes));
 }
 
-/// Returns the number of bytes that [`write_json_string`] writes.
-fn json_size(bytes: &[u8]) -> u64 {
-    let escapes = bytes.iter().map(|byte| {
-        let is_short = matches!(byte, b'"' | b'\\' | 8..=10 | 12 | 13);
-        u64::from(is_short) + 5 * u64::from(!is_short & matches!(byte, 1..0x20))
-    });
-    2 + escape::to_text(bytes).len() as u64 + escapes.sum::<u64>()
+fn write_json_array<'a>(strings: impl Iterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    for (index, string) in strings.enumerate() {
+        out.push(if index == 0 { b'[' } else { b',' });
+        write_json_string(string, out);
+    }
+    out.push(b']');
 }
 
+/// Returns whether a number has a digit other than 0 before its exponent.
+fn has_significant_digit(number: &str) -> bool {
+    let mut mantissa = number.bytes().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    mantissa.any(|byte| matches!(byte, b'1'..=b'9'))
+}
+
+/// Returns the number of bytes that [`write_json_string`] writes.
+fn json_size(bytes: &[u8]) -> u64 {
+    // A short escape such as `\n` adds one byte, and one such as `\u0001` adds five.
+    let escapes = bytes.iter().map(|byte| {
+        let is_short = matches!(byte, b'"' | b'\\' | 8..=10 | 12 | 13);
+        let is_long = !is_short & matches!(byte, 1..0x20);
+        u64::from(is_short) + 5 * u64::from(is_long)
+    });
+
+    let quotes = 2;
+    quotes + escape::to_text(bytes).len() as u64 + escapes.sum::<u64>()
+}
+
+/// Returns the strings of a packed payload. It ends at the first one that is truncated.
 fn unpack(mut payload: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || payload.take_bytes().ok())
 }

@@ -37,10 +37,16 @@ pub(super) fn json_chunks(
 
 fn escaped_segments(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || {
-        let limit = Some(rest.len().min(ELEMENT_SEGMENT_BYTES)).filter(|limit| *limit > 0)?;
+        if rest.is_empty() {
+            return None;
+        }
+
         // Do not split a character, which has up to three continuation bytes of the form 10xxxxxx.
-        let is_boundary = |at: &usize| rest.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80);
-        let length = (limit..limit + 3).find(is_boundary).unwrap_or(limit + 3);
+        let limit = rest.len().min(ELEMENT_SEGMENT_BYTES);
+        let length = (limit..limit + 3)
+            .find(|at| rest.get(*at).is_none_or(|byte| byte & 0xc0 != 0x80))
+            .unwrap_or(limit + 3);
+
         let mut json = Vec::new();
         write_json_string(&rest.split_to(length), &mut json);
         let without_quotes = 1..json.len() - 1;

@@ -1,27 +1,28 @@
-//! Reading a page of elements and appending elements, as steps of a transaction. These are the
-//! operations that HTTP offers for collections.
+//! Reads a page of a collection's elements for an HTTP request, as a step of a transaction.
+//!
+//! A page starts at a cursor. A cursor consists of a sort key and the number of elements with that
+//! sort key to skip. Adding or removing elements with other sort keys therefore does not change the
+//! element that the cursor points to.
+//!
+//! The sort keys of a set or hash are unique, so all counts above 0 are equivalent. Its cursor uses
+//! the count to identify the tree, because another tree has other sort keys for the same members.
+//! Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
+//!
+//! The cursor `@N` starts at position N, and continues by position.
+//!
+//! In a reverse read, positions count from the end, and cursors start with `r`.
 
 use bytes::Bytes;
-use kvstore_types::{
-    CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, Projection, RequestHash, Ttl,
-    limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
-};
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
+use kvstore_types::{CollectionKind, GroupRecord, Key, Projection, limits::ELEMENTS_MAX};
 
 use super::{
     collection::Collection,
-    element::{Element, format_stream_id, has_members, parse_stream_id},
+    element::{Element, format_stream_id},
     element_chunks::json_chunks,
     group_records::GroupCursor,
-    part_keys::{hash, idempotency_record_key, staged_head_key},
-    prefetch::MemberUse,
-    staging::{self, AppendStage},
+    part_keys::hash,
 };
-use crate::{
-    DeletionAudit, LongName, Permission, ServiceError, TransactionView, ViewError,
-    limits::{APPEND_OVERHEAD_BYTES_MAX, ELEMENTS_PAGE_BYTES_MAX, STAGED_COLLECTION_SECONDS},
-};
+use crate::{TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
 
 /// The result of reading elements.
 #[derive(Debug)]
@@ -74,108 +75,33 @@ impl ElementsPage {
     }
 }
 
-/// A request to add elements to a collection, which is created if it does not exist.
-#[derive(Debug, Clone)]
-pub struct AppendElements {
-    pub key: Key,
-    pub kind: CollectionKind,
-    /// A JSON array.
-    pub elements: Box<RawValue>,
-    /// Whether each element goes to the front of a list.
-    pub at_front: bool,
-    /// Whether the key is deleted first.
-    pub replace: bool,
-    /// An ID to which a stream's last ID is raised afterward.
-    pub last_id: Option<String>,
-    /// The consumer groups to add to a stream afterward.
-    pub groups: Vec<GroupRecord>,
-    pub expiry: Expiry,
-    /// The idempotency key that identifies retries, and the hash of the request.
-    pub idempotency: Option<(IdempotencyKey, RequestHash)>,
-    pub extras: AppendExtras,
+/// The place at which a page starts.
+#[derive(Clone, Copy)]
+enum ElementCursor {
+    Start,
+    Position(u64),
+    SortKey { sort_key: u128, skipped: u64 },
 }
 
-/// The parts of an append that only imports and `kvstore undo` use. A follower runs an append with
-/// any of them itself, so the messages between nodes do not carry them.
-#[derive(Debug, Clone, Default)]
-pub struct AppendExtras {
-    pub name: Option<LongName>,
-    /// An element that was not sent as JSON. It follows the others.
-    pub attached: Option<Element>,
-    pub stage: Option<AppendStage>,
+/// Reads a collection in one direction. Its positions count from the end at which it starts.
+struct PageReader<'a> {
+    collection: &'a Collection,
+    reverse: bool,
+    /// The count that identifies the tree in a cursor, if this is a paged set or hash.
+    tree_tag: Option<u64>,
 }
 
-/// The outcome of an append.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AppendOutcome {
-    Appended {
-        /// The number of elements after the append.
-        length: u64,
-        /// Whether this is a replay of an earlier request's result.
-        replayed: bool,
-    },
-    /// The key holds something else.
-    WrongType,
-    /// The key exists, so the staged collection was discarded.
-    KeyExists,
-    /// Nothing was changed, for this reason.
-    Invalid(String),
+/// The elements of a page.
+struct PageContents {
+    json: Vec<u8>,
+    large_element: Option<Box<Element>>,
+    /// The position after the last element.
+    end: u64,
+    /// The sort key of the last element.
+    last_key: u128,
 }
 
-/// An append in the form in which a follower can send it to the leader.
-#[derive(Serialize, Deserialize)]
-pub(super) struct AppendStep {
-    kind: CollectionKind,
-    pub(super) elements: Box<RawValue>,
-    at_front: bool,
-    replace: bool,
-    last_id: Option<String>,
-    #[serde(default)]
-    pub(super) groups: Vec<GroupRecord>,
-    /// `None` keeps the expiry, and 0 clears it.
-    ttl_code: Option<u64>,
-    idempotency: Option<(String, [u8; 32])>,
-    #[serde(skip)]
-    pub(super) extras: AppendExtras,
-    /// The line to log if a staged collection replaces a value.
-    #[serde(skip)]
-    pub(super) audit: Option<DeletionAudit>,
-}
-
-impl From<AppendElements> for AppendStep {
-    fn from(append: AppendElements) -> Self {
-        let AppendElements { kind, elements, at_front, replace, last_id, groups, .. } = append;
-        let ttl_code = match append.expiry {
-            Expiry::Keep => None,
-            Expiry::Set(ttl) => Some(ttl.map_or(0, Ttl::code)),
-        };
-        let idempotency = append.idempotency.map(|(key, hash)| (key.as_str().into(), hash.0));
-        Self {
-            kind,
-            elements,
-            at_front,
-            replace,
-            last_id,
-            groups,
-            ttl_code,
-            idempotency,
-            extras: append.extras,
-            audit: None,
-        }
-    }
-}
-
-/// Reads one page of elements, starting at a cursor. A cursor consists of a sort key and the number
-/// of elements with that sort key to skip. Adding or removing elements with other sort keys
-/// therefore does not change the element that the cursor points to.
-///
-/// The sort keys of a set or hash are unique, so all counts above 0 are equivalent. Its cursor uses
-/// the count to identify the tree, because another tree has other sort keys for the same members.
-/// Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
-///
-/// The cursor `@N` starts at position N, and continues by position.
-///
-/// With `reverse`, positions count from the end, and cursors start with `r`.
+/// Reads one page of elements or of consumer groups, starting at a cursor.
 pub(super) fn read_page(
     view: &mut TransactionView,
     key: &Key,
@@ -183,17 +109,10 @@ pub(super) fn read_page(
     limit: usize,
     reverse: bool,
 ) -> Result<ElementsOutcome, ViewError> {
-    let direction = if reverse { "r" } else { "" };
-    let parse = |cursor: &str| {
-        let (sort_key, skipped) = cursor.strip_prefix(direction)?.split_once('-')?;
-        Some((u128::from_str_radix(sort_key, 16).ok()?, u64::from_str_radix(skipped, 16).ok()?))
-    };
     if let Some(cursor) = cursor.and_then(GroupCursor::parse) {
         return read_groups(view, key, cursor, limit);
     }
-    let position = cursor.and_then(|cursor| cursor.strip_prefix('@')?.parse::<u64>().ok());
-    let cursor = cursor.filter(|_| position.is_none());
-    let Some((sort_key, skipped)) = cursor.map_or(Some((0, 0)), parse) else {
+    let Some(cursor) = ElementCursor::parse(cursor, reverse) else {
         return Ok(ElementsOutcome::BadCursor);
     };
 
@@ -205,61 +124,25 @@ pub(super) fn read_page(
     };
 
     let collection = Collection::open(view, key.clone(), kind)?;
-    let has_counters = matches!(kind, CollectionKind::Set | CollectionKind::Hash);
-    let tree = collection.head.paged().map(|head| hash(head.tree.as_str().as_bytes()) as u64 | 2);
-    if has_counters && skipped > 1 && tree != Some(skipped) {
+    let reader = PageReader::new(&collection, reverse);
+    if reader.is_for_another_tree(cursor) {
         return Ok(ElementsOutcome::BadCursor);
     }
-    let length = collection.len();
-    // An inline set is returned whole. Its head does not store the insertion counters, so removing
-    // a member would shift the position of a cursor.
-    let is_whole = kind == CollectionKind::Set && collection.paged_bytes().is_none();
-    let limit = if is_whole { ELEMENTS_MAX } else { limit };
-    let position_of = |view: &mut TransactionView, sort_key, is_after: bool| {
-        let rank = if is_after == reverse { Collection::rank_of } else { Collection::rank_after };
-        rank(&collection, view, sort_key)
-            .map(|rank| if reverse { length.saturating_sub(rank) } else { rank })
-    };
-    let start = match kind {
-        _ if is_whole || cursor.is_none() => position.unwrap_or(0).min(length),
-        CollectionKind::List => skipped.min(length),
-        _ => (position_of(view, sort_key, false)?.saturating_add(skipped))
-            .min(position_of(view, sort_key, true)?),
-    };
-    let (mut json, mut end, mut last_key) = (vec![b'['], start, 0);
-    let mut large_element = None;
-    let range = start..length.min(start + limit.clamp(1, ELEMENTS_MAX) as u64);
-    let range = if reverse { length - range.end..length.saturating_sub(start) } else { range };
-    collection.visit(view, range, reverse, |_, element| {
-        json.extend((end > start).then_some(b','));
-        (end, last_key) = (end + 1, element.sort_key);
-        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
-            large_element = Some(Box::new(element));
-            return Ok(false);
-        }
-        element.write_json(kind, &mut json);
-        Ok::<_, ViewError>(json.len() < ELEMENTS_PAGE_BYTES_MAX)
-    })?;
-    let next = match kind {
-        _ if end >= length => None,
-        _ if position.is_some() => Some(end),
-        CollectionKind::List => Some(end),
-        _ if has_counters && tree.is_some() => tree,
-        _ => Some(end.saturating_sub(position_of(view, last_key, false)?)),
-    };
+
+    let start = reader.start_position(view, cursor)?;
+    let contents = reader.read(view, start, limit)?;
+    let next = reader.next_cursor(view, cursor, &contents)?;
+
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
-        revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
+        revision: stored_revision(view, key)?,
         groups_cursor: collection.head.groups.map(|_| GroupCursor::START.to_string()),
         groups: Vec::new(),
-        length,
+        length: collection.len(),
         last_id: (kind == CollectionKind::Stream).then(|| format_stream_id(collection.last_id())),
-        json: json.into(),
-        large_element,
-        next: next.map(|skipped| match position {
-            Some(_) => format!("@{skipped}"),
-            None => format!("{direction}{last_key:x}-{skipped:x}"),
-        }),
+        json: contents.json.into(),
+        large_element: contents.large_element,
+        next,
     }))
 }
 
@@ -278,7 +161,7 @@ fn read_groups(
     let (groups, next) = stream.groups(view).export(cursor, limit)?;
     Ok(ElementsOutcome::Page(ElementsPage {
         kind: CollectionKind::Stream,
-        revision: view.stored_entry(key).map_or(0, |entry| entry.header.revision.0),
+        revision: stored_revision(view, key)?,
         length: stream.len(),
         last_id: Some(format_stream_id(stream.last_id())),
         json: "[".into(),
@@ -289,177 +172,166 @@ fn read_groups(
     }))
 }
 
-impl AppendStep {
-    /// Appends the elements unless the idempotency key has been used. The idempotency record is
-    /// stored as a part. It cannot be attached to the batch, because a transaction shares its batch
-    /// with other requests.
-    pub(super) fn run(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-    ) -> Result<AppendOutcome, ViewError> {
-        // The largest element must fit even if it changes more pages than when it was first added.
-        let extra_bytes =
-            if self.extras.attached.is_some() { APPEND_OVERHEAD_BYTES_MAX } else { 0 };
-        view.with_extra_bytes(extra_bytes, |view| self.append_once(view, key))
-    }
+impl ElementCursor {
+    /// Returns `None` if the cursor is malformed or is for the other direction.
+    fn parse(text: Option<&str>, reverse: bool) -> Option<Self> {
+        let Some(text) = text else { return Some(Self::Start) };
+        if let Some(position) = text.strip_prefix('@') {
+            return position.parse().ok().map(Self::Position);
+        }
 
-    fn append_once(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-    ) -> Result<AppendOutcome, ViewError> {
-        let mut records = Vec::new();
-        if let Some((name, hash)) = &self.idempotency {
-            // Earlier versions share one record among all collections. It is kept for retries
-            // during an upgrade, but it does not cause a mismatch.
-            for (name, is_shared) in [(&format!("{}\0{name}", key.as_str()), false), (name, true)] {
-                let record_key = idempotency_record_key(name);
-                let Some(stored) = view.read_validated_part(&record_key)? else {
-                    records.push((record_key, hash));
-                    continue;
-                };
-                match stored.strip_prefix(&hash[..]).and_then(|length| length.try_into().ok()) {
-                    Some(length) => {
-                        let length = u64::from_le_bytes(length);
-                        return Ok(AppendOutcome::Appended { length, replayed: true });
-                    }
-                    None if is_shared => {}
-                    None => return Err(ServiceError::IdempotencyMismatch.into()),
-                }
-            }
-        }
-        if let Some(AppendStage::Commit(id)) = &self.extras.stage
-            && !self.replace
-            && view.contains(key, Permission::Write)?
-        {
-            return view.delete(&staged_head_key(key, id)).map(|()| AppendOutcome::KeyExists);
-        }
-        let length = match view.atomically(|view| self.append(view, key)) {
-            Ok(length) => length,
-            Err(ViewError::WrongType) => return Ok(AppendOutcome::WrongType),
-            Err(ViewError::Service(ServiceError::InvalidCollection { reason, .. })) => {
-                return Ok(AppendOutcome::Invalid(reason));
-            }
-            Err(error) => return Err(error),
-        };
-        for (record_key, hash) in records {
-            let stored = Bytes::from([&hash[..], &length.to_le_bytes()].concat());
-            let ttl = Ttl::from_seconds(IDEMPOTENCY_KEPT_SECONDS).ok();
-            view.write_part(&record_key, Some(stored), ttl)?;
-        }
-        Ok(AppendOutcome::Appended { length, replayed: false })
-    }
-
-    fn append(&self, view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
-        let elements = self.split_elements()?;
-        let mut collection = self.open(view, key)?;
-        let _reservation = view.reserve(self.elements.get().len())?;
-        let decode = |(index, json): (usize, &RawValue)| {
-            Element::from_request(self.kind, json.get())
-                .map_err(|problem| invalid(format!("element {index} {problem}")))
-        };
-        let decoded = elements.into_iter().enumerate().map(decode);
-        let attached = self.extras.attached.clone().map(Ok);
-        let elements: Vec<_> = decoded.chain(attached).collect::<Result<_, _>>()?;
-        for (index, element) in elements.iter().enumerate() {
-            if has_members(self.kind) {
-                collection.prefetch(view, (&elements, index), |element| {
-                    let usage = match self.kind {
-                        CollectionKind::Set => MemberUse::Lookup,
-                        CollectionKind::SortedSet => MemberUse::MoveTo(element.sort_key),
-                        _ => MemberUse::Edit,
-                    };
-                    (element.member(self.kind), usage)
-                })?;
-            }
-            self.add(view, &mut collection, element.clone())?;
-        }
-        if let Some(last_id) = &self.last_id {
-            let id = parse_stream_id(last_id.as_bytes(), 0)
-                .filter(|_| self.kind == CollectionKind::Stream)
-                .ok_or_else(|| {
-                    invalid("last_id must be an ID, and only a stream has one".into())
-                })?;
-            collection.set_last_id(collection.last_id().max(id));
-        }
-        collection.groups(view).import(&self.groups)?;
-        if let Some(AppendStage::Build(_)) = self.extras.stage {
-            collection.ttl = Ttl::from_seconds(STAGED_COLLECTION_SECONDS).ok();
-        } else if let Some(code) = self.ttl_code {
-            collection.ttl =
-                Some(code).filter(|code| *code > 0).and_then(|c| Ttl::from_code(c).ok());
-            collection.is_changed |= collection.exists();
-        }
-        let length = collection.len();
-        collection.save(view).map(|()| length)
-    }
-
-    /// Returns the collection to which the elements are added.
-    fn open(&self, view: &mut TransactionView, key: &Key) -> Result<Collection, ViewError> {
-        let key = match &self.extras.stage {
-            Some(AppendStage::Build(id)) => staged_head_key(key, id),
-            _ => key.clone(),
-        };
-        if let Some(name) = &self.extras.name {
-            view.keep_name(name.clone())?;
-        }
-        if let Some(AppendStage::Commit(id)) = &self.extras.stage {
-            staging::commit(view, &key, self.kind, id)?;
-            self.audit.iter().for_each(|audit| view.audit_on_commit(audit.clone()));
-        } else if self.replace {
-            view.delete(&key)?;
-        }
-        Collection::open(view, key, self.kind)
-    }
-
-    /// Splits the array, without collecting more elements than the limit allows.
-    fn split_elements(&self) -> Result<Vec<&RawValue>, ViewError> {
-        let not_an_array = || invalid("elements must be an array".into());
-        let mut rest = self.elements.get().trim().strip_prefix('[').ok_or_else(not_an_array)?;
-        let mut elements = Vec::new();
-        while rest.trim_start() != "]" {
-            if elements.len() == ELEMENTS_MAX {
-                return Err(invalid(format!("a request can add at most {ELEMENTS_MAX} elements")));
-            }
-            let mut values = serde_json::Deserializer::from_str(rest).into_iter();
-            elements.push(values.next().and_then(Result::ok).ok_or_else(not_an_array)?);
-            rest = rest.get(values.byte_offset()..).unwrap_or_default().trim_start();
-            rest = rest.strip_prefix(',').unwrap_or(rest);
-        }
-        Ok(elements)
-    }
-
-    fn add(
-        &self,
-        view: &mut TransactionView,
-        collection: &mut Collection,
-        element: Element,
-    ) -> Result<(), ViewError> {
-        view.check_time()?;
-        match self.kind {
-            CollectionKind::Set => collection.add_member(view, element.payload).map(drop),
-            CollectionKind::SortedSet => {
-                let previous = collection.sort_key_of(view, &element.payload)?;
-                collection.set_score(view, previous, element)
-            }
-            CollectionKind::Hash => {
-                let value = element.fields().nth(1).unwrap_or_default();
-                collection.set_field(view, element.member(self.kind), &value).map(drop)
-            }
-            CollectionKind::Stream => {
-                let id = Some(element.sort_key).filter(|id| *id > 0).or(collection.next_id(view));
-                let id = id.filter(|id| *id > collection.last_id()).ok_or_else(|| {
-                    let last = format_stream_id(collection.last_id());
-                    invalid(format!("each ID must be greater than the stream's last ID, {last}"))
-                })?;
-                collection.insert(view, collection.len(), Element::new(id, element.payload))
-            }
-            _ => collection.insert(view, if self.at_front { 0 } else { collection.len() }, element),
-        }
+        let (sort_key, skipped) = text.strip_prefix(cursor_prefix(reverse))?.split_once('-')?;
+        let sort_key = u128::from_str_radix(sort_key, 16).ok()?;
+        let skipped = u64::from_str_radix(skipped, 16).ok()?;
+        Some(Self::SortKey { sort_key, skipped })
     }
 }
 
-fn invalid(reason: String) -> ViewError {
-    ServiceError::InvalidCollection { reason, item: None }.into()
+impl<'a> PageReader<'a> {
+    fn new(collection: &'a Collection, reverse: bool) -> Self {
+        // The tag has its second bit set, so that it differs from the counts 0 and 1.
+        let tree_tag = match collection.head.paged() {
+            Some(head) if has_counters(collection.kind) => {
+                Some(hash(head.tree.as_str().as_bytes()) as u64 | 2)
+            }
+            _ => None,
+        };
+        Self { collection, reverse, tree_tag }
+    }
+
+    fn is_for_another_tree(&self, cursor: ElementCursor) -> bool {
+        let ElementCursor::SortKey { skipped, .. } = cursor else { return false };
+        has_counters(self.collection.kind) && skipped > 1 && self.tree_tag != Some(skipped)
+    }
+
+    /// An inline set is returned whole. Its head does not store the insertion counters, so removing
+    /// a member would shift the position of a cursor.
+    fn is_read_whole(&self) -> bool {
+        self.collection.kind == CollectionKind::Set && self.collection.paged_bytes().is_none()
+    }
+
+    fn start_position(
+        &self,
+        view: &mut TransactionView,
+        cursor: ElementCursor,
+    ) -> Result<u64, ViewError> {
+        let length = self.collection.len();
+        let (sort_key, skipped) = match cursor {
+            ElementCursor::Start => return Ok(0),
+            ElementCursor::Position(position) => return Ok(position.min(length)),
+            ElementCursor::SortKey { sort_key, skipped } => (sort_key, skipped),
+        };
+
+        if self.is_read_whole() {
+            return Ok(0);
+        }
+        if self.collection.kind == CollectionKind::List {
+            return Ok(skipped.min(length));
+        }
+
+        let first = self.position_before(view, sort_key)?;
+        let end = self.position_after(view, sort_key)?;
+        Ok(first.saturating_add(skipped).min(end))
+    }
+
+    /// Converts elements to JSON from a position on, until it reaches the limit or the page is full.
+    fn read(
+        &self,
+        view: &mut TransactionView,
+        start: u64,
+        limit: usize,
+    ) -> Result<PageContents, ViewError> {
+        let length = self.collection.len();
+        let limit = if self.is_read_whole() { ELEMENTS_MAX } else { limit.clamp(1, ELEMENTS_MAX) };
+        let end = length.min(start.saturating_add(limit as u64));
+        let ranks = if self.reverse {
+            self.mirror(view, end)?..self.mirror(view, start)?
+        } else {
+            start..end
+        };
+
+        let mut page =
+            PageContents { json: vec![b'['], large_element: None, end: start, last_key: 0 };
+        self.collection.visit(view, ranks, self.reverse, |_, element| {
+            if page.end > start {
+                page.json.push(b',');
+            }
+            page.end += 1;
+            page.last_key = element.sort_key;
+
+            if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
+                page.large_element = Some(Box::new(element));
+                return Ok(false);
+            }
+            element.write_json(self.collection.kind, &mut page.json);
+            Ok::<_, ViewError>(page.json.len() < ELEMENTS_PAGE_BYTES_MAX)
+        })?;
+        Ok(page)
+    }
+
+    /// Returns the cursor that follows a page, in the form of the cursor at which the page started.
+    fn next_cursor(
+        &self,
+        view: &mut TransactionView,
+        previous: ElementCursor,
+        page: &PageContents,
+    ) -> Result<Option<String>, ViewError> {
+        let PageContents { end, last_key, .. } = *page;
+        if end >= self.collection.len() {
+            return Ok(None);
+        }
+        if let ElementCursor::Position(_) = previous {
+            return Ok(Some(format!("@{end}")));
+        }
+
+        let skipped = match self.tree_tag {
+            Some(tag) => tag,
+            None if self.collection.kind == CollectionKind::List => end,
+            None => end.saturating_sub(self.position_before(view, last_key)?),
+        };
+        Ok(Some(format!("{}{last_key:x}-{skipped:x}", cursor_prefix(self.reverse))))
+    }
+
+    /// Returns the position at which the elements with a sort key start.
+    fn position_before(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+    ) -> Result<u64, ViewError> {
+        if !self.reverse {
+            return self.collection.rank_of(view, sort_key);
+        }
+        let rank = self.collection.rank_after(view, sort_key)?;
+        self.mirror(view, rank)
+    }
+
+    /// Returns the position at which the elements with a sort key end.
+    fn position_after(&self, view: &mut TransactionView, sort_key: u128) -> Result<u64, ViewError> {
+        if !self.reverse {
+            return self.collection.rank_after(view, sort_key);
+        }
+        let rank = self.collection.rank_of(view, sort_key)?;
+        self.mirror(view, rank)
+    }
+
+    /// Converts a boundary between elements from a rank to a reverse position, or back.
+    fn mirror(&self, view: &TransactionView, boundary: u64) -> Result<u64, ViewError> {
+        let mirrored = self.collection.len().checked_sub(boundary);
+        mirrored.ok_or_else(|| view.inconsistent_parts(&self.collection.key))
+    }
+}
+
+/// Returns whether the sort keys are insertion counters.
+const fn has_counters(kind: CollectionKind) -> bool {
+    matches!(kind, CollectionKind::Set | CollectionKind::Hash)
+}
+
+const fn cursor_prefix(reverse: bool) -> &'static str {
+    if reverse { "r" } else { "" }
+}
+
+/// Returns the revision of a head that the view has read.
+fn stored_revision(view: &TransactionView, key: &Key) -> Result<u64, ViewError> {
+    let head = view.stored_entry(key).ok_or_else(|| view.inconsistent_parts(key))?;
+    Ok(head.header.revision.0)
 }

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{ServiceError, ViewError, limits::GROUP_RECORDS_MAX};
 
+// The stages of an export. Their numbers appear in cursors.
 const COUNTERS: u128 = 0;
 const GROUP: u128 = 1;
 const CONSUMERS: u128 = 2;
@@ -32,9 +33,22 @@ impl GroupCursor {
     pub(super) const START: Self = Self { group: 0, stage: COUNTERS, from: 0 };
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let mut numbers = text.strip_prefix('g')?.splitn(3, '.');
-        let mut next = || u128::from_str_radix(numbers.next()?, 16).ok();
-        Some(Self { group: next()?, stage: next()?, from: next()? })
+        let (group, rest) = text.strip_prefix('g')?.split_once('.')?;
+        let (stage, from) = rest.split_once('.')?;
+        Some(Self {
+            group: u128::from_str_radix(group, 16).ok()?,
+            stage: u128::from_str_radix(stage, 16).ok()?,
+            from: u128::from_str_radix(from, 16).ok()?,
+        })
+    }
+
+    const fn start_of(group: u128, stage: u128) -> Self {
+        Self { group, stage, from: 0 }
+    }
+
+    /// Returns the cursor that follows the ID `last` within the same stage, if there is one.
+    fn after(self, last: Option<u128>) -> Option<Self> {
+        Some(Self { from: last?.checked_add(1)?, ..self })
     }
 }
 
@@ -51,110 +65,155 @@ impl StreamGroups<'_> {
         start: GroupCursor,
         limit: usize,
     ) -> Result<(Vec<GroupRecord>, Option<GroupCursor>), ViewError> {
-        let (mut records, mut cursor) = (Vec::new(), Some(start));
-        while let (Some(at), wanted @ 1..) =
-            (cursor, limit.clamp(1, GROUP_RECORDS_MAX) - records.len())
+        let limit = limit.clamp(1, GROUP_RECORDS_MAX);
+        let mut records = Vec::new();
+        let mut cursor = Some(start);
+
+        while let Some(at) = cursor
+            && records.len() < limit
         {
-            cursor = self.export_stage(at, wanted as u64, &mut records)?;
+            let wanted = (limit - records.len()) as u64;
+            cursor = self.export_stage(at, wanted, &mut records)?;
         }
         Ok((records, cursor))
     }
 
+    /// Creates or updates what the records describe.
+    pub(super) fn import(&mut self, records: &[GroupRecord]) -> Result<(), ViewError> {
+        records.iter().try_for_each(|record| self.import_record(record))
+    }
+
+    /// Appends up to `wanted` records of one stage, and returns the cursor that follows them.
     fn export_stage(
         &mut self,
         at: GroupCursor,
         wanted: u64,
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<GroupCursor>, ViewError> {
-        let text = |name: &[u8]| escape::to_text(name).into_owned();
-        let start_of = |group, stage| GroupCursor { group, stage, from: 0 };
         if at.stage == COUNTERS {
             let StreamCounters { entries_added, max_deleted_id } = self.stream.counters();
             let max_deleted_entry_id = format_stream_id(max_deleted_id);
             records.push(GroupRecord::Stream { entries_added, max_deleted_entry_id });
-            return Ok(Some(start_of(0, GROUP)));
+            return Ok(Some(GroupCursor::start_of(0, GROUP)));
         }
 
         let Some(id) = self.children(STREAM, at.group, 1)?.pop() else { return Ok(None) };
         let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
-        let (name, mut last) = (text(&group.name), None);
-        let next_stage = if id != at.group || at.stage == GROUP {
-            let last_delivered_id = format_stream_id(group.last_delivered_id);
-            let entries_read = group.entries_read;
-            records.push(GroupRecord::Group { name, last_delivered_id, entries_read });
-            Some(start_of(id, CONSUMERS))
-        } else if at.stage == CONSUMERS {
-            for child in self.children(id, at.from, wanted)? {
-                let consumer = self.read_consumer(child)?.ok_or_else(|| self.inconsistency())?;
-                records.push(GroupRecord::Consumer {
-                    group: name.clone(),
-                    name: text(&consumer.name),
-                    seen_time: consumer.seen_time,
-                    active_time: consumer.active_time,
-                });
-                last = Some(child);
-            }
-            Some(start_of(id, PENDING))
-        } else {
-            for entry in self.pending((&mut group, None), at.from, wanted)? {
-                records.push(GroupRecord::Pending {
-                    group: name.clone(),
-                    consumer: text(&self.owner(&entry)?.name),
-                    id: format_stream_id(entry.id),
-                    delivery_time: entry.delivery_time,
-                    deliveries: entry.deliveries,
-                });
-                last = Some(entry.id);
-            }
-            id.checked_add(1).map(|next| start_of(next, GROUP))
-        };
-        let next = last.and_then(|last| last.checked_add(1));
-        Ok(next.map(|from| GroupCursor { from, ..at }).or(next_stage))
+
+        // If the cursor's group does not exist, the export continues at the start of the next group.
+        if id != at.group || at.stage == GROUP {
+            records.push(GroupRecord::Group {
+                name: to_text(&group.name),
+                last_delivered_id: format_stream_id(group.last_delivered_id),
+                entries_read: group.entries_read,
+            });
+            return Ok(Some(GroupCursor::start_of(id, CONSUMERS)));
+        }
+
+        if at.stage == CONSUMERS {
+            let last = self.export_consumers(&group, at.from, wanted, records)?;
+            return Ok(at.after(last).or(Some(GroupCursor::start_of(id, PENDING))));
+        }
+
+        let last = self.export_pending(&mut group, at.from, wanted, records)?;
+        let next_group = id.checked_add(1).map(|next| GroupCursor::start_of(next, GROUP));
+        Ok(at.after(last).or(next_group))
     }
 
-    /// Creates or updates what the records describe.
-    pub(super) fn import(&mut self, records: &[GroupRecord]) -> Result<(), ViewError> {
-        let parse = |id: &str| {
-            parse_stream_id(id.as_bytes(), 0).ok_or_else(|| invalid("has an invalid ID"))
-        };
-        for record in records {
-            match record {
-                GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
-                    let entries_added = self.stream.len().max(*entries_added);
-                    let max_deleted_id = parse(max_deleted_entry_id)?;
-                    self.head()?.counters = StreamCounters { entries_added, max_deleted_id };
-                }
-                GroupRecord::Group { name, last_delivered_id, entries_read } => {
-                    let mut group = self.group_or_new(&escape::to_bytes(name))?;
-                    (group.last_delivered_id, group.entries_read) =
-                        (parse(last_delivered_id)?, *entries_read);
-                    self.save_group(&group)?;
-                }
-                GroupRecord::Consumer { group, name, seen_time, active_time } => {
-                    let group = self.imported_group(group)?;
-                    let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(name))?;
-                    (consumer.seen_time, consumer.active_time) = (*seen_time, *active_time);
-                    self.save_consumer(&consumer)?;
-                }
-                GroupRecord::Pending { group, consumer, id, delivery_time, deliveries } => {
-                    let mut group = self.imported_group(group)?;
-                    let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(consumer))?;
-                    consumer.seen_time = consumer.seen_time.max(*delivery_time);
-                    let delivery = (*delivery_time, *deliveries);
-                    self.assign((&mut group, &mut consumer), parse(id)?, delivery)?;
-                    self.save_consumer(&consumer)?;
-                    self.save_group(&group)?;
-                }
-                _ => return Err(invalid("has an unknown type")),
-            }
+    /// Appends a group's consumers from an ID on, and returns the ID of the last one.
+    fn export_consumers(
+        &mut self,
+        group: &ConsumerGroup,
+        from: u128,
+        wanted: u64,
+        records: &mut Vec<GroupRecord>,
+    ) -> Result<Option<u128>, ViewError> {
+        let group_name = to_text(&group.name);
+        let ids = self.children(group.id, from, wanted)?;
+
+        for id in &ids {
+            let consumer = self.read_consumer(*id)?.ok_or_else(|| self.inconsistency())?;
+            records.push(GroupRecord::Consumer {
+                group: group_name.clone(),
+                name: to_text(&consumer.name),
+                seen_time: consumer.seen_time,
+                active_time: consumer.active_time,
+            });
         }
-        Ok(())
+        Ok(ids.last().copied())
+    }
+
+    /// Appends a group's pending entries from an ID on, and returns the ID of the last one.
+    fn export_pending(
+        &mut self,
+        group: &mut ConsumerGroup,
+        from: u128,
+        wanted: u64,
+        records: &mut Vec<GroupRecord>,
+    ) -> Result<Option<u128>, ViewError> {
+        let group_name = to_text(&group.name);
+        let entries = self.pending((group, None), from, wanted)?;
+
+        for entry in &entries {
+            records.push(GroupRecord::Pending {
+                group: group_name.clone(),
+                consumer: to_text(&self.owner(entry)?.name),
+                id: format_stream_id(entry.id),
+                delivery_time: entry.delivery_time,
+                deliveries: entry.deliveries,
+            });
+        }
+        Ok(entries.last().map(|entry| entry.id))
+    }
+
+    fn import_record(&mut self, record: &GroupRecord) -> Result<(), ViewError> {
+        match record {
+            GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
+                let entries_added = self.stream.len().max(*entries_added);
+                let max_deleted_id = parse_id(max_deleted_entry_id)?;
+                self.head()?.counters = StreamCounters { entries_added, max_deleted_id };
+                Ok(())
+            }
+            GroupRecord::Group { name, last_delivered_id, entries_read } => {
+                let mut group = self.group_or_new(&escape::to_bytes(name))?;
+                group.last_delivered_id = parse_id(last_delivered_id)?;
+                group.entries_read = *entries_read;
+                self.save_group(&group)
+            }
+            GroupRecord::Consumer { group, name, seen_time, active_time } => {
+                let group = self.imported_group(group)?;
+                let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(name))?;
+                consumer.seen_time = *seen_time;
+                consumer.active_time = *active_time;
+                self.save_consumer(&consumer)
+            }
+            GroupRecord::Pending { group, consumer, id, delivery_time, deliveries } => {
+                let mut group = self.imported_group(group)?;
+                let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(consumer))?;
+
+                consumer.seen_time = consumer.seen_time.max(*delivery_time);
+                let delivery = (*delivery_time, *deliveries);
+                self.assign((&mut group, &mut consumer), parse_id(id)?, delivery)?;
+
+                self.save_consumer(&consumer)?;
+                self.save_group(&group)
+            }
+            _ => Err(invalid("has an unknown type")),
+        }
     }
 
     fn imported_group(&mut self, name: &str) -> Result<ConsumerGroup, ViewError> {
         self.group(&escape::to_bytes(name))?
             .ok_or_else(|| invalid("names a group that does not exist"))
     }
+}
+
+fn to_text(name: &[u8]) -> String {
+    escape::to_text(name).into_owned()
+}
+
+fn parse_id(id: &str) -> Result<u128, ViewError> {
+    parse_stream_id(id.as_bytes(), 0).ok_or_else(|| invalid("has an invalid ID"))
 }
 
 fn invalid(problem: &str) -> ViewError {

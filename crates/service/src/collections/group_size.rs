@@ -31,15 +31,20 @@ impl StreamGroups<'_> {
         }
 
         let sample = self.children(STREAM, 0, GROUP_RECORDS_MAX as u64)?;
-        let (mut pending, mut records) = (0, 0);
+        let mut pending = 0_u64;
+        let mut records = 0_u64;
         for id in &sample {
             let group = self.read_group(*id)?.ok_or_else(|| self.inconsistency())?;
-            pending += group.pending_count();
-            records += 1 + self.consumer_count(&group)?;
+            let consumers = self.consumer_count(&group)?;
+            pending = pending.saturating_add(group.pending_count());
+            records = records.saturating_add(consumers).saturating_add(1);
         }
-        let total = |sampled: u64| sampled.saturating_mul(groups) / sample.len().max(1) as u64;
-        let bytes = total(pending * PENDING_ENTRY_BYTES + records * RECORD_BYTES);
-        Ok(GroupsSize { groups, pending: total(pending), bytes })
+
+        let pending_bytes = pending.saturating_mul(PENDING_ENTRY_BYTES);
+        let bytes = pending_bytes.saturating_add(records.saturating_mul(RECORD_BYTES));
+        let extrapolate =
+            |sampled: u64| sampled.saturating_mul(groups) / sample.len().max(1) as u64;
+        Ok(GroupsSize { groups, pending: extrapolate(pending), bytes: extrapolate(bytes) })
     }
 }
 

@@ -70,7 +70,8 @@ impl Collection {
 
     pub const fn set_counters(&mut self, counters: StreamCounters) {
         if let Some(groups) = &mut self.head.groups {
-            (groups.counters, self.is_changed) = (counters, true);
+            groups.counters = counters;
+            self.is_changed = true;
         }
     }
 }
@@ -137,7 +138,9 @@ impl OpenTable<'_, '_> {
     }
 
     pub(super) fn rows(&mut self, ranks: Range<u64>) -> Result<Vec<(u128, Bytes)>, ViewError> {
-        let (mut ranks, mut rows) = (ranks.start..ranks.end.min(self.table.length), Vec::new());
+        let mut ranks = ranks.start..ranks.end.min(self.table.length);
+        let mut rows = Vec::new();
+
         while !ranks.is_empty() {
             for cell in self.tree().cells(self, ranks.clone(), false, PREFETCHED_PARTS_MAX)? {
                 let key = cell.first_chunk().ok_or_else(|| self.inconsistency())?;
@@ -158,8 +161,9 @@ impl OpenTable<'_, '_> {
         let previous = self.rows(rank..rank + 1)?.pop().filter(|(found, _)| *found == key);
 
         if previous.is_some() || value.is_some() {
+            let replaced = if previous.is_some() { rank..rank + 1 } else { rank..rank };
             let cell = value.map(|value| [&key.to_be_bytes()[..], value].concat());
-            self.splice(rank..rank + u64::from(previous.is_some()), cell.as_deref())?;
+            self.splice(replaced, cell.as_deref())?;
         }
         Ok(previous.map(|(_, value)| value))
     }
@@ -186,7 +190,8 @@ impl PageStore for OpenTable<'_, '_> {
     type Error = ViewError;
 
     fn read(&mut self, number: u64) -> Result<Option<TreePage>, ViewError> {
-        if let Some(head) = self.groups.stream.head.groups.filter(|_| number != ROOT_PAGE) {
+        if number != ROOT_PAGE {
+            let head = self.groups.stream.head.groups.ok_or_else(|| self.inconsistency())?;
             let stream = &self.groups.stream.key;
             return self.groups.view.read_page(stream, head.tree, number, KEY_BYTES);
         }
@@ -208,12 +213,11 @@ impl PageStore for OpenTable<'_, '_> {
         self.groups.view.write_page(tree, number, page)
     }
 
-    fn allocate(&mut self) -> u64 {
-        // `splice` has created the head.
-        self.groups.stream.head.groups.as_mut().map_or(ROOT_PAGE, |head| {
-            head.last_part += 1;
-            head.last_part
-        })
+    fn allocate(&mut self) -> Result<u64, ViewError> {
+        let last_part = self.groups.head()?.last_part;
+        let part = last_part.checked_add(1).ok_or_else(|| self.inconsistency())?;
+        self.groups.head()?.last_part = part;
+        Ok(part)
     }
 
     fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {

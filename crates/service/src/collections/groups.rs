@@ -71,6 +71,15 @@ impl Consumer {
     }
 }
 
+impl PendingEntry {
+    fn decode(id: u128, mut value: &[u8]) -> Result<Self, DecodeError> {
+        let owner = u128::from_be_bytes(value.take_array()?);
+        let delivery_time = value.take_varint()?;
+        let deliveries = value.take_varint()?;
+        Ok(Self { id, delivery_time, deliveries, owner })
+    }
+}
+
 /// A method that changes a group or a consumer that was passed to it leaves saving it to the caller.
 impl StreamGroups<'_> {
     pub fn group(&mut self, name: &[u8]) -> Result<Option<ConsumerGroup>, ViewError> {
@@ -91,8 +100,11 @@ impl StreamGroups<'_> {
 
     /// Returns the names of a group's consumers, or else those of the groups, in order.
     pub fn names(&mut self, group: Option<&ConsumerGroup>) -> Result<Vec<Bytes>, ViewError> {
-        let (mut names, mut memory) = (Vec::new(), Vec::new());
-        for id in self.children(group.map_or(STREAM, |group| group.id), 0, u64::MAX)? {
+        let parent = group.map_or(STREAM, |group| group.id);
+        let mut names = Vec::new();
+        let mut memory = Vec::new();
+
+        for id in self.children(parent, 0, u64::MAX)? {
             let name = self.read_record(id, |record| {
                 (&mut &record[..]).take_bytes().map(Bytes::copy_from_slice)
             })?;
@@ -114,7 +126,10 @@ impl StreamGroups<'_> {
         if let Some(group) = self.group(name)? {
             return Ok(group);
         }
-        self.head()?.count += 1;
+
+        let count = self.stream.group_count().checked_add(1).ok_or_else(|| self.inconsistency())?;
+        self.head()?.count = count;
+
         let id = self.add_child(STREAM, name)?;
         Ok(ConsumerGroup { name: Bytes::copy_from_slice(name), id, ..ConsumerGroup::default() })
     }
@@ -151,12 +166,14 @@ impl StreamGroups<'_> {
 
     pub fn delete_group(&mut self, mut group: ConsumerGroup) -> Result<(), ViewError> {
         for id in self.children(group.id, 0, u64::MAX)? {
-            let consumer = self.read_consumer(id)?;
-            self.table(&mut consumer.unwrap_or_default().pending).clear()?;
+            let mut consumer = self.read_consumer(id)?.ok_or_else(|| self.inconsistency())?;
+            self.table(&mut consumer.pending).clear()?;
             self.remove_child(group.id, id)?;
         }
         self.table(&mut group.pending).clear()?;
-        self.head()?.count = self.stream.group_count().saturating_sub(1);
+
+        let count = self.stream.group_count().checked_sub(1).ok_or_else(|| self.inconsistency())?;
+        self.head()?.count = count;
         self.remove_child(STREAM, group.id)
     }
 
@@ -166,9 +183,8 @@ impl StreamGroups<'_> {
         mut consumer: Consumer,
     ) -> Result<(), ViewError> {
         for start in (0..consumer.pending.length).step_by(GROUP_RECORDS_MAX) {
-            for (id, _) in
-                self.table(&mut consumer.pending).rows(start..start + GROUP_RECORDS_MAX as u64)?
-            {
+            let ranks = start..start + GROUP_RECORDS_MAX as u64;
+            for (id, _) in self.table(&mut consumer.pending).rows(ranks)? {
                 self.table(&mut group.pending).set(id, None)?;
             }
         }
@@ -295,15 +311,11 @@ impl StreamGroups<'_> {
         self.save_consumer(&owner)
     }
 
-    fn decode_pending(&self, id: u128, mut value: &[u8]) -> Result<PendingEntry, ViewError> {
-        let mut decode = || {
-            let owner = u128::from_be_bytes(value.take_array()?);
-            let delivery_time = value.take_varint()?;
-            Ok(PendingEntry { id, owner, delivery_time, deliveries: value.take_varint()? })
-        };
-        decode().map_err(|_: DecodeError| self.inconsistency())
+    fn decode_pending(&self, id: u128, value: &[u8]) -> Result<PendingEntry, ViewError> {
+        PendingEntry::decode(id, value).map_err(|_| self.inconsistency())
     }
 
+    /// A parent without children has no directory record, and gets an empty table.
     fn directory(&mut self, parent: u128) -> Result<SortedTable, ViewError> {
         let directory = self.read_record(!parent, |record| SortedTable::decode(record, record))?;
         Ok(directory.unwrap_or_default())
@@ -334,7 +346,9 @@ impl StreamGroups<'_> {
     ) -> Result<(), ViewError> {
         let mut directory = self.directory(parent)?;
         self.table(&mut directory).set(id, row)?;
-        self.write_record(!parent, (directory.length > 0).then(|| directory.encode(Vec::new())))
+
+        let record = (directory.length > 0).then(|| directory.encode(Vec::new()));
+        self.write_record(!parent, record)
     }
 }
 

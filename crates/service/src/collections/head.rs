@@ -66,6 +66,14 @@ pub(super) struct PagedHead {
     pub(super) last_part: u64,
 }
 
+impl PagedHead {
+    /// Returns the size of a hash as a JSON object. The size of each element includes a comma, of
+    /// which the last one stands for the closing brace, so only the opening brace is missing.
+    pub(super) const fn document_bytes(&self) -> u64 {
+        self.bytes.saturating_add(1)
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct InlineJson<'a> {
@@ -122,30 +130,47 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
     }
 
     let (elements, last_key) = parse_inline(kind, bytes)?;
-    let are_distinct = || {
-        let mut members = HashSet::new();
-        elements.iter().all(|element| members.insert(&element.payload))
+    if kind == CollectionKind::Hash {
+        return Err("a hash must be stored as a JSON object".into());
+    }
+    if elements.len() > INLINE_ELEMENTS_MAX {
+        return Err(format!("it has more than {INLINE_ELEMENTS_MAX} elements"));
+    }
+
+    let checked = match kind {
+        CollectionKind::Stream => check_stream_ids(&elements, last_key),
+        _ if elements.is_empty() => Err("only a stream can be empty"),
+        CollectionKind::List => Ok(()),
+        _ => check_members(&elements),
     };
-    let order = |element: &Element| (element.sort_key, element.payload.clone());
-    let ids = || [0].into_iter().chain(elements.iter().map(|element| element.sort_key));
-    let problem = match kind {
-        CollectionKind::Hash => "a hash must be stored as a JSON object",
-        _ if elements.len() > INLINE_ELEMENTS_MAX => {
-            return Err(format!("it has more than {INLINE_ELEMENTS_MAX} elements"));
+    checked.map_err(String::from)
+}
+
+fn check_stream_ids(entries: &[Element], last_id: u128) -> Result<(), &'static str> {
+    let mut previous = 0;
+    for entry in entries {
+        if entry.sort_key <= previous || entry.sort_key > last_id {
+            return Err("its IDs must increase and must not exceed last_id");
         }
-        CollectionKind::Stream
-            if ids().is_sorted_by(|a, b| a < b) && ids().max() <= Some(last_key) =>
-        {
-            return Ok(());
+        previous = entry.sort_key;
+    }
+    Ok(())
+}
+
+/// Checks the elements of a set or a sorted set.
+fn check_members(elements: &[Element]) -> Result<(), &'static str> {
+    let mut members = HashSet::new();
+    for element in elements {
+        let is_new = members.insert(&element.payload);
+        if !is_new {
+            return Err("its members must be distinct");
         }
-        CollectionKind::Stream => "its IDs must increase and must not exceed last_id",
-        _ if elements.is_empty() => "only a stream can be empty",
-        CollectionKind::List => return Ok(()),
-        _ if !are_distinct() => "its members must be distinct",
-        _ if !elements.is_sorted_by_key(order) => "it must be sorted by score and then by member",
-        _ => return Ok(()),
-    };
-    Err(problem.into())
+    }
+
+    if !elements.is_sorted_by_key(|element| (element.sort_key, &element.payload)) {
+        return Err("it must be sorted by score and then by member");
+    }
+    Ok(())
 }
 
 impl CollectionHead {
@@ -178,18 +203,20 @@ impl CollectionHead {
             CollectionKind::Stream => {
                 parse_stream_id(take_string(rest, b",\"last_id\":\"")?.as_bytes(), 0)?
             }
+            CollectionKind::Set | CollectionKind::Hash => {
+                take_number(rest, b",\"last_member\":")?.into()
+            }
+            // Lists and sorted sets have no insertion counter.
             _ => take_number(rest, b",\"last_member\":").unwrap_or(0).into(),
         };
-        let mut groups = None;
-        if let Some(count) = take_number(rest, b",\"groups\":[") {
-            let tree = TreeId::parse(take_string(rest, b",\"")?)?;
-            let last_part = take_number(rest, b",")?;
-            let entries_added = take_number(rest, b",")?;
-            let max_deleted_id = parse_stream_id(take_string(rest, b",\"")?.as_bytes(), 0)?;
-            let counters = StreamCounters { entries_added, max_deleted_id };
-            groups = Some(GroupsHead { tree, count, last_part, counters });
-            *rest = rest.strip_prefix(b"]")?;
-        }
+        let groups = match rest.strip_prefix(b",\"groups\":[") {
+            Some(array) => {
+                *rest = array;
+                Some(GroupsHead::take(rest)?)
+            }
+            None => None,
+        };
+
         let body = HeadBody::Paged(PagedHead { tree, length, bytes, last_part });
         (json == b"}").then_some(Self { body, last_key, groups })
     }
@@ -228,7 +255,6 @@ impl CollectionHead {
 
     pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
         let mut out = Vec::with_capacity(if self.groups.is_some() { 256 } else { 160 });
-        // Writing to memory cannot fail.
         match &self.body {
             HeadBody::Inline(elements) => {
                 put_number(&mut out, "{\"length\":", elements.len());
@@ -249,12 +275,15 @@ impl CollectionHead {
                 }
             }
         }
+
+        // Writing to memory cannot fail.
         if kind == CollectionKind::Stream {
             let _ = write!(out, ",\"last_id\":\"{}\"", format_stream_id(self.last_key));
         }
         if let Some(GroupsHead { tree, count, last_part, counters }) = &self.groups {
-            let (tree, added, deleted) =
-                (tree.as_str(), counters.entries_added, format_stream_id(counters.max_deleted_id));
+            let tree = tree.as_str();
+            let added = counters.entries_added;
+            let deleted = format_stream_id(counters.max_deleted_id);
             let _ = write!(out, r#","groups":[{count},"{tree}",{last_part},{added},"{deleted}"]"#);
         }
 
@@ -280,21 +309,45 @@ impl CollectionHead {
     }
 }
 
+impl GroupsHead {
+    /// Decodes the array in a head, from after its opening bracket.
+    fn take(rest: &mut &[u8]) -> Option<Self> {
+        let count = take_number(rest, b"")?;
+        let tree = TreeId::parse(take_string(rest, b",\"")?)?;
+        let last_part = take_number(rest, b",")?;
+        let entries_added = take_number(rest, b",")?;
+        let max_deleted_id = parse_stream_id(take_string(rest, b",\"")?.as_bytes(), 0)?;
+        *rest = rest.strip_prefix(b"]")?;
+
+        let counters = StreamCounters { entries_added, max_deleted_id };
+        Some(Self { tree, count, last_part, counters })
+    }
+}
+
 #[inline(always)]
 fn put_number(out: &mut Vec<u8>, prefix: &str, number: impl itoa::Integer) {
     out.extend_from_slice(prefix.as_bytes());
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
+/// Removes a prefix and the number after it. If it fails, `rest` is unchanged.
 #[inline(always)]
 fn take_number(rest: &mut &[u8], prefix: &[u8]) -> Option<u64> {
     let text = rest.strip_prefix(prefix)?;
     let length = text.iter().position(|byte| !byte.is_ascii_digit()).filter(|at| *at > 0)?;
     let (digits, after) = text.split_at(length);
-    let append = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add((digit & 15).into());
-    digits.iter().try_fold(0, append).inspect(|_| *rest = after)
+
+    // The low four bits of an ASCII digit are its value.
+    let mut number = 0_u64;
+    for digit in digits {
+        number = number.checked_mul(10)?.checked_add((digit & 15).into())?;
+    }
+
+    *rest = after;
+    Some(number)
 }
 
+/// Removes a prefix, the string after it and its closing quote.
 fn take_string<'a>(rest: &mut &'a [u8], prefix: &[u8]) -> Option<&'a str> {
     let text = rest.strip_prefix(prefix)?;
     let (string, after) = text.split_at(memchr::memchr(b'"', text)?);
@@ -309,8 +362,9 @@ fn parse_inline(kind: CollectionKind, bytes: &[u8]) -> Result<(Vec<Element>, u12
     if head.length != head.elements.len() || !json.trim_start().starts_with('{') {
         return Err("it must be an object whose length is the number of its elements".into());
     }
-    let (mut elements, mut last_key) =
-        (Vec::with_capacity(head.length + 1), last_id(kind, head.last_id)?);
+
+    let mut elements = Vec::with_capacity(head.length + 1);
+    let mut last_key = last_id(kind, head.last_id)?;
     for (index, json) in head.elements.into_iter().enumerate() {
         let mut element = Element::from_json(kind, json.get())
             .map_err(|problem| format!("element {index} {problem}"))?;

@@ -22,18 +22,27 @@ impl InlineElements {
     /// Finds about `count` elements in JSON that continues after the opening bracket of an array.
     /// Returns them with the text after the array, or `None` if it contains whitespace.
     pub(super) fn split(json: &Bytes, count: usize) -> Option<(Self, &[u8])> {
-        let (mut rest, mut ends) = (&json[..], Vec::with_capacity(count + 1));
+        let mut rest = &json[..];
+        let mut ends = Vec::with_capacity(count + 1);
         while !rest.starts_with(b"]") {
-            rest = skip_element(if ends.is_empty() { rest } else { rest.strip_prefix(b",")? })?;
+            if !ends.is_empty() {
+                rest = rest.strip_prefix(b",")?;
+            }
+            rest = skip_element(rest)?;
             ends.push(json.len().wrapping_sub(rest.len()));
         }
-        Some((Self { text: json.slice(..json.len() - rest.len()), ends }, rest.get(1..)?))
+
+        let text = json.slice(..json.len() - rest.len());
+        Some((Self { text, ends }, rest.get(1..)?))
     }
 
     pub(super) fn new(kind: CollectionKind, elements: &[Element]) -> Self {
-        let (mut text, mut ends) = (Vec::new(), Vec::new());
+        let mut text = Vec::new();
+        let mut ends = Vec::new();
         for element in elements {
-            text.extend((!ends.is_empty()).then_some(b','));
+            if !ends.is_empty() {
+                text.push(b',');
+            }
             element.write_json(kind, &mut text);
             ends.push(text.len());
         }
@@ -80,12 +89,15 @@ impl InlineElements {
         // Escape sequences and binary data have several spellings.
         if memchr::memchr2(b'\\', 0xF4, &self.text).is_some() {
             return (0..self.len()).find(|index| {
-                self.get(kind, *index).is_none_or(|element| element.member(kind) == member)
+                let Some(element) = self.get(kind, *index) else { return true };
+                element.member(kind).is_none_or(|own| own == member)
             });
         }
 
         let mut wanted = Vec::with_capacity(member.len() + 8);
-        wanted.extend((kind != CollectionKind::Set).then_some(b'['));
+        if kind != CollectionKind::Set {
+            wanted.push(b'[');
+        }
         write_json_string(member, &mut wanted);
 
         // Other matches start in the middle of an element, and can overlap the right one.
@@ -123,33 +135,51 @@ impl InlineElements {
         range: Range<usize>,
         element: Option<&Element>,
     ) -> Option<()> {
-        self.ends.get(range.clone())?;
+        if range.start > range.end || range.end > self.len() {
+            return None;
+        }
+
+        // Join the elements before the range, the new element and the elements after the range.
         let added = element.map_or(0, |element| element.payload.len() + 32);
         let mut text = Vec::with_capacity(self.text.len() + added);
+        let mut new_end = None;
         if range.start > 0 {
             text.extend_from_slice(self.slice(0..range.start)?);
         }
-        let end = element.map(|element| {
-            text.extend((!text.is_empty()).then_some(b','));
+        if let Some(element) = element {
+            push_separator(&mut text);
             element.write_json(kind, &mut text);
-            text.len()
-        });
+            new_end = Some(text.len());
+        }
         if range.end < self.len() {
-            text.extend((!text.is_empty()).then_some(b','));
+            push_separator(&mut text);
             text.extend_from_slice(self.slice(range.end..self.len())?);
         }
+
+        // The elements after the range keep their distance from the end of the text.
         for end in self.ends.iter_mut().skip(range.end) {
             *end = *end + text.len() - self.text.len();
         }
-        self.ends.splice(range, end);
+        self.ends.splice(range, new_end);
         self.text = text.into();
         Some(())
     }
 
-    /// Returns the text of some elements, or `None` if the range is empty.
+    /// Returns the text of some elements, or `None` if the range is empty or out of bounds.
     fn slice(&self, range: Range<usize>) -> Option<&[u8]> {
-        let end_before = |index: usize| self.ends.get(index.checked_sub(1)?).copied();
-        self.text.get(end_before(range.start).map_or(0, |end| end + 1)..end_before(range.end)?)
+        let start = match range.start.checked_sub(1) {
+            Some(previous) => self.ends.get(previous)? + 1,
+            None => 0,
+        };
+        let end = *self.ends.get(range.end.checked_sub(1)?)?;
+        self.text.get(start..end)
+    }
+}
+
+/// Appends a comma, unless the next element is the first one.
+fn push_separator(text: &mut Vec<u8>) {
+    if !text.is_empty() {
+        text.push(b',');
     }
 }
 
@@ -178,17 +208,22 @@ fn skip_string(json: &[u8]) -> Option<&[u8]> {
 /// Tests eight bytes at once, because most strings are too short to repay a call of `memchr`.
 #[inline(always)]
 fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
-    const ONES: u64 = u64::from_le_bytes([1; 8]);
     if let Some(word) = text.first_chunk() {
-        // The lowest byte that equals `byte` is the lowest one whose high bit is set.
-        let find = |byte: u8| {
-            let difference = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
-            difference.wrapping_sub(ONES) & !difference & (ONES << 7)
-        };
-        if let found @ 1.. = find(b'"') | find(b'\\') {
+        let word = u64::from_le_bytes(*word);
+        let found = mark_byte(word, b'"') | mark_byte(word, b'\\');
+        if found != 0 {
             return Some(found.trailing_zeros() as usize / 8);
         }
     }
 
     memchr::memchr2(b'"', b'\\', text)
+}
+
+/// Returns 0 if no byte of `word` equals `byte`. Otherwise, the lowest byte that equals `byte` is
+/// the lowest one whose high bit is set in the result.
+#[inline(always)]
+fn mark_byte(word: u64, byte: u8) -> u64 {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let difference = word ^ (ONES * u64::from(byte));
+    difference.wrapping_sub(ONES) & !difference & (ONES << 7)
 }

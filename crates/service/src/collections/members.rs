@@ -13,7 +13,7 @@ use kvstore_types::CollectionKind;
 use super::{
     collection::Collection,
     element::{Element, write_json_string},
-    head::HeadBody,
+    head::{HeadBody, PagedHead},
     paged::LeafCell,
     part_keys::hash,
 };
@@ -52,18 +52,31 @@ impl Collection {
 
         if let Some(head) = self.head.paged()
             && head.length / lookup_cost < tests
-            && let Ok(reservation) = view.reserve(head.length as usize * size_of::<u128>())
+            && let Some(bytes) = (head.length as usize).checked_mul(size_of::<u128>())
+            && let Ok(reservation) = view.reserve(bytes)
         {
-            let (mut paged, mut range) = (self.paged(view, *head), 0..head.length);
-            let mut hashes = Vec::with_capacity(head.length as usize);
-            while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, false)?;
-                hashes.extend(cells.iter().map(|cell| cell.member_hash(self.kind)));
-            }
-            hashes.sort_unstable();
-            filter.hashes = Some((hashes, reservation));
+            filter.hashes = Some((self.sorted_hashes(view, *head)?, reservation));
         }
         Ok(filter)
+    }
+
+    /// Returns the hashes of all members of a paged collection in ascending order.
+    fn sorted_hashes(
+        &self,
+        view: &mut TransactionView,
+        head: PagedHead,
+    ) -> Result<Vec<u128>, ViewError> {
+        let mut paged = self.paged(view, head);
+        let mut range = 0..head.length;
+        let mut hashes = Vec::with_capacity(head.length as usize);
+        while !range.is_empty() {
+            for cell in &paged.next_cells(&mut range, false)? {
+                hashes.push(paged.member_hash(cell)?);
+            }
+        }
+
+        hashes.sort_unstable();
+        Ok(hashes)
     }
 
     /// Returns the sort key of a member, or `None` if it is not in the collection.
@@ -107,22 +120,31 @@ impl Collection {
         }
 
         // Most scores are unique, so the first candidate usually decides.
-        let first = match self.head.paged() {
-            _ if first.is_some() => first,
-            Some(head) => self.paged(view, *head).next_cells(&mut (start..start + 1), false)?.pop(),
-            None => Some(LeafCell::InPage(self.get(view, start)?)),
+        let first = match first {
+            Some(cell) => cell,
+            None => self.cell_at(view, start)?,
         };
-        let is_at_first = |cell: &LeafCell| match cell {
-            _ if cell.sort_key() != sort_key => true,
+        let belongs_at_first = match &first {
+            cell if cell.sort_key() != sort_key => true,
             LeafCell::InPage(element) => *element.payload >= *member,
             LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
         };
-        if first.as_ref().is_some_and(is_at_first) {
-            return Ok((start, first));
+        if belongs_at_first {
+            return Ok((start, Some(first)));
         }
 
         let end = self.rank_after(view, sort_key)?;
         Ok((self.partition_point(view, start..end, |other| other < member)?, None))
+    }
+
+    /// Returns the cell with this rank, without reading its overflow value.
+    fn cell_at(&self, view: &mut TransactionView, rank: u64) -> Result<LeafCell, ViewError> {
+        let Some(head) = self.head.paged() else {
+            return Ok(LeafCell::InPage(self.get(view, rank)?));
+        };
+
+        let cell = self.paged(view, *head).next_cells(&mut (rank..rank + 1), false)?.pop();
+        cell.ok_or_else(|| view.inconsistent_parts(&self.key))
     }
 
     /// Returns the rank of the first member in a range for which `is_before` returns `false`. The
@@ -166,23 +188,28 @@ impl Collection {
         element: Element,
     ) -> Result<(), ViewError> {
         let mut rank = self.rank_of_member(view, element.sort_key, &element.payload)?;
-        if let Some(previous) = previous {
-            let (old_rank, old_cell) = self.locate(view, previous, &element.payload)?;
-            rank -= u64::from(rank > old_rank);
-            if let Some(head) = self.head.paged()
-                && matches!(old_cell, Some(LeafCell::InPage(old)) if old.payload == element.payload)
-            {
-                let mut paged = self.paged(view, *head);
-                paged.move_member(old_rank, rank, &element)?;
-                self.head.body = HeadBody::Paged(paged.head);
-                self.is_changed = true;
-                return Ok(());
-            }
-            if rank == old_rank {
-                return self.splice(view, rank..rank + 1, element);
-            }
-            self.remove(view, old_rank..old_rank + 1)?;
+        let Some(previous) = previous else { return self.insert(view, rank, element) };
+
+        // The new rank must not count the member at its old position.
+        let (old_rank, old_cell) = self.locate(view, previous, &element.payload)?;
+        if rank > old_rank {
+            rank -= 1;
         }
+
+        if let Some(head) = self.head.paged()
+            && matches!(old_cell, Some(LeafCell::InPage(old)) if old.payload == element.payload)
+        {
+            let mut paged = self.paged(view, *head);
+            paged.move_member(old_rank, rank, &element)?;
+            self.head.body = HeadBody::Paged(paged.head);
+            self.is_changed = true;
+            return Ok(());
+        }
+
+        if rank == old_rank {
+            return self.splice(view, rank..rank + 1, element);
+        }
+        self.remove(view, old_rank..old_rank + 1)?;
         self.insert(view, rank, element)
     }
 
@@ -212,8 +239,10 @@ impl Collection {
             }
         };
 
-        let value = element.fields().nth(1).filter(|_| element.member(self.kind) == field);
-        value.map(Some).ok_or_else(|| view.inconsistent_parts(&self.key))
+        match element.field_and_value() {
+            Some((stored, value)) if stored == field => Ok(Some(element.payload.slice_ref(value))),
+            _ => Err(view.inconsistent_parts(&self.key)),
+        }
     }
 
     /// Sets a hash's field, and returns whether it is new.
@@ -228,8 +257,8 @@ impl Collection {
         };
 
         let rank = self.rank_of(view, sort_key)?;
-        self.splice(view, rank..rank + 1, Element::packed(sort_key, &[field, value]))
-            .map(|()| false)
+        self.splice(view, rank..rank + 1, Element::packed(sort_key, &[field, value]))?;
+        Ok(false)
     }
 
     /// Adds a field that the hash is known not to have.
@@ -244,11 +273,14 @@ impl Collection {
 
     /// Returns a paged hash as a JSON object, or `None` if that would exceed `max_value_bytes`.
     pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
-        let size = usize::try_from(self.paged_bytes().unwrap_or(0) + 1).unwrap_or(usize::MAX);
+        let head = self.head.paged().ok_or_else(|| view.inconsistent_parts(&self.key))?;
+        let size = usize::try_from(head.document_bytes()).unwrap_or(usize::MAX);
         if view.check_value_size(size).is_err() {
             return Ok(None);
         }
-        let (reservation, mut json) = (view.reserve(size)?, Vec::with_capacity(size));
+
+        let reservation = view.reserve(size)?;
+        let mut json = Vec::with_capacity(size);
         self.visit(view, 0..self.len(), false, |_, element| {
             for (text, separator) in element.fields().zip([b',', b':']) {
                 json.push(if json.is_empty() { b'{' } else { separator });

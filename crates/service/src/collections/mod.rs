@@ -16,6 +16,7 @@
 //! Deleting or overwriting a head takes constant time. The garbage collector removes the parts
 //! later.
 
+mod append;
 mod collection;
 mod collector;
 mod committed_pages;
@@ -50,9 +51,10 @@ mod tree;
 mod watched;
 
 pub use self::{
+    append::{AppendElements, AppendExtras, AppendOutcome},
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
-    elements::{AppendElements, AppendExtras, AppendOutcome, ElementsOutcome, ElementsPage},
+    elements::{ElementsOutcome, ElementsPage},
     group_size::GroupsSize,
     group_tables::StreamGroups,
     groups::{Consumer, ConsumerGroup, PendingEntry},

@@ -5,17 +5,26 @@
 //! (level 0), the rest of the cell is opaque. In an inner page, the sort key is the lowest one in a
 //! child, and it is followed by the child's page number and its number of elements.
 
-use std::{num::NonZero, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
 
+/// The width of the level at the start of a page.
+const LEVEL_BYTES: u32 = 1;
+/// The width of the length in front of each cell.
 const LENGTH_BYTES: usize = 2;
 /// The width of a page number and of an element count.
 const NUMBER_BYTES: usize = 6;
+/// The high bits of a `u64` that do not fit into [`NUMBER_BYTES`].
+const UNUSED_BITS: u32 = u64::BITS - 8 * NUMBER_BYTES as u32;
+/// The width of a [`ChildRef`].
+const CHILD_BYTES: usize = 2 * NUMBER_BYTES;
+/// The cell size from which the number of cells in a page is estimated.
+const ESTIMATED_CELL_BYTES: usize = 14;
 
 /// A sort key of up to 16 bytes, followed by a [`ChildRef`].
-pub(super) type InnerCell = ArrayVec<u8, { 16 + 2 * NUMBER_BYTES }>;
+pub(super) type InnerCell = ArrayVec<u8, { size_of::<u128>() + CHILD_BYTES }>;
 
 /// A well-formed page. Cloning it is cheap.
 #[derive(Debug, Clone)]
@@ -27,6 +36,7 @@ struct IndexedPage {
     /// The offset of each cell's length, followed by the size of the page.
     offsets: Vec<u32>,
     count: u64,
+    level: u8,
 }
 
 /// The reference to a page in its parent.
@@ -36,48 +46,47 @@ pub(super) struct ChildRef {
     pub(super) count: u64,
 }
 
+/// The place of a child in an inner page.
+pub(super) struct ChildPosition {
+    pub(super) index: usize,
+    /// The number of elements below the children that precede it.
+    pub(super) first_rank: u64,
+}
+
 impl ChildRef {
-    pub(super) fn from_cell(cell: &[u8]) -> Self {
-        let numbers: &[u8; 2 * NUMBER_BYTES] = cell.last_chunk().unwrap_or(&[0; _]);
+    /// Decodes the end of an inner cell. Returns `None` if the cell is too short.
+    pub(super) fn from_cell(cell: &[u8]) -> Option<Self> {
+        // Each number is loaded as eight bytes, two of which belong to the other number.
+        let numbers: &[u8; CHILD_BYTES] = cell.last_chunk()?;
         let [page @ .., _, _, _, _] = numbers;
         let [_, _, _, _, count @ ..] = numbers;
-        let page = u64::from_le_bytes(*page) << 16 >> 16;
-        let count = u64::from_le_bytes(*count) >> 16;
-        Self { page, count }
+
+        let page = u64::from_le_bytes(*page) << UNUSED_BITS >> UNUSED_BITS;
+        let count = u64::from_le_bytes(*count) >> UNUSED_BITS;
+        Some(Self { page, count })
     }
 }
 
 impl TreePage {
     pub(super) fn empty(level: u8) -> Self {
-        Self(Arc::new(IndexedPage { bytes: vec![level].into(), offsets: vec![1], count: 0 }))
+        let bytes = vec![level].into();
+        Self(Arc::new(IndexedPage { bytes, offsets: vec![LEVEL_BYTES], count: 0, level }))
     }
 
     /// Checks and indexes a page in one pass. Returns `None` unless it is well-formed.
     pub(super) fn decode(bytes: Bytes, key_bytes: usize) -> Option<Self> {
         let size = u32::try_from(bytes.len()).ok()?;
-        let (&level, mut rest) = bytes.split_first()?;
-        let mut offsets = Vec::with_capacity(rest.len() / 14 + 1);
-        let mut count = 0_u64;
-        if level == 0 {
-            while let Some((length, after)) = rest.split_first_chunk() {
-                offsets.push(size.wrapping_sub(rest.len() as u32));
-                let length = usize::from(u16::from_le_bytes(*length));
-                rest = after.get(length..).filter(|_| length >= key_bytes)?;
-            }
-            count = offsets.len() as u64;
+        let (&level, cells) = bytes.split_first()?;
+
+        let mut offsets = Vec::with_capacity(cells.len() / ESTIMATED_CELL_BYTES + 1);
+        let count = if level == 0 {
+            index_leaf_cells(cells, size, key_bytes, &mut offsets)?
         } else {
-            let length = u16::try_from(key_bytes + 2 * NUMBER_BYTES).ok()?;
-            let cells = rest.chunks_exact(LENGTH_BYTES + usize::from(length));
-            rest = cells.remainder();
-            for cell in cells {
-                let weight = NonZero::new(ChildRef::from_cell(cell).count)?;
-                let has_same_length = cell.starts_with(&length.to_le_bytes());
-                count = count.checked_add(weight.get()).filter(|_| has_same_length)?;
-            }
-            offsets.extend((1..size).step_by(LENGTH_BYTES + usize::from(length)));
-        }
+            index_inner_cells(cells, size, key_bytes, &mut offsets)?
+        };
         offsets.push(size);
-        rest.is_empty().then(|| Self(Arc::new(IndexedPage { bytes, offsets, count })))
+
+        Some(Self(Arc::new(IndexedPage { bytes, offsets, count, level })))
     }
 
     pub(super) fn bytes(&self) -> &Bytes {
@@ -86,9 +95,9 @@ impl TreePage {
 
     /// Returns a copy that keeps no larger buffer or memory reservation alive.
     pub(super) fn detached(&self) -> Self {
-        let IndexedPage { bytes, offsets, count } = &*self.0;
-        let bytes = Bytes::copy_from_slice(bytes);
-        Self(Arc::new(IndexedPage { bytes, offsets: offsets.clone(), count: *count }))
+        let page = &*self.0;
+        let bytes = Bytes::copy_from_slice(&page.bytes);
+        Self(Arc::new(IndexedPage { bytes, offsets: page.offsets.clone(), ..*page }))
     }
 
     /// Returns the memory for the cells and their offsets.
@@ -97,7 +106,7 @@ impl TreePage {
     }
 
     pub(super) fn level(&self) -> u8 {
-        self.bytes().first().copied().unwrap_or_default()
+        self.0.level
     }
 
     pub(super) fn size(&self) -> usize {
@@ -118,67 +127,96 @@ impl TreePage {
         self.encoded(index..index + 1)?.get(LENGTH_BYTES..)
     }
 
-    pub(super) fn cells(&self) -> impl Iterator<Item = &[u8]> {
-        (0..self.len()).map_while(|index| self.cell(index))
+    /// Returns all cells, or `None` if an offset is outside the page.
+    pub(super) fn cells(&self) -> Option<Vec<&[u8]>> {
+        let mut cells = Vec::with_capacity(self.len());
+        for index in 0..self.len() {
+            cells.push(self.cell(index)?);
+        }
+        Some(cells)
     }
 
     /// Appends cells by their positions. They share one copy of those cells, so they neither keep
     /// the page in memory nor contend with other readers for its reference count.
     pub(super) fn append_cells(&self, range: Range<usize>, cells: &mut Vec<Bytes>) -> Option<()> {
         let copy = Bytes::copy_from_slice(self.encoded(range)?);
-        cells.extend(split_cells(&copy).map(|cell| copy.slice_ref(cell)));
+
+        let mut rest = &copy[..];
+        while !rest.is_empty() {
+            cells.push(copy.slice_ref(take_cell(&mut rest)?));
+        }
         Some(())
     }
 
-    /// Returns the children of an inner page from a position on. Their cells all have one size.
-    pub(super) fn children(&self, from: usize) -> impl Iterator<Item = ChildRef> + Clone {
-        let cell_bytes = self.encoded(0..1).map_or(0, <[u8]>::len).max(2 * NUMBER_BYTES);
-        let cells = self.encoded(from..self.len()).unwrap_or(&[]);
-        cells.chunks_exact(cell_bytes).map(ChildRef::from_cell)
+    /// Returns the child at a position of an inner page.
+    pub(super) fn child(&self, index: usize) -> Option<ChildRef> {
+        ChildRef::from_cell(self.cell(index)?)
     }
 
-    /// Returns the position and the first rank of the child that holds `rank`, or else of the last.
-    pub(super) fn find_rank(&self, rank: u64) -> Option<(usize, u64)> {
-        let last = self.len().checked_sub(1)?;
-        let last_start = self.count() - ChildRef::from_cell(self.cell(last)?).count;
-        if rank >= last_start {
-            return Some((last, last_start));
+    /// Returns the children of an inner page from a position on. Their cells all have one size.
+    /// Returns `None` if the page has no children or the position is beyond its end.
+    #[inline]
+    pub(super) fn children(&self, from: usize) -> Option<impl Iterator<Item = ChildRef>> {
+        let cell_bytes = self.encoded(0..1)?.len();
+        if self.level() == 0 || cell_bytes < CHILD_BYTES {
+            return None;
         }
-        let mut rest = rank;
-        let index = self
-            .children(0)
-            .position(|child| rest.checked_sub(child.count).map(|after| rest = after).is_none())?;
-        Some((index, rank - rest))
+
+        // After that check, `from_cell` accepts every chunk.
+        let cells = self.encoded(from..self.len())?;
+        Some(cells.chunks_exact(cell_bytes).map_while(ChildRef::from_cell))
+    }
+
+    /// Finds the child that holds `rank`, or else the last child.
+    pub(super) fn find_rank(&self, rank: u64) -> Option<ChildPosition> {
+        let last = self.len().checked_sub(1)?;
+        let last_start = self.count().checked_sub(self.child(last)?.count)?;
+        if rank >= last_start {
+            return Some(ChildPosition { index: last, first_rank: last_start });
+        }
+
+        let mut rank_in_child = rank;
+        let index = self.children(0)?.position(|child| {
+            if rank_in_child < child.count {
+                return true;
+            }
+            rank_in_child -= child.count;
+            false
+        })?;
+        Some(ChildPosition { index, first_rank: rank - rank_in_child })
     }
 
     /// Returns the number of cells whose sort key is less than `key`.
     pub(super) fn find_key(&self, key: &[u8]) -> usize {
-        let is_less = |own: &[u8]| match own.first_chunk().zip(key.as_array()) {
-            Some((own, key)) => u64::from_be_bytes(*own) < u64::from_be_bytes(*key),
-            None => own < key,
-        };
         let bytes = &self.bytes()[..];
-        let offsets = &self.0.offsets;
-        offsets.partition_point(|at| bytes.get(*at as usize + LENGTH_BYTES..).is_some_and(is_less))
+        self.0.offsets.partition_point(|offset| {
+            // No cell starts at the last offset, which therefore sorts after every key.
+            let from_cell = bytes.get(*offset as usize + LENGTH_BYTES..);
+            from_cell.is_some_and(|from_cell| starts_below(from_cell, key))
+        })
     }
 
-    /// Returns the cell that refers to this page in its parent, or `None` if the page is empty.
+    /// Returns the cell that refers to this page in its parent. Returns `None` if the page is empty
+    /// or a number does not fit into the cell.
     pub(super) fn parent_cell(&self, key_bytes: usize, number: u64) -> Option<InnerCell> {
-        let mut cell = InnerCell::try_from(self.cell(0)?.get(..key_bytes)?).ok()?;
-        for number in [number, self.count()] {
-            cell.try_extend_from_slice(number.to_le_bytes().first_chunk::<NUMBER_BYTES>()?).ok()?;
-        }
+        let lowest_key = self.cell(0)?.get(..key_bytes)?;
+
+        let mut cell = InnerCell::try_from(lowest_key).ok()?;
+        cell.try_extend_from_slice(&encode_number(number)?).ok()?;
+        cell.try_extend_from_slice(&encode_number(self.count())?).ok()?;
         Some(cell)
     }
 
-    /// Replaces a range of cells. Returns `None` if the range is invalid or a cell has 64 KiB.
+    /// Replaces a range of cells. Returns `None` if the range is invalid, a cell has 64 KiB, or a
+    /// cell for an inner page does not refer to any elements.
     pub(super) fn splice(&self, range: Range<usize>, cells: &[impl AsRef<[u8]>]) -> Option<Self> {
         let level = self.level();
-        let removed = self.encoded(range.clone())?;
-        let added: usize = cells.iter().map(|cell| LENGTH_BYTES + cell.as_ref().len()).sum();
-        let mut count =
-            self.count() - split_cells(removed).map(|cell| weight(level, cell)).sum::<u64>();
-        let mut bytes = Vec::with_capacity(self.size() - removed.len() + added);
+        let removed_bytes = self.encoded(range.clone())?.len();
+        let added_bytes: usize = cells.iter().map(|cell| LENGTH_BYTES + cell.as_ref().len()).sum();
+        let mut count = self.count_without(range.clone())?;
+
+        // The cells before the range keep their offsets.
+        let mut bytes = Vec::with_capacity(self.size() - removed_bytes + added_bytes);
         let mut offsets = Vec::with_capacity(self.0.offsets.len() + cells.len());
         bytes.push(level);
         bytes.extend_from_slice(self.encoded(0..range.start)?);
@@ -188,12 +226,15 @@ impl TreePage {
             offsets.push(bytes.len().try_into().ok()?);
             bytes.extend_from_slice(&u16::try_from(cell.len()).ok()?.to_le_bytes());
             bytes.extend_from_slice(cell);
-            count += weight(level, cell);
+            count = count.checked_add(if level == 0 { 1 } else { elements_below(cell)? })?;
         }
+
+        // The cells after the range move. The shift wraps around if the page shrinks.
+        let shift = added_bytes.wrapping_sub(removed_bytes) as u32;
         bytes.extend_from_slice(self.encoded(range.end..self.len())?);
-        let shift = added.wrapping_sub(removed.len()) as u32;
         offsets.extend(self.0.offsets.get(range.end..)?.iter().map(|at| at.wrapping_add(shift)));
-        Some(Self(Arc::new(IndexedPage { bytes: bytes.into(), offsets, count })))
+
+        Some(Self(Arc::new(IndexedPage { bytes: bytes.into(), offsets, count, level })))
     }
 
     /// Splits the page before the cell at `index`.
@@ -208,27 +249,114 @@ impl TreePage {
         cells.take_while(|[start, end]| ((start + end) as usize) < self.size()).count()
     }
 
+    /// Appends the cells of the next page. Returns `None` if that page has another level.
     pub(super) fn join(&self, right: &Self) -> Option<Self> {
-        self.splice(self.len()..self.len(), &Vec::from_iter(right.cells()))
+        if self.level() != right.level() {
+            return None;
+        }
+        self.splice(self.len()..self.len(), &right.cells()?)
+    }
+
+    /// Returns the number of elements that remain if a range of cells is removed.
+    fn count_without(&self, range: Range<usize>) -> Option<u64> {
+        if self.level() == 0 {
+            return self.count().checked_sub(range.len() as u64);
+        }
+
+        let mut count = self.count();
+        for index in range {
+            count = count.checked_sub(self.child(index)?.count)?;
+        }
+        Some(count)
     }
 
     /// Returns a range of cells with their lengths.
     fn encoded(&self, range: Range<usize>) -> Option<&[u8]> {
-        let offset = |index: usize| self.0.offsets.get(index).map(|at| *at as usize);
-        self.bytes().get(offset(range.start)?..offset(range.end)?)
+        let start = *self.0.offsets.get(range.start)?;
+        let end = *self.0.offsets.get(range.end)?;
+        self.bytes().get(start as usize..end as usize)
     }
 }
 
-/// Returns the number of elements that a cell stands for.
-fn weight(level: u8, cell: &[u8]) -> u64 {
-    if level == 0 { 1 } else { ChildRef::from_cell(cell).count }
+/// Checks the cells of a leaf and records their offsets. Returns the number of elements.
+#[inline]
+fn index_leaf_cells(
+    mut cells: &[u8],
+    page_size: u32,
+    key_bytes: usize,
+    offsets: &mut Vec<u32>,
+) -> Option<u64> {
+    while cells.len() >= LENGTH_BYTES {
+        offsets.push(page_size.wrapping_sub(cells.len() as u32));
+        let cell = take_cell(&mut cells)?;
+        if cell.len() < key_bytes {
+            return None;
+        }
+    }
+
+    cells.is_empty().then_some(offsets.len() as u64)
 }
 
-fn split_cells(mut rest: &[u8]) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        let (length, after) = rest.split_first_chunk()?;
-        let cell;
-        (cell, rest) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
-        Some(cell)
-    })
+/// Checks the cells of an inner page and records their offsets. Returns the number of elements
+/// below the page.
+#[inline]
+fn index_inner_cells(
+    cells: &[u8],
+    page_size: u32,
+    key_bytes: usize,
+    offsets: &mut Vec<u32>,
+) -> Option<u64> {
+    let length = u16::try_from(key_bytes + CHILD_BYTES).ok()?;
+    let stride = LENGTH_BYTES + usize::from(length);
+    let cells = cells.chunks_exact(stride);
+    if !cells.remainder().is_empty() {
+        return None;
+    }
+
+    let mut count = 0_u64;
+    for cell in cells {
+        if !cell.starts_with(&length.to_le_bytes()) {
+            return None;
+        }
+        count = count.checked_add(elements_below(cell)?)?;
+    }
+
+    offsets.extend((LEVEL_BYTES..page_size).step_by(stride));
+    Some(count)
+}
+
+/// Returns the number of elements that an inner cell refers to. Returns `None` if the cell is too
+/// short or the number is 0, because a tree has no empty pages.
+#[inline]
+fn elements_below(cell: &[u8]) -> Option<u64> {
+    let count = ChildRef::from_cell(cell)?.count;
+    (count > 0).then_some(count)
+}
+
+/// Removes a length and its cell from the front of `rest`. Returns `None` if either is truncated.
+#[inline]
+fn take_cell<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, after_length) = rest.split_first_chunk()?;
+    let (cell, after_cell) = after_length.split_at_checked(u16::from_le_bytes(*length).into())?;
+    *rest = after_cell;
+    Some(cell)
+}
+
+/// Returns whether `bytes` starts with a sort key that is less than `key`. Keys of eight bytes are
+/// compared as integers.
+#[inline]
+fn starts_below(bytes: &[u8], key: &[u8]) -> bool {
+    match (bytes.first_chunk(), key.as_array()) {
+        (Some(own), Some(key)) => u64::from_be_bytes(*own) < u64::from_be_bytes(*key),
+        _ => bytes < key,
+    }
+}
+
+/// Encodes a page number or an element count. Returns `None` if it is too large.
+#[inline]
+fn encode_number(number: u64) -> Option<[u8; NUMBER_BYTES]> {
+    match number.to_le_bytes() {
+        [low @ .., 0, 0] => Some(low),
+        _ => None,
+    }
 }

@@ -15,7 +15,7 @@ use kvstore_types::{
 use super::{
     element::{Element, has_members, sort_key_bytes},
     head::PagedHead,
-    page::TreePage,
+    page::{ChildRef, TreePage},
     part_keys::hash,
     tree::{CountedTree, PageStore},
 };
@@ -30,6 +30,8 @@ const IN_OVERFLOW: u8 = 1;
 /// removed value is a multiple of this interval. Each read-ahead therefore overlaps the previous
 /// one by half.
 const READ_AHEAD_INTERVAL: u64 = PREFETCHED_PARTS_MAX as u64 / 2;
+/// The factor by which the number of leaves grows from one read of a scan to the next.
+const LEAVES_GROWTH: usize = 8;
 
 /// A paged collection within a transaction.
 pub(super) struct PagedElements<'a> {
@@ -49,16 +51,25 @@ pub(super) enum LeafCell {
     Overflow { sort_key: u128, member_hash: u128, part: u64, size: u64 },
 }
 
+/// Findings about the cells that a splice removes.
+#[derive(Default)]
+struct ReleasedCells {
+    /// The number of a deleted overflow value, which the new element can reuse.
+    freed_part: Option<u64>,
+    is_read_ahead_due: bool,
+}
+
 impl LeafCell {
     pub(super) const fn sort_key(&self) -> u128 {
         let (Self::InPage(Element { sort_key, .. }) | Self::Overflow { sort_key, .. }) = self;
         *sort_key
     }
 
-    pub(super) fn member_hash(&self, kind: CollectionKind) -> u128 {
+    /// Returns the hash of the member, or `None` if the payload is malformed.
+    pub(super) fn member_hash(&self, kind: CollectionKind) -> Option<u128> {
         match self {
-            Self::InPage(element) => hash(element.member(kind)),
-            Self::Overflow { member_hash, .. } => *member_hash,
+            Self::InPage(element) => element.member(kind).map(hash),
+            Self::Overflow { member_hash, .. } => Some(*member_hash),
         }
     }
 
@@ -85,7 +96,7 @@ impl PagedElements<'_> {
         range: &mut Range<u64>,
         reverse: bool,
     ) -> Result<Vec<LeafCell>, ViewError> {
-        self.leaves_max = (self.leaves_max * 8).clamp(1, PREFETCHED_PARTS_MAX);
+        self.leaves_max = (self.leaves_max * LEAVES_GROWTH).clamp(1, PREFETCHED_PARTS_MAX);
         let mut cells = self.tree().cells(self, range.clone(), reverse, self.leaves_max)?;
 
         if reverse {
@@ -102,6 +113,31 @@ impl PagedElements<'_> {
         Ok(decoded)
     }
 
+    /// Passes the elements in a range of ranks to `visit`, until it returns `false`.
+    #[inline]
+    pub(super) fn visit<E: From<ViewError>>(
+        &mut self,
+        mut range: Range<u64>,
+        reverse: bool,
+        mut visit: impl FnMut(&mut TransactionView, Element) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        while !range.is_empty() {
+            let mut cells = self.next_cells(&mut range, reverse)?.into_iter();
+            for index in 0..cells.len() {
+                if index.is_multiple_of(PREFETCHED_PARTS_MAX) {
+                    self.prefetch_payloads(cells.as_slice().iter().take(PREFETCHED_PARTS_MAX));
+                }
+
+                let cell = cells.next().ok_or_else(|| self.inconsistency())?;
+                let element = self.load(cell)?;
+                if !visit(self.view, element)? {
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Passes the payloads in a range to `visit` without copying them. Returns `false` if any is
     /// stored outside its page.
     pub(super) fn visit_in_page(
@@ -109,19 +145,29 @@ impl PagedElements<'_> {
         mut range: Range<u64>,
         mut visit: impl FnMut(&[u8]),
     ) -> Result<bool, ViewError> {
-        let (tree, mut is_in_page) = (self.tree(), true);
+        let tree = self.tree();
+        let mut is_in_page = true;
+
         while is_in_page && !range.is_empty() {
             let start = range.start;
-            tree.visit_leaves(self, range.clone(), false, PREFETCHED_PARTS_MAX, |leaf, at| {
-                for index in at {
-                    match leaf.cell(index)?.get(tree.key_bytes..) {
-                        Some([IN_PAGE, payload @ ..]) => visit(payload),
-                        _ => is_in_page = false,
+            tree.visit_leaves(
+                self,
+                range.clone(),
+                false,
+                PREFETCHED_PARTS_MAX,
+                |leaf, positions| {
+                    for index in positions {
+                        match leaf.cell(index)?.get(tree.key_bytes..)? {
+                            [IN_PAGE, payload @ ..] => visit(payload),
+                            [IN_OVERFLOW, ..] => is_in_page = false,
+                            _ => return None,
+                        }
+                        range.start += 1;
                     }
-                    range.start += 1;
-                }
-                Some(())
-            })?;
+                    Some(())
+                },
+            )?;
+
             if range.start == start {
                 return Err(self.inconsistency());
             }
@@ -154,9 +200,18 @@ impl PagedElements<'_> {
     /// See [`CountedTree::seek`].
     pub(super) fn seek(&mut self, sort_key: u128) -> Result<(u64, Option<LeafCell>), ViewError> {
         let key = sort_key.to_be_bytes();
-        let (rank, cell) =
-            self.tree().seek(self, key.split_at(16 - sort_key_bytes(self.kind)).1)?;
-        Ok((rank, cell.and_then(|cell| self.parse(cell))))
+        let (_, key) = key.split_at(self.unused_key_bytes());
+        let (rank, cell) = self.tree().seek(self, key)?;
+
+        let Some(cell) = cell else { return Ok((rank, None)) };
+        let cell = self.parse(cell).ok_or_else(|| self.inconsistency())?;
+        Ok((rank, Some(cell)))
+    }
+
+    /// See [`CountedTree::leaves_with`].
+    pub(super) fn leaves_with(&mut self, sort_keys: &[u128]) -> Result<Vec<ChildRef>, ViewError> {
+        let encoded: Vec<_> = sort_keys.iter().map(|key| self.encode_sort_key(*key)).collect();
+        self.tree().leaves_with(self, &encoded)
     }
 
     /// Returns the element with a sort key that the index has named, and that no other element has.
@@ -210,18 +265,15 @@ impl PagedElements<'_> {
         range: Range<u64>,
         element: Option<Element>,
     ) -> Result<(), ViewError> {
-        let (at_front, at_back) = (range.start == 0, range.end == self.head.length);
-        let (mut remaining, mut is_read_ahead_due, mut freed) = (range.clone(), false, None);
-        while !remaining.is_empty() {
-            let cells = self.next_cells(&mut remaining, false)?;
-            let mut parts = cells.iter().filter_map(LeafCell::prefetchable_part);
-            is_read_ahead_due |= parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL));
-            if let [LeafCell::Overflow { part, .. }] = *cells {
-                freed = Some(part);
-            }
-            cells.iter().try_for_each(|cell| self.release(cell))?;
-        }
-        let cell = element.map(|element| self.store(element, freed)).transpose()?;
+        let at_front = range.start == 0;
+        let at_back = range.end == self.head.length;
+
+        let released = self.release_range(range.clone())?;
+        let cell = match element {
+            Some(element) => Some(self.store(element, released.freed_part)?),
+            None => None,
+        };
+
         let mut tree = self.tree();
         tree.splice(self, range, cell.as_deref())?;
         self.head.length = tree.length;
@@ -230,7 +282,7 @@ impl PagedElements<'_> {
         // but only a pop has read them first.
         let has_read = std::mem::take(&mut self.view.parts.has_read_large_element);
         let is_pop = has_read && cell.is_none() && (at_front || at_back);
-        if is_pop && is_read_ahead_due && self.view.reads_locally() {
+        if is_pop && released.is_read_ahead_due && self.view.reads_locally() {
             self.read_ahead(at_back)?;
         }
         Ok(())
@@ -239,9 +291,11 @@ impl PagedElements<'_> {
     /// Starts loading the overflow values at one end into the store's cache. The pops of one key
     /// run one after another, so each of them would otherwise wait for its own disk read.
     fn read_ahead(&mut self, at_back: bool) -> Result<(), ViewError> {
-        let (length, mut keys) = (self.head.length, Vec::new());
+        let length = self.head.length;
         let count = length.min(PREFETCHED_PARTS_MAX as u64);
         let mut range = if at_back { length - count..length } else { 0..count };
+
+        let mut keys = Vec::new();
         while !range.is_empty() {
             let cells = self.next_cells(&mut range, at_back)?;
             let parts = cells.iter().filter_map(LeafCell::prefetchable_part);
@@ -255,28 +309,63 @@ impl PagedElements<'_> {
     /// Writes an element's overflow value and index entry, and returns its cell. A value keeps the
     /// number of the one that it replaces, so that a reader who retries knows which parts it needs.
     fn store(&mut self, element: Element, freed: Option<u64>) -> Result<Vec<u8>, ViewError> {
-        let (mut cell, size) = (self.encode_sort_key(element.sort_key), element.size(self.kind));
+        let is_key_too_wide =
+            element.sort_key.leading_zeros() as usize / 8 < self.unused_key_bytes();
+        if is_key_too_wide {
+            return Err(self.inconsistency());
+        }
+
+        let mut cell = self.encode_sort_key(element.sort_key);
         let is_large = element.payload.len() > self.view.collections().payload_in_page_bytes();
         let is_indexed = has_members(self.kind);
-        let member_hash = if is_large || is_indexed { hash(element.member(self.kind)) } else { 0 };
+
+        // Only an index entry and the cell of an overflow value contain the hash.
+        let member_hash = if is_large || is_indexed {
+            hash(element.member(self.kind).ok_or_else(|| self.inconsistency())?)
+        } else {
+            0
+        };
         if is_indexed {
             let key = self.head.tree.index_key(member_hash);
             self.view.write_part(&key, Some(cell.clone().into()), None)?;
         }
-        self.head.bytes += size;
+
+        let size = element.size(self.kind);
+        self.head.bytes = self.head.bytes.checked_add(size).ok_or_else(|| self.inconsistency())?;
+
         if is_large {
-            let part = freed.unwrap_or_else(|| self.allocate());
-            cell.push(IN_OVERFLOW);
-            cell.extend_from_slice(&member_hash.to_le_bytes());
-            cell.put_varint(part);
-            cell.put_varint(size);
+            let part = match freed {
+                Some(part) => part,
+                None => self.allocate()?,
+            };
+            put_overflow_reference(&mut cell, member_hash, part, size);
             self.view.write_part(&self.head.tree.part_key(part), Some(element.payload), None)?;
         } else {
-            cell.reserve(1 + element.payload.len());
-            cell.push(IN_PAGE);
-            cell.extend_from_slice(&element.payload);
+            put_payload(&mut cell, &element.payload);
         }
         Ok(cell)
+    }
+
+    /// Deletes the overflow values and the index entries of a range of ranks.
+    #[inline]
+    fn release_range(&mut self, mut range: Range<u64>) -> Result<ReleasedCells, ViewError> {
+        let mut released = ReleasedCells::default();
+        while !range.is_empty() {
+            let cells = self.next_cells(&mut range, false)?;
+
+            let mut parts = cells.iter().filter_map(LeafCell::prefetchable_part);
+            if parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL)) {
+                released.is_read_ahead_due = true;
+            }
+            if let [LeafCell::Overflow { part, .. }] = *cells {
+                released.freed_part = Some(part);
+            }
+
+            for cell in &cells {
+                self.release(cell)?;
+            }
+        }
+        Ok(released)
     }
 
     /// Deletes the overflow value and the index entry of a cell.
@@ -284,12 +373,20 @@ impl PagedElements<'_> {
         if let LeafCell::Overflow { part, .. } = cell {
             self.view.write_part(&self.head.tree.part_key(*part), None, None)?;
         }
-        self.head.bytes = self.head.bytes.saturating_sub(cell.size(self.kind));
+
+        let size = cell.size(self.kind);
+        self.head.bytes = self.head.bytes.checked_sub(size).ok_or_else(|| self.inconsistency())?;
+
         if has_members(self.kind) {
-            let key = self.head.tree.index_key(cell.member_hash(self.kind));
+            let key = self.head.tree.index_key(self.member_hash(cell)?);
             self.view.write_part(&key, None, None)?;
         }
         Ok(())
+    }
+
+    #[inline]
+    pub(super) fn member_hash(&self, cell: &LeafCell) -> Result<u128, ViewError> {
+        cell.member_hash(self.kind).ok_or_else(|| self.inconsistency())
     }
 
     pub(super) fn decode(&self, cell: &Bytes) -> Result<LeafCell, ViewError> {
@@ -316,8 +413,13 @@ impl PagedElements<'_> {
         }
     }
 
-    pub(super) fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
-        sort_key.to_be_bytes().split_at(16 - sort_key_bytes(self.kind)).1.to_vec()
+    fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
+        sort_key.to_be_bytes().split_at(self.unused_key_bytes()).1.to_vec()
+    }
+
+    /// Returns the number of high bytes of a sort key that a cell omits.
+    const fn unused_key_bytes(&self) -> usize {
+        size_of::<u128>() - sort_key_bytes(self.kind)
     }
 
     pub(super) fn tree(&self) -> CountedTree {
@@ -337,9 +439,10 @@ impl PageStore for PagedElements<'_> {
         self.view.write_page(self.head.tree, number, page)
     }
 
-    fn allocate(&mut self) -> u64 {
-        self.head.last_part += 1;
-        self.head.last_part
+    fn allocate(&mut self) -> Result<u64, ViewError> {
+        let part = self.head.last_part.checked_add(1).ok_or_else(|| self.inconsistency())?;
+        self.head.last_part = part;
+        Ok(part)
     }
 
     fn prefetch(&mut self, pages: impl Iterator<Item = u64>) {
@@ -353,4 +456,20 @@ impl PageStore for PagedElements<'_> {
 
 pub(super) fn decode_sort_key(bytes: &[u8]) -> u128 {
     bytes.iter().fold(0, |key, byte| key << 8 | u128::from(*byte))
+}
+
+/// Completes a cell whose payload is stored in the page.
+#[inline]
+fn put_payload(cell: &mut Vec<u8>, payload: &[u8]) {
+    cell.reserve(1 + payload.len());
+    cell.push(IN_PAGE);
+    cell.extend_from_slice(payload);
+}
+
+/// Completes a cell whose payload is stored in the overflow value with the number `part`.
+fn put_overflow_reference(cell: &mut Vec<u8>, member_hash: u128, part: u64, size: u64) {
+    cell.push(IN_OVERFLOW);
+    cell.extend_from_slice(&member_hash.to_le_bytes());
+    cell.put_varint(part);
+    cell.put_varint(size);
 }

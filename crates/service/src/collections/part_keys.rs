@@ -38,9 +38,9 @@ pub(crate) struct TreeId(ArrayString<32>);
 /// The digits are random, so a few of them are enough.
 impl Hash for TreeId {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        state.write_u64(
-            self.0.as_bytes().first_chunk().map_or(0, |start| u64::from_le_bytes(*start)),
-        );
+        // An ID has 32 digits, so the default is never used.
+        let start = self.0.as_bytes().first_chunk().map_or(0, |start| u64::from_le_bytes(*start));
+        state.write_u64(start);
     }
 }
 
@@ -56,9 +56,7 @@ impl TreeId {
 
     pub(super) fn parse(text: &str) -> Option<Self> {
         // Without branches, the loop tests many digits at once.
-        let excess =
-            |digit: u8| digit.wrapping_sub(b'0').min(digit.wrapping_sub(b'a').saturating_add(4));
-        let is_hex = text.bytes().map(excess).fold(0, u8::max) < 10;
+        let is_hex = text.bytes().map(hex_distance).fold(0, u8::max) < 10;
         ArrayString::from(text).ok().filter(|id| is_hex && id.is_full()).map(Self)
     }
 
@@ -75,7 +73,9 @@ impl TreeId {
     }
 
     pub(crate) fn part_key(&self, number: u64) -> Key {
-        self.key_with('.', number.into(), number.checked_ilog2().unwrap_or(0) as usize / 4 + 1)
+        // The number 0 has no logarithm, and one digit.
+        let digits = number.checked_ilog2().unwrap_or(0) as usize / 4 + 1;
+        self.key_with('.', number.into(), digits)
     }
 
     pub(super) fn index_key(&self, member_hash: u128) -> Key {
@@ -105,17 +105,29 @@ impl TreeId {
     }
 }
 
+/// Appends the last `digits` hexadecimal digits of a number.
 #[inline(always)]
 fn push_hex<const N: usize>(text: &mut ArrayString<N>, number: u128, digits: usize) {
-    let digit = |value: u8| value.wrapping_add(if value < 10 { b'0' } else { b'a' - 10 });
     let mut all = [[0; 2]; 16];
     for (pair, byte) in all.iter_mut().zip(&number.to_be_bytes()) {
-        *pair = [digit(byte >> 4), digit(byte & 15)];
+        *pair = [hex_digit(byte >> 4), hex_digit(byte & 15)];
     }
-    text.push_str(
-        std::str::from_utf8(all.as_flattened().split_at(32 - digits).1)
-            .expect("hexadecimal digits are ASCII"),
-    );
+
+    let (_, last_digits) = all.as_flattened().split_at(32 - digits);
+    text.push_str(std::str::from_utf8(last_digits).expect("hexadecimal digits are ASCII"));
+}
+
+#[inline(always)]
+const fn hex_digit(value: u8) -> u8 {
+    value.wrapping_add(if value < 10 { b'0' } else { b'a' - 10 })
+}
+
+/// Maps `0` to `9` and `a` to `f` to numbers below 10, and every other byte to a higher number.
+#[inline(always)]
+fn hex_distance(byte: u8) -> u8 {
+    let as_digit = byte.wrapping_sub(b'0');
+    let as_letter = byte.wrapping_sub(b'a').saturating_add(4);
+    as_digit.min(as_letter)
 }
 
 /// Reverses [`TreeId::index_key`].
@@ -151,7 +163,11 @@ pub(crate) fn name_record_keys() -> KeyRange {
 
 /// Returns a hash that is strong enough to stand in for the bytes.
 pub(super) fn hash(bytes: &[u8]) -> u128 {
-    u128::from_le_bytes(blake3::hash(bytes).as_bytes().first_chunk().copied().unwrap_or_default())
+    let mut prefix = [0; size_of::<u128>()];
+    for (kept, byte) in prefix.iter_mut().zip(blake3::hash(bytes).as_bytes()) {
+        *kept = *byte;
+    }
+    u128::from_le_bytes(prefix)
 }
 
 #[expect(clippy::expect_used, reason = "the keys of this module are short and contain no NUL")]

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use indexmap::IndexMap;
 use kvstore_storage::{RejectionReason, SpaceClass};
 use kvstore_types::{
-    Applied, CollectionKind, Condition, Consistency, Edit, Entry, FailedPatch, Item, Key,
-    MediaType, Mutation, Patch, PatchError, Projection, Value, WriteBatch, escape,
+    Applied, CollectionKind, Condition, Consistency, Edit, Entry, Expiry, FailedPatch, Item, Key,
+    MediaType, Mutation, Patch, PatchError, Projection, Revision, Value, WriteBatch, escape,
     limits::BATCH_ITEMS_MAX,
 };
 
@@ -24,8 +24,21 @@ use crate::{
 /// The result of a patch.
 struct PatchedHash {
     document: Value,
-    /// The new head and the changed parts, if the hash can stay paged.
-    paged: Option<(Value, Vec<Item>)>,
+    /// The changes to the tree, if the hash can stay paged.
+    paged: Option<PagedWrites>,
+}
+
+struct PagedWrites {
+    head: Value,
+    parts: Vec<Item>,
+}
+
+/// A copy of a batch, in which the patches of paged hashes are replaced with their results.
+struct MergedBatch {
+    /// The items of the original batch, followed by the changed parts.
+    items: Vec<Item>,
+    /// The JSON object of each patched hash, with the index of its item.
+    documents: Vec<(usize, Value)>,
 }
 
 impl Session<'_> {
@@ -83,14 +96,12 @@ impl Service {
         conflicts: Vec<FailedPatch>,
         is_retry: bool,
     ) -> Result<Option<BatchWriteOutcome>, ServiceError> {
-        let (mut items, mut values) = (batch.items().to_vec(), Vec::new());
+        let mut merged = MergedBatch { items: batch.items().to_vec(), documents: Vec::new() };
         let consistency = Consistency::Linearizable;
-        let patched = || {
-            conflicts
-                .iter()
-                .filter_map(|failed| Some((failed.index, batch.items().get(failed.index)?)))
-        };
-        for (_, item) in patched() {
+
+        for failed in &conflicts {
+            let item =
+                batch.items().get(failed.index).ok_or_else(ServiceError::unexpected_outcome)?;
             match self.store.read(&item.key, Projection::Header, consistency).await? {
                 Some(head) if is_hash_head(&head) => {}
                 Some(entry) if !entry.media_type.as_ref().is_some_and(MediaType::is_json) => {
@@ -101,59 +112,51 @@ impl Service {
         }
 
         let manager = TransactionManager::new(self.clone());
-        let keys = || patched().map(|(_, item)| item.key.clone());
+        let keys = || failed_items(batch, &conflicts).map(|(_, item)| item.key.clone());
         let _locks = manager.lock_keys(keys()).await?;
         let mut _leader_locks = None;
         if is_retry && self.is_follower() {
             // A follower gets here only if its leader has declined the merge, as older versions do.
             _leader_locks = Some(LeaderLocks::acquire(&self.store, keys().collect()).await);
         }
-        for (index, item) in patched() {
+
+        for (index, item) in failed_items(batch, &conflicts) {
             let head = self.store.read(&item.key, Projection::Full, consistency).await?;
-            let holds = |head: &Entry| item.condition.is_none_or(|c| c.holds(Some(&head.header)));
-            let (Some(head), Mutation::Patch(patch)) =
-                (head.filter(is_hash_head).filter(holds), item.mutation.clone())
-            else {
+            let Some(head) = head.filter(is_hash_head) else { return Ok(None) };
+            let Mutation::Patch(patch) = item.mutation.clone() else { return Ok(None) };
+            if item.condition.is_some_and(|condition| !condition.holds(Some(&head.header))) {
                 return Ok(None);
-            };
-            let (key, revision, expiry) = (item.key.clone(), head.header.revision, patch.expiry);
+            }
+
+            let key = item.key.clone();
+            let revision = head.header.revision;
+            let expiry = patch.expiry;
             let result =
                 self.read_parts_of(head, move |view| patch_hash(view, key.clone(), &patch));
-            let PatchedHash { document, paged } = match result.await? {
+            match result.await? {
                 None => return Ok(None),
-                Some(Ok(result)) => result,
+                Some(Ok(patched)) => merged.replace_patch(index, patched, revision, expiry)?,
                 Some(Err(reason)) => {
                     let conflict = FailedPatch { index, reason };
                     return Ok(Some(BatchWriteOutcome::PatchConflict(vec![conflict])));
                 }
-            };
-            let (value, parts) = paged
-                .filter(|(_, parts)| items.len() + parts.len() <= BATCH_ITEMS_MAX)
-                .unwrap_or_else(|| (document.clone(), Vec::new()));
-            items.extend(parts);
-            let item = items.get_mut(index).ok_or_else(ServiceError::unexpected_outcome)?;
-            item.mutation = Mutation::put(value, expiry);
-            item.condition = Some(Condition::Revision(revision));
-            values.push((index, document));
-        }
-        let claim = class.into();
-        Ok(match self.write_ignoring_locks(&Arc::new(with_items(batch, items)?), claim).await? {
-            BatchWriteOutcome::Applied(mut applied) => {
-                applied.items.truncate(batch.items().len());
-                for (index, document) in &values {
-                    if let Some(header) =
-                        applied.items.get_mut(*index).and_then(|item| item.header.as_mut())
-                    {
-                        header.value_len = document.len() as u64;
-                    }
-                }
-                applied.values.extend(values.into_iter().filter(|_| !applied.replayed));
-                applied.values.sort_by_key(|(index, _)| *index);
-                Some(BatchWriteOutcome::Applied(applied))
             }
-            BatchWriteOutcome::ConditionFailed(_) => None,
-            outcome => Some(outcome),
-        })
+        }
+
+        let claim = class.into();
+        Ok(
+            match self
+                .write_ignoring_locks(&Arc::new(with_items(batch, merged.items)?), claim)
+                .await?
+            {
+                BatchWriteOutcome::Applied(mut applied) => {
+                    report_documents(&mut applied, batch, merged.documents);
+                    Some(BatchWriteOutcome::Applied(applied))
+                }
+                BatchWriteOutcome::ConditionFailed(_) => None,
+                outcome => Some(outcome),
+            },
+        )
     }
 
     /// Replaces the heads of paged hashes in a write's results with their JSON objects. A patch
@@ -161,18 +164,72 @@ impl Service {
     /// that cannot be assembled keeps its head.
     async fn assemble_patched(&self, batch: &WriteBatch, applied: &mut Applied) {
         for (index, value) in &mut applied.values {
+            let Some(item) = batch.items().get(*index) else { continue };
             let stored = applied.items.get_mut(*index).and_then(|item| item.header.as_mut());
-            let Some((item, header)) = batch.items().get(*index).zip(stored) else { continue };
+            let Some(header) = stored else { continue };
+
             let head = Entry::new(item.key.clone(), *header, value.clone());
             if is_hash_head(&head)
                 && let Ok(Some(entry)) =
                     self.document_at(head, Projection::Full, Consistency::Linearizable).await
                 && let Ok(document) = Value::new(entry.value.unwrap_or_default(), entry.media_type)
             {
-                (*header, *value) = (entry.header, document);
+                *header = entry.header;
+                *value = document;
             }
         }
     }
+}
+
+impl MergedBatch {
+    /// Replaces the patch at `index` with a write that requires the head to still have `revision`.
+    /// If the changed parts do not fit into the batch, it stores the hash as one JSON document.
+    fn replace_patch(
+        &mut self,
+        index: usize,
+        patched: PatchedHash,
+        revision: Revision,
+        expiry: Expiry,
+    ) -> Result<(), ServiceError> {
+        let value = match patched.paged {
+            Some(paged) if self.items.len() + paged.parts.len() <= BATCH_ITEMS_MAX => {
+                self.items.extend(paged.parts);
+                paged.head
+            }
+            _ => patched.document.clone(),
+        };
+
+        let item = self.items.get_mut(index).ok_or_else(ServiceError::unexpected_outcome)?;
+        item.mutation = Mutation::put(value, expiry);
+        item.condition = Some(Condition::Revision(revision));
+        self.documents.push((index, patched.document));
+        Ok(())
+    }
+}
+
+/// Returns the items whose patches have failed, each with its index. The caller must have checked
+/// that the indexes are within the batch.
+fn failed_items<'a>(
+    batch: &'a WriteBatch,
+    conflicts: &'a [FailedPatch],
+) -> impl Iterator<Item = (usize, &'a Item)> {
+    conflicts.iter().filter_map(|failed| Some((failed.index, batch.items().get(failed.index)?)))
+}
+
+/// Turns the result of a [`MergedBatch`] into the result of the original `batch`, in which each
+/// patched hash appears as its JSON object.
+fn report_documents(applied: &mut Applied, batch: &WriteBatch, documents: Vec<(usize, Value)>) {
+    applied.items.truncate(batch.items().len());
+    for (index, document) in &documents {
+        if let Some(header) = applied.items.get_mut(*index).and_then(|item| item.header.as_mut()) {
+            header.value_len = document.len() as u64;
+        }
+    }
+
+    if !applied.replayed {
+        applied.values.extend(documents);
+    }
+    applied.values.sort_by_key(|(index, _)| *index);
 }
 
 /// Computes a patch without committing it.
@@ -183,8 +240,8 @@ fn patch_hash(
 ) -> Result<Result<PatchedHash, PatchError>, ViewError> {
     let mut hash = Collection::open(view, key, CollectionKind::Hash)?;
     let Some(current) = hash.document(view)? else {
-        let bytes = hash.paged_bytes().unwrap_or(0) as usize + 1;
-        return Ok(Err(PatchError::TooLarge { bytes }));
+        let head = hash.head.paged().ok_or_else(|| view.inconsistent_parts(&hash.key))?;
+        return Ok(Err(PatchError::TooLarge { bytes: head.document_bytes() as usize }));
     };
 
     let reservation = view.reserve(patch.memory_bytes(current.len() as u64) as usize)?;
@@ -204,8 +261,11 @@ fn patch_hash(
             None => hash.remove_member(view, field)?,
         };
     }
-    let head = Value::new(hash.head.encode(hash.kind), Some(hash.kind.media_type()));
-    let paged = head.ok().filter(|_| !hash.is_empty()).map(|head| (head, view.part_writes()));
+
+    let paged = match Value::new(hash.head.encode(hash.kind), Some(hash.kind.media_type())) {
+        Ok(head) if !hash.is_empty() => Some(PagedWrites { head, parts: view.part_writes() }),
+        _ => None,
+    };
     Ok(Ok(PatchedHash { document, paged }))
 }
 
@@ -218,14 +278,22 @@ fn string_fields(patch: &Patch) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     }
 
     let fields: IndexMap<String, Option<String>> = serde_json::from_str(json).ok()?;
-    let to_bytes = |text: String| {
-        Some(Bytes::from(escape::to_bytes(&text))).filter(|bytes| escape::to_text(bytes) == text)
-    };
-    let convert = |(field, value): (String, Option<String>)| match value {
-        Some(value) => Some((to_bytes(field)?, Some(to_bytes(value)?))),
-        None => Some((to_bytes(field)?, None)),
-    };
-    (fields.len() < BATCH_ITEMS_MAX).then(|| fields.into_iter().map(convert).collect())?
+    if fields.len() >= BATCH_ITEMS_MAX {
+        return None;
+    }
+
+    let converted = fields.into_iter().map(|(field, value)| match value {
+        Some(value) => Some((to_exact_bytes(&field)?, Some(to_exact_bytes(&value)?))),
+        None => Some((to_exact_bytes(&field)?, None)),
+    });
+    converted.collect()
+}
+
+/// Unescapes a string. Returns `None` if escaping the result would give a different string.
+fn to_exact_bytes(text: &str) -> Option<Bytes> {
+    let bytes = Bytes::from(escape::to_bytes(text));
+    let is_exact = escape::to_text(&bytes) == text;
+    is_exact.then_some(bytes)
 }
 
 /// To a store, the head of a paged hash is a value that is not JSON.
@@ -235,8 +303,9 @@ fn needs_merge(outcome: &BatchWriteOutcome) -> bool {
 }
 
 fn has_hash_head(applied: &Applied) -> bool {
-    let kind = |value: &Value| CollectionKind::of(value.media_type.as_ref());
-    applied.values.iter().any(|(_, value)| kind(value) == Some(CollectionKind::Hash))
+    let mut kinds =
+        applied.values.iter().map(|(_, value)| CollectionKind::of(value.media_type.as_ref()));
+    kinds.any(|kind| kind == Some(CollectionKind::Hash))
 }
 
 /// Returns a batch that contains `items` and keeps the idempotency key, request hash and receipts of

@@ -1,7 +1,7 @@
 //! Reads the parts for many members at once, so that a command does not need a round trip to the
 //! store for each member.
 
-use super::{collection::Collection, paged::PagedElements, part_keys::hash};
+use super::{collection::Collection, page::ChildRef, paged::PagedElements, part_keys::hash};
 use crate::{
     TransactionView, ViewError,
     limits::{PART_CACHE_BYTES_MAX, PREFETCHED_MEMBERS_MAX},
@@ -43,13 +43,36 @@ impl Collection {
 }
 
 impl PagedElements<'_> {
+    /// Reads the index entries of the members, then their leaves, and then their overflow values.
     fn fetch_members(&mut self, members: &[(&[u8], MemberUse)]) -> Result<(), ViewError> {
-        let (tree, mut sort_keys) = (self.head.tree, Vec::new());
+        let tree = self.head.tree;
         self.view.trim_part_cache();
-        self.view
-            .fetch_parts(members.iter().map(|(member, _)| tree.index_key(hash(member))).collect());
+        let index_keys = members.iter().map(|(member, _)| tree.index_key(hash(member)));
+        self.view.fetch_parts(index_keys.collect());
+
+        let sort_keys = self.needed_sort_keys(members)?;
+        if sort_keys.len() < 2 {
+            return Ok(());
+        }
+
+        let mut leaves = self.leaves_with(&sort_keys)?;
+        // Members that share a score can fill any number of leaves.
+        leaves.truncate(members.len() * 3);
+        self.view.fetch_parts(leaves.iter().map(|leaf| tree.part_key(leaf.page)).collect());
+
+        if members.iter().any(|(_, usage)| *usage == MemberUse::Read) {
+            self.fetch_overflow_values(&leaves, &sort_keys)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the distinct sort keys whose leaves the members need, in ascending order.
+    fn needed_sort_keys(&mut self, members: &[(&[u8], MemberUse)]) -> Result<Vec<u128>, ViewError> {
+        let mut sort_keys = Vec::new();
         for (member, usage) in members.iter().filter(|(_, usage)| *usage != MemberUse::Lookup) {
-            sort_keys.extend(self.sort_key_of(member)?);
+            if let Some(sort_key) = self.sort_key_of(member)? {
+                sort_keys.push(sort_key);
+            }
             if let MemberUse::MoveTo(sort_key) = usage {
                 sort_keys.push(*sort_key);
             }
@@ -57,28 +80,29 @@ impl PagedElements<'_> {
 
         sort_keys.sort_unstable();
         sort_keys.dedup();
-        if sort_keys.len() < 2 {
-            return Ok(());
-        }
-        let encoded: Vec<_> = sort_keys.iter().map(|key| self.encode_sort_key(*key)).collect();
-        let mut leaves = self.tree().leaves_with(self, &encoded)?;
-        // Members that share a score can fill any number of leaves.
-        leaves.truncate(members.len() * 3);
-        self.view.fetch_parts(leaves.iter().map(|leaf| tree.part_key(leaf.page)).collect());
-        if members.iter().any(|(_, usage)| *usage == MemberUse::Read) {
-            let (mut keys, mut bytes) = (Vec::new(), 0);
-            for cell in self.tree().cells_of(self, &leaves)? {
-                let cell = self.decode(&cell)?;
-                if let Some(part) = cell.prefetchable_part()
-                    && sort_keys.binary_search(&cell.sort_key()).is_ok()
-                    && bytes < PART_CACHE_BYTES_MAX as u64 / 2
-                {
-                    bytes += cell.size(self.kind);
-                    keys.push(tree.part_key(part));
-                }
+        Ok(sort_keys)
+    }
+
+    /// Reads the small overflow values with these sort keys, until they fill half of the cache.
+    fn fetch_overflow_values(
+        &mut self,
+        leaves: &[ChildRef],
+        sort_keys: &[u128],
+    ) -> Result<(), ViewError> {
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        for cell in self.tree().cells_of(self, leaves)? {
+            let cell = self.decode(&cell)?;
+            if let Some(part) = cell.prefetchable_part()
+                && sort_keys.binary_search(&cell.sort_key()).is_ok()
+                && bytes < PART_CACHE_BYTES_MAX as u64 / 2
+            {
+                bytes += cell.size(self.kind);
+                keys.push(self.head.tree.part_key(part));
             }
-            self.view.fetch_parts(keys);
         }
+
+        self.view.fetch_parts(keys);
         Ok(())
     }
 }

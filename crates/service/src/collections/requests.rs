@@ -13,12 +13,14 @@ use tokio_util::sync::CancellationToken;
 
 use self::CollectionRequest::{Append, AppendWithGroups, AppendWithReserve};
 use super::{
-    elements::{
-        AppendElements, AppendExtras, AppendOutcome, AppendStep, ElementsOutcome, read_page,
-    },
+    append::{AppendElements, AppendExtras, AppendOutcome, AppendStep},
+    elements::{ElementsOutcome, read_page},
     head::CollectionHead,
 };
 use crate::{Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView};
+
+/// The bytes of elements that count as one step of a transaction.
+const BYTES_PER_STEP: usize = 64;
 
 /// A forwarded operation on one collection. The leader declines one that it does not know.
 #[derive(Serialize, Deserialize)]
@@ -49,7 +51,9 @@ impl Session<'_> {
         let Some(head) = self.store.read(key, Projection::Full, consistency).await? else {
             return Ok(ElementsOutcome::NotFound);
         };
-        let (read_key, cursor) = (key.clone(), cursor.map(str::to_owned));
+
+        let read_key = key.clone();
+        let cursor = cursor.map(str::to_owned);
         let read = move |view: &mut TransactionView| {
             read_page(view, &read_key, cursor.as_deref(), limit, reverse)
         };
@@ -85,7 +89,9 @@ impl Session<'_> {
             AppendWithGroups
         };
         let mut step = AppendStep::from(append);
-        if !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None }) {
+        let has_extras =
+            !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None });
+        if has_extras {
             let audit = step.audit.insert(DeletionAudit::of_undo(self.caller, self.client));
             audit.add_key(key.clone());
             let outcome = self.run_locally(key, Arc::new(variant(step)), None).await?;
@@ -119,8 +125,9 @@ impl Service {
 
     /// Runs the garbage collectors and handles other nodes' requests until `shutdown` is canceled.
     pub async fn run_collection_tasks(self, shutdown: CancellationToken) {
-        let respond = |request| self.clone().respond(request);
-        let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, respond);
+        let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, |request| {
+            self.clone().respond(request)
+        });
         let collect = async { tokio::join!(self.run_collector(), self.run_name_collector()) };
 
         tokio::join!(
@@ -148,8 +155,11 @@ impl Service {
 
         let attached_bytes =
             append.extras.attached.as_ref().map_or(0, |element| element.payload.len());
-        let steps = 1 + append.groups.len() + (append.elements.get().len() + attached_bytes) / 64;
-        let (store, was_follower) = (Arc::clone(&self.store), self.is_follower());
+        let element_bytes = append.elements.get().len() + attached_bytes;
+        let steps = 1 + append.groups.len() + element_bytes / BYTES_PER_STEP;
+
+        let store = Arc::clone(&self.store);
+        let was_follower = self.is_follower();
         self.transact_on_key(caller, key.clone(), steps, move |view| {
             if store.is_follower() && !was_follower {
                 return Ok(None);
@@ -168,9 +178,7 @@ impl Service {
     /// Handles another node's request. If it fails without effect, that node repeats it and reports
     /// its own error.
     async fn respond(self, ForwardedRequest { body, id, response, .. }: ForwardedRequest) {
-        let request = serde_json::from_slice::<(String, CollectionRequest)>(&body).ok();
-        let result = match request.and_then(|(key, request)| Some((Key::new(&key).ok()?, request)))
-        {
+        let result = match decode_request(&body) {
             Some((key, request)) => self
                 .run_locally(key, Arc::new(request), id)
                 .await
@@ -182,6 +190,12 @@ impl Service {
             let _ = response.send(result.unwrap_or(None));
         }
     }
+}
+
+/// Returns `None` for a request that this version does not know, which the node then declines.
+fn decode_request(body: &[u8]) -> Option<(Key, CollectionRequest)> {
+    let (key, request): (String, CollectionRequest) = serde_json::from_slice(body).ok()?;
+    Some((Key::new(&key).ok()?, request))
 }
 
 fn encode(outcome: &impl Serialize) -> Result<Bytes, ServiceError> {

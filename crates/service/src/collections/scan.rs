@@ -10,11 +10,11 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use kvstore_types::{RangeQuery, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::{Key, RangeQuery, limits::ITEM_OVERHEAD_BYTES};
 
 use super::{
     collection::Collection,
-    element::Element,
+    element::{Element, sort_key_bytes},
     page::ChildRef,
     paged::{LeafCell, PagedElements, decode_sort_key},
     part_keys::member_hash_of,
@@ -31,8 +31,11 @@ const POSITION_BITS: u32 = 45;
 /// comes from Redis or from an earlier version.
 const FIRST_CURSOR: u64 = 1 << POSITION_BITS;
 
-/// A member's hash and sort key.
-type IndexEntry = (u128, u128);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct IndexEntry {
+    member_hash: u128,
+    sort_key: u128,
+}
 
 impl Collection {
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
@@ -63,22 +66,23 @@ impl Collection {
 
 impl PagedElements<'_> {
     fn scan(&mut self, start: u128, mut count: usize) -> Result<(Vec<Element>, u64), ViewError> {
-        let fitting = SCAN_BYTES_MAX / (self.head.bytes / self.head.length.max(1)).max(1);
-        let count_max = SCAN_TIED_MEMBERS_MAX.min(fitting as usize);
+        let average_bytes = (self.head.bytes / self.head.length.max(1)).max(1);
+        let count_max = SCAN_TIED_MEMBERS_MAX.min((SCAN_BYTES_MAX / average_bytes) as usize);
+
         loop {
             let _reservation = self.view.reserve(count * ITEM_OVERHEAD_BYTES)?;
             let (entries, next) = self.index_page(start, count)?;
-            let Some(&(last, _)) = entries.last() else { return Ok((Vec::new(), next)) };
-            let mut sort_keys: Vec<u128> = entries.iter().map(|(_, sort_key)| *sort_key).collect();
-            sort_keys.sort_unstable();
-            sort_keys.dedup();
-            let encoded: Vec<_> = sort_keys.iter().map(|key| self.encode_sort_key(*key)).collect();
-            let leaves = self.tree().leaves_with(self, &encoded)?;
+            let Some(last) = entries.last() else { return Ok((Vec::new(), next)) };
+
+            // If shared scores spread the members over many leaves, start again with a larger page.
+            let sort_keys = distinct_sort_keys(&entries);
+            let leaves = self.leaves_with(&sort_keys)?;
             if leaves.len() > count * 2 && count < count_max && next != 0 {
                 count = leaves.len().min(count_max);
                 continue;
             }
-            let cells = self.find_cells(&leaves, &sort_keys, start..=last)?;
+
+            let cells = self.find_cells(&leaves, &sort_keys, start..=last.member_hash)?;
             if cells.len() != entries.len() {
                 return Err(self.inconsistency());
             }
@@ -92,28 +96,41 @@ impl PagedElements<'_> {
         start: u128,
         count: usize,
     ) -> Result<(Vec<IndexEntry>, u64), ViewError> {
-        let (tree, mut entries) = (self.head.tree, Vec::<IndexEntry>::new());
+        let tree = self.head.tree;
         let after = start.checked_sub(1).map(|before| tree.index_key(before));
         let mut query = RangeQuery { after, ..RangeQuery::of(tree.index()) };
+        let mut entries = Vec::new();
+
         loop {
             query.limit = (count.saturating_sub(entries.len()) + 1).max(PREFETCHED_PARTS_MAX);
-            query.after = self.view.list_parts(&query, |key, value| {
-                entries.extend(member_hash_of(key).zip(Some(decode_sort_key(&value.bytes))));
-            })?;
+            query.after = self.list_index(&query, &mut entries)?;
             entries.sort_unstable();
-            // Members with the same cursor must be on the same page.
-            let mut end = 0;
-            for same in entries.chunk_by(|left, right| cursor_of(left.0) == cursor_of(right.0)) {
-                if let Some(&(next, _)) = same.first().filter(|_| end >= count) {
-                    entries.truncate(end);
-                    return Ok((entries, cursor_of(next)));
-                }
-                end += same.len();
+
+            if let Some(next) = truncate_to_page(&mut entries, count) {
+                return Ok((entries, next));
             }
             if query.after.is_none() {
                 return Ok((entries, 0));
             }
         }
+    }
+
+    /// Appends the index entries of one listing, and returns the key after which the index continues.
+    fn list_index(
+        &mut self,
+        query: &RangeQuery,
+        entries: &mut Vec<IndexEntry>,
+    ) -> Result<Option<Key>, ViewError> {
+        let key_bytes = sort_key_bytes(self.kind);
+        let mut is_malformed = false;
+        let next = self.view.list_parts(query, |key, value| match member_hash_of(key) {
+            Some(member_hash) if value.bytes.len() == key_bytes => {
+                entries.push(IndexEntry { member_hash, sort_key: decode_sort_key(&value.bytes) });
+            }
+            _ => is_malformed = true,
+        })?;
+
+        if is_malformed { Err(self.inconsistency()) } else { Ok(next) }
     }
 
     /// Returns the cells whose hashes are in a range, each with its cursor and in cursor order.
@@ -127,10 +144,12 @@ impl PagedElements<'_> {
         for leaves in leaves.chunks(PREFETCHED_PARTS_MAX) {
             for bytes in self.tree().cells_of(self, leaves)? {
                 let cell = self.decode(&bytes)?;
-                if sort_keys.binary_search(&cell.sort_key()).is_ok()
-                    && let hash = cell.member_hash(self.kind)
-                    && hashes.contains(&hash)
-                {
+                if sort_keys.binary_search(&cell.sort_key()).is_err() {
+                    continue;
+                }
+
+                let hash = self.member_hash(&cell)?;
+                if hashes.contains(&hash) {
                     // A slice would keep the member's whole page in memory.
                     found.push((cursor_of(hash), self.decode(&Bytes::copy_from_slice(&bytes))?));
                 }
@@ -147,7 +166,10 @@ impl PagedElements<'_> {
         cells: &[(u64, LeafCell)],
         next: u64,
     ) -> Result<(Vec<Element>, u64), ViewError> {
-        let (mut elements, mut bytes, mut previous) = (Vec::new(), 0, 0);
+        let mut elements = Vec::new();
+        let mut bytes = 0;
+        let mut previous = 0;
+
         for cells in cells.chunks(PREFETCHED_PARTS_MAX) {
             self.prefetch_payloads(cells.iter().map(|(_, cell)| cell));
             for (cursor, cell) in cells {
@@ -156,12 +178,38 @@ impl PagedElements<'_> {
                 }
 
                 let element = self.load(cell.clone())?;
-                (bytes, previous) = (bytes + element.payload.len() as u64, *cursor);
+                bytes += element.payload.len() as u64;
+                previous = *cursor;
                 elements.push(element);
             }
         }
         Ok((elements, next))
     }
+}
+
+/// Keeps about `count` of the sorted entries, and returns the cursor of the first one that it
+/// removes. Returns `None` if all entries belong on the page.
+fn truncate_to_page(entries: &mut Vec<IndexEntry>, count: usize) -> Option<u64> {
+    // Members with the same cursor must be on the same page.
+    let mut end = 0;
+    for same in entries.chunk_by(|a, b| cursor_of(a.member_hash) == cursor_of(b.member_hash)) {
+        if end >= count {
+            break;
+        }
+        end += same.len();
+    }
+
+    let next = cursor_of(entries.get(end)?.member_hash);
+    entries.truncate(end);
+    Some(next)
+}
+
+/// Returns the sort keys of the entries in ascending order, without duplicates.
+fn distinct_sort_keys(entries: &[IndexEntry]) -> Vec<u128> {
+    let mut sort_keys: Vec<u128> = entries.iter().map(|entry| entry.sort_key).collect();
+    sort_keys.sort_unstable();
+    sort_keys.dedup();
+    sort_keys
 }
 
 const fn cursor_of(member_hash: u128) -> u64 {

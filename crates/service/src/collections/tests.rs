@@ -219,3 +219,58 @@ fn paged_head_decodes_only_if_it_is_complete() {
         }
     }
 }
+
+#[test]
+fn paged_set_without_its_insertion_counter_is_malformed() {
+    let id = "0123456789abcdef".repeat(2);
+    let json = Bytes::from(format!(r#"{{"tree":"{id}","length":1,"bytes":1,"last_part":0}}"#));
+    assert!(head::CollectionHead::decode(CollectionKind::SortedSet, &json).is_ok());
+    assert!(head::CollectionHead::decode(CollectionKind::Set, &json).is_err());
+}
+
+#[test]
+fn truncated_hash_element_has_no_field() {
+    let payload = Element::packed(1, &["field", "value"]).payload;
+    for length in 0..payload.len() {
+        assert_eq!(Element::new(1, payload.slice(..length)).field_and_value(), None);
+    }
+    assert_eq!(Element::new(1, payload.slice(..3)).member(CollectionKind::Hash), None);
+}
+
+#[tokio::test]
+async fn paged_head_with_impossible_numbers_fails_an_edit() {
+    let service = service();
+    transact(&service, |view| fill(view, "a")).await.unwrap();
+
+    let damages: [fn(&mut head::PagedHead, &mut u128); 4] = [
+        |paged, _| paged.bytes = 0,
+        |paged, _| paged.bytes = u64::MAX,
+        |paged, _| paged.last_part = u64::MAX,
+        |_, last_key| *last_key = u64::MAX.into(),
+    ];
+    for damage in damages {
+        let edit = move |view: &mut TransactionView| {
+            let mut set = Collection::open(view, key("a"), CollectionKind::Set)?;
+            let head::HeadBody::Paged(paged) = &mut set.head.body else { panic!("it is inline") };
+            damage(paged, &mut set.head.last_key);
+            set.remove(view, 0..1)?;
+            set.add_member(view, vec![0; 100].into())
+        };
+        let error = transact(&service, edit).await.unwrap_err();
+        assert!(error.to_string().starts_with("stored data is corrupt"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn malformed_index_entry_fails_a_scan() {
+    let service = service();
+    transact(&service, |view| fill(view, "a")).await.unwrap();
+    let scan = |view: &mut TransactionView| {
+        let set = Collection::open(view, key("a"), CollectionKind::Set)?;
+        let index_key = set.head.paged().unwrap().tree.index_key(0);
+        view.write_part(&key(&format!("{}x", index_key.as_str())), Some("12345678".into()), None)?;
+        set.scan(view, 0, 10)
+    };
+    let error = transact(&service, scan).await.unwrap_err();
+    assert!(error.to_string().starts_with("stored data is corrupt"), "{error}");
+}

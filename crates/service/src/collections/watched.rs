@@ -25,6 +25,18 @@ pub(crate) enum AssembledPage {
 #[derive(Default)]
 pub(crate) struct WatchedDocuments(Option<HashMap<Key, Entry>>);
 
+/// The result of assembling the hash of one change.
+enum AssembledChange {
+    /// The entry to deliver. It is the head if the hash cannot be assembled.
+    Entry(Entry),
+    /// The page contains a later change of the same key.
+    Superseded,
+    /// The hash has changed after the end of the page.
+    Busy,
+    /// The hash does not fit into the rest of the page.
+    DoesNotFit,
+}
+
 impl WatchedDocuments {
     pub(crate) async fn assemble(
         &mut self,
@@ -32,14 +44,16 @@ impl WatchedDocuments {
         query: &FeedQuery,
         events: Vec<ChangeEvent>,
     ) -> Result<AssembledPage, ServiceError> {
-        let is_head = |event: &_| matches!(event, ChangeEvent::Put(entry) if is_hash_head(entry));
-        if !events.iter().any(is_head) {
+        if !events.iter().any(is_hash_change) {
             return Ok(AssembledPage::Events(events));
         }
 
         let last_changes: HashMap<Key, usize> =
             events.iter().enumerate().map(|(index, event)| (event.key().clone(), index)).collect();
-        let (mut assembled, mut busy, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut assembled = Vec::new();
+        let mut busy = Vec::new();
+        let mut bytes = 0;
+
         for (index, event) in events.into_iter().enumerate() {
             let head = match event {
                 ChangeEvent::Put(head) if is_hash_head(&head) => head,
@@ -48,31 +62,32 @@ impl WatchedDocuments {
                     continue;
                 }
             };
-            let entry = match self.0.as_ref().and_then(|latest| latest.get(&head.key)) {
-                Some(latest) if latest.header.revision == head.header.revision => {
-                    Some(latest.clone())
-                }
-                _ if last_changes.get(&head.key) != Some(&index) => continue,
-                _ if bytes >= PAGE_BYTES_MAX => None,
-                _ => {
+
+            let is_last = last_changes.get(&head.key) == Some(&index);
+            let change = match self.latest_at(&head) {
+                Some(latest) => AssembledChange::Entry(latest.clone()),
+                None if !is_last => AssembledChange::Superseded,
+                None if bytes >= PAGE_BYTES_MAX => AssembledChange::DoesNotFit,
+                None => {
                     let consistency = Consistency::Linearizable;
                     let read = service.document_at(head.clone(), query.projection, consistency);
-                    match Box::pin(read).await {
-                        Ok(None) => {
-                            busy.push(head.key);
-                            continue;
-                        }
-                        Err(error) if bytes > 0 && error.may_succeed_in_parts() => None,
-                        Err(error) if cannot_be_assembled(&error) => Some(head.clone()),
-                        entry => entry?,
-                    }
+                    AssembledChange::of_read(Box::pin(read).await, &head, bytes)?
                 }
             };
-            if entry.is_none() && query.limit > 1 {
-                return Ok(AssembledPage::TooLarge);
-            }
-            // A batch is never split across pages, so a hash that does not fit keeps its head.
-            let entry = entry.unwrap_or(head);
+
+            let entry = match change {
+                AssembledChange::Entry(entry) => entry,
+                AssembledChange::Superseded => continue,
+                AssembledChange::Busy => {
+                    busy.push(head.key);
+                    continue;
+                }
+                AssembledChange::DoesNotFit if query.limit > 1 => {
+                    return Ok(AssembledPage::TooLarge);
+                }
+                // A batch is never split across pages, so a hash that does not fit keeps its head.
+                AssembledChange::DoesNotFit => head,
+            };
             bytes += value_bytes(&entry);
             assembled.push(ChangeEvent::Put(entry));
         }
@@ -80,21 +95,60 @@ impl WatchedDocuments {
         if busy.is_empty() || self.0.is_some() {
             return Ok(AssembledPage::Events(assembled));
         }
-        let mut latest = HashMap::new();
-        for key in busy {
-            if bytes < PAGE_BYTES_MAX
-                && let Some(entry) = Box::pin(service.latest_document(&key, query.projection)).await
-            {
-                bytes += value_bytes(&entry);
-                latest.insert(key, entry);
-            }
-        }
+
+        let latest = read_latest(service, query, busy, bytes).await;
         if latest.is_empty() {
             return Ok(AssembledPage::Events(assembled));
         }
         self.0 = Some(latest);
         Ok(AssembledPage::Outdated)
     }
+
+    /// Returns the latest state of a hash, if it has been read and `head` is the change that wrote it.
+    fn latest_at(&self, head: &Entry) -> Option<&Entry> {
+        let latest = self.0.as_ref()?.get(&head.key)?;
+        (latest.header.revision == head.header.revision).then_some(latest)
+    }
+}
+
+impl AssembledChange {
+    /// Interprets the read of a hash for a page whose hashes already have `page_bytes`.
+    fn of_read(
+        read: Result<Option<Entry>, ServiceError>,
+        head: &Entry,
+        page_bytes: usize,
+    ) -> Result<Self, ServiceError> {
+        match read {
+            Ok(Some(document)) => Ok(Self::Entry(document)),
+            Ok(None) => Ok(Self::Busy),
+            Err(error) if page_bytes > 0 && error.may_succeed_in_parts() => Ok(Self::DoesNotFit),
+            Err(error) if cannot_be_assembled(&error) => Ok(Self::Entry(head.clone())),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Reads the latest states of busy hashes, until they fill a page that already has `bytes`.
+async fn read_latest(
+    service: &Service,
+    query: &FeedQuery,
+    busy: Vec<Key>,
+    mut bytes: usize,
+) -> HashMap<Key, Entry> {
+    let mut latest = HashMap::new();
+    for key in busy {
+        if bytes < PAGE_BYTES_MAX
+            && let Some(entry) = Box::pin(service.latest_document(&key, query.projection)).await
+        {
+            bytes += value_bytes(&entry);
+            latest.insert(key, entry);
+        }
+    }
+    latest
+}
+
+fn is_hash_change(event: &ChangeEvent) -> bool {
+    matches!(event, ChangeEvent::Put(entry) if is_hash_head(entry))
 }
 
 fn value_bytes(entry: &Entry) -> usize {

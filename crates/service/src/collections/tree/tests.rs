@@ -23,7 +23,7 @@ impl PageStore for MemoryPages {
         match edited {
             Some(edited) => {
                 let decoded = TreePage::decode(edited.bytes().clone(), 1).unwrap();
-                assert!(decoded.count() == edited.count() && decoded.cells().eq(edited.cells()));
+                assert!(decoded.count() == edited.count() && decoded.cells() == edited.cells());
                 self.pages.insert(page, edited.bytes().clone())
             }
             None => self.pages.remove(&page),
@@ -31,9 +31,9 @@ impl PageStore for MemoryPages {
         Ok(())
     }
 
-    fn allocate(&mut self) -> u64 {
+    fn allocate(&mut self) -> Result<u64, ()> {
         self.last += 1;
-        self.last
+        Ok(self.last)
     }
 
     fn prefetch(&mut self, _: impl Iterator<Item = u64>) {}
@@ -119,10 +119,11 @@ impl TreeModel {
 
     /// Checks the sort keys of inner pages, and returns the number of pages below `page`.
     fn check_page(&mut self, page: &TreePage) -> usize {
-        let cells = page.cells().filter(|_| page.level() > 0);
+        let cells = page.cells().unwrap().into_iter().filter(|_| page.level() > 0);
         let check_child = |cell: &[u8]| {
-            let child = self.tree.child(&mut self.store, page, ChildRef::from_cell(cell)).unwrap();
-            assert_eq!(child.cells().next().unwrap()[0], cell[0], "the lowest sort key");
+            let child = ChildRef::from_cell(cell).unwrap();
+            let child = self.tree.child(&mut self.store, page, child).unwrap();
+            assert_eq!(child.cell(0).unwrap()[0], cell[0], "the lowest sort key");
             1 + self.check_page(&child)
         };
         cells.map(check_child).sum()
@@ -205,4 +206,48 @@ fn edit_outside_a_page_fails_instead_of_truncating_it() {
         assert_eq!(page.splice(start..end, &[b"c"]).is_some(), is_valid, "{start}..{end}");
     }
     assert!(page.splice(0..0, &[vec![0; 1 << 16]]).is_none());
+}
+
+#[test]
+fn malformed_inner_cell_is_not_spliced_into_a_page() {
+    let inner = TreePage::empty(1);
+    assert!(inner.splice(0..0, &[[1; 13]]).is_some());
+    assert!(inner.splice(0..0, &[[1; 11]]).is_none(), "the cell is too short");
+    assert!(inner.splice(0..0, &[[0; 13]]).is_none(), "the child has no elements");
+}
+
+#[test]
+fn children_outside_a_page_are_an_error() {
+    let inner = TreePage::empty(1).splice(0..0, &[[1; 13]]).unwrap();
+    assert_eq!(inner.children(1).unwrap().count(), 0);
+    assert!(inner.children(2).is_none());
+
+    let leaf = TreePage::empty(0).splice(0..0, &[[1; 13]]).unwrap();
+    assert!(leaf.children(0).is_none());
+    assert!(leaf.join(&inner).is_none());
+}
+
+#[test]
+fn page_number_that_does_not_fit_a_cell_is_not_stored() {
+    let mut model = TreeModel::new(32);
+    model.splice(0..0, Some(vec![1; 20]));
+    let before = model.store.pages.clone();
+
+    model.store.last = (1 << 48) - 1;
+    assert!(model.tree.splice(&mut model.store, 1..1, Some(&[2; 20])).is_err());
+    assert_eq!(model.store.pages, before);
+}
+
+#[test]
+fn cell_without_a_sort_key_is_not_stored() {
+    let mut model = TreeModel::new(32);
+    assert!(model.tree.splice(&mut model.store, 0..0, Some(&[])).is_err());
+    assert!(model.store.pages.is_empty());
+}
+
+#[test]
+fn read_beyond_the_last_rank_fails_instead_of_repeating_cells() {
+    let mut model = TreeModel::new(32);
+    model.apply(&TreeOperation::Insert(1, 4, 10));
+    assert!(model.read(0..11, true).is_err());
 }
