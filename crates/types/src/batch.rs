@@ -252,6 +252,7 @@ impl WriteBatch {
         if items.len() > BATCH_ITEMS_MAX {
             return Err(BatchError::TooLong { items: items.len() });
         }
+
         if items.len() > 1 {
             let mut first_indexes = HashMap::with_capacity(items.len());
             let duplicates: Vec<_> = items
@@ -283,6 +284,7 @@ impl WriteBatch {
                 items.iter().rev().map(|item| seen.insert(&item.key)).collect();
             items.retain(|_| is_last.pop().unwrap_or_default());
         }
+
         match items.len() {
             0 => Err(BatchError::Empty),
             1..=TRANSACTION_KEYS_MAX => Ok(Self::from_validated(items, None)),

@@ -78,6 +78,7 @@ impl<'a> Reader<'a> for &'a [u8] {
             if shift == 63 && part > 1 {
                 return Err(DecodeError::OutOfRange);
             }
+
             number |= part << shift;
             if byte & 0x80 == 0 {
                 return Ok(number);

@@ -48,6 +48,7 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
     if !has_escapes(text) {
         return text.into();
     }
+
     let mut bytes = Vec::with_capacity(text.len());
     for character in text.chars() {
         match unescape_char(character) {

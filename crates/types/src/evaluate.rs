@@ -63,6 +63,7 @@ pub fn evaluate<'a, E>(
     stamp: Timestamp,
 ) -> Result<Evaluation<'a>, E> {
     assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
+
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {
@@ -76,6 +77,7 @@ pub fn evaluate<'a, E>(
             },
         ));
     }
+
     let failed = failed_conditions(batch, current, stamp);
     if !failed.is_empty() {
         return Ok(Evaluation::without_changes(Outcome::ConditionFailed(failed)));

@@ -58,6 +58,7 @@ fn match_byte(pattern: &[u8], byte: u8) -> Option<&[u8]> {
             return (*literal == byte).then_some(after);
         }
     };
+
     let mut is_member = false;
     loop {
         let (from, to, after) = match class {

@@ -122,6 +122,7 @@ impl IdempotencyRecord {
             });
             items.push(ItemOutcome { kind: recorded.kind, header });
         }
+
         Applied { revision: self.revision, stamp: self.stamp, items, values, replayed: true }
     }
 
@@ -130,12 +131,14 @@ impl IdempotencyRecord {
     pub fn encode(&self) -> Vec<u8> {
         let is_long =
             !self.memo.is_empty() || self.items.iter().any(|item| item.kept_expiry.is_some());
+
         let mut out = Vec::with_capacity(64 + self.items.len() * 12);
         out.push(if is_long { Self::LONG_FORMAT } else { Self::FORMAT });
         out.extend_from_slice(&self.hash.0);
         out.put_varint(self.revision.0);
         out.put_time(self.stamp);
         out.put_varint(self.items.len() as u64);
+
         for item in &self.items {
             out.push(item.kind.as_byte());
             out.put_varint(item.version);
@@ -144,6 +147,7 @@ impl IdempotencyRecord {
                 out.put_time(item.kept_expiry.unwrap_or(Timestamp::ZERO));
             }
         }
+
         if is_long {
             out.extend_from_slice(&self.memo);
         }
@@ -161,6 +165,7 @@ impl IdempotencyRecord {
             Self::LONG_FORMAT => true,
             other => return Err(DecodeError::UnknownFormat(other)),
         };
+
         let hash = RequestHash(bytes.take_array()?);
         let revision = Revision(bytes.take_varint()?);
         let stamp = bytes.take_time()?;
@@ -207,6 +212,7 @@ fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec
         }
         types.push(b'\n');
     }
+
     if has_types {
         memo.push(b',');
         memo.extend(types);

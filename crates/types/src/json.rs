@@ -40,6 +40,7 @@ fn check_plain_object(text: &[u8]) -> Option<()> {
     {
         return None;
     }
+
     let mut names = HashSet::with_capacity(text.len() / 8);
     let mut rest = text;
     while rest != b"}" {
@@ -58,6 +59,7 @@ fn parse_strictly(text: &str) -> Result<(), String> {
             .deserialize(&mut deserializer)
             .and_then(|()| deserializer.end());
     checked.map_err(|error| json_error(&error))?;
+
     if has_number.get() && longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
     }

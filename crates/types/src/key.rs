@@ -43,6 +43,7 @@ impl Key {
         if text.is_empty() {
             return Err(KeyError::Empty);
         }
+
         // A string never has more characters than bytes, so short strings do not need to be
         // counted.
         if text.len() > KEY_CHARS_MAX {
@@ -51,6 +52,7 @@ impl Key {
                 return Err(KeyError::TooLong { chars });
             }
         }
+
         if memchr::memchr(0, text.as_bytes()).is_some() {
             return Err(KeyError::Nul);
         }

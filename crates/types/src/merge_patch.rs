@@ -27,6 +27,7 @@ impl<'a> MergeChange<'a> {
         if !patch.enter_object() {
             return Self::Value(patch.value());
         }
+
         let mut fields = Vec::new();
         while let Some(name) = patch.next_name() {
             fields.push((name, Self::read(patch)));
@@ -80,6 +81,7 @@ fn write_merged(
             target.value();
         }
     }
+
     for (index, (name, change)) in changes.iter().enumerate() {
         let is_new_field =
             last_indexes.get(&**name) == Some(&index) && is_used.get(index) == Some(&false);
@@ -148,8 +150,10 @@ impl<'a> JsonScanner<'a> {
             self.take(1);
             return None;
         }
+
         let name = self.value();
         self.skip(&[':']);
+
         let plain = name.trim_matches('"');
         let is_plain = plain.len() + 2 == name.len() && !plain.contains('\\');
         Some(if is_plain {

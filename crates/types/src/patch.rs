@@ -105,6 +105,7 @@ impl Patch {
             }
             (Edit::Merge(patch), Some(current)) => json(merge(Some(json_text(&current)?), patch)),
         };
+
         if value.len() > self.value_bytes_max {
             return Err(PatchError::TooLarge { bytes: value.len() });
         }

@@ -55,12 +55,14 @@ pub fn stored_key(database: u8, name: &[u8]) -> Option<Cow<'_, str>> {
     if !(1..=REDIS_NAME_BYTES_MAX).contains(&name.len()) {
         return name.is_empty().then(|| [prefix, EMPTY_NAME].concat().into());
     }
+
     let limit = KEY_CHARS_MAX - prefix.len();
     // A character has at most four bytes, so this much shows whether the name fits.
     let text = escape::to_text(name.get(..=limit * 4).unwrap_or(name));
     if text.len() > limit && text.chars().count() > limit {
         return Some(shorten(prefix, &text, name).into());
     }
+
     Some(if prefix.is_empty() { text } else { [prefix, &text].concat().into() })
 }
 

@@ -62,6 +62,7 @@ impl RestoreItem {
         if header.expires_at.is_some_and(|at| at <= header.updated_at) {
             return Err(MetadataError::Expiry);
         }
+
         let header = Header { value_len: value.len() as u64, ..header };
         Ok(Self { key, header, value })
     }
@@ -80,6 +81,7 @@ impl RestoreBatch {
         if items.len() > BATCH_ITEMS_MAX {
             return Err(BatchError::TooLong { items: items.len() });
         }
+
         let mut seen = HashMap::with_capacity(items.len());
         let mut duplicates = Vec::new();
         for (at, item) in items.iter().enumerate() {
@@ -87,6 +89,7 @@ impl RestoreBatch {
                 duplicates.push((at, before));
             }
         }
+
         if duplicates.is_empty() {
             Ok(Self { expected, items })
         } else {
@@ -199,6 +202,7 @@ pub fn evaluate_restore<'a>(
     if !occupied.is_empty() {
         return without_changes(RestoreOutcome::Occupied(occupied));
     }
+
     // An entry from the far future would advance the store clock permanently, because that clock
     // never moves back.
     let latest = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));

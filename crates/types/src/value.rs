@@ -40,6 +40,7 @@ impl MediaType {
         if !is_visible || !is_well_formed {
             return Err(MediaTypeError);
         }
+
         let essence = text.split(';').next().unwrap_or_default().trim_ascii();
         Ok(Self((!essence.eq_ignore_ascii_case(Self::JSON)).then(|| Arc::new(text.into()))))
     }

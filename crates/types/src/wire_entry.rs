@@ -126,6 +126,7 @@ impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for Ent
                 None => self.0(&name, text).map_err(A::Error::custom)?,
             }
         }
+
         for (field, slot) in WireEntry::FIELDS.iter().zip(&mut texts) {
             slot.take_if(|text| field.field_type != FieldType::Json && text.get() == "null");
         }
