@@ -129,45 +129,35 @@ impl Manifest {
     /// # Errors
     /// Fails if the input is not a manifest, has a newer format, or is corrupt.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
-        #[derive(Deserialize)]
-        struct ManifestVersion {
-            kind: String,
-            format: u32,
-        }
-        let not_a_backup = |reason: String| BackupFormatError::NotABackup(reason);
-        let version: ManifestVersion = serde_json::from_slice(bytes)
-            .map_err(|error| not_a_backup(format!("cannot parse {MANIFEST} ({error})")))?;
-        if version.kind != KIND {
-            return Err(not_a_backup(format!(
-                "{MANIFEST} has the unexpected kind {:?}",
-                version.kind
-            )));
-        }
-        if version.format > FORMAT {
-            return Err(BackupFormatError::Newer { found: version.format });
-        }
-        let corrupt = |reason: String| BackupFormatError::Damaged(format!("{MANIFEST}: {reason}"));
+        check_version(bytes)?;
+
         let manifest: Self =
-            serde_json::from_slice(bytes).map_err(|error| corrupt(error.to_string()))?;
-        if manifest.files.len() > BACKUP_FILES_MAX {
-            return Err(corrupt(format!(
-                "it lists {} files; the limit is {BACKUP_FILES_MAX}",
-                manifest.files.len()
-            )));
-        }
-        if !is_plain(&manifest.identity) {
-            return Err(corrupt(format!("{:?} is not a valid store identity", manifest.identity)));
-        }
-        let mut names = BTreeSet::new();
-        for BackupFile { name, .. } in &manifest.files {
-            if !is_plain(name) {
-                return Err(corrupt(format!("{name:?} is not a valid file name")));
-            }
-            if !names.insert(name) {
-                return Err(corrupt(format!("{name:?} is listed twice")));
-            }
-        }
+            serde_json::from_slice(bytes).map_err(|error| corrupt_manifest(&error.to_string()))?;
+        manifest.check_contents().map_err(|reason| corrupt_manifest(&reason))?;
         Ok(manifest)
+    }
+
+    /// Checks the number of files, the identity and the file names.
+    fn check_contents(&self) -> Result<(), String> {
+        let files = self.files.len();
+        if files > BACKUP_FILES_MAX {
+            return Err(format!("it lists {files} files; the limit is {BACKUP_FILES_MAX}"));
+        }
+        if !is_plain(&self.identity) {
+            return Err(format!("{:?} is not a valid store identity", self.identity));
+        }
+
+        let mut names = BTreeSet::new();
+        for BackupFile { name, .. } in &self.files {
+            if !is_plain(name) {
+                return Err(format!("{name:?} is not a valid file name"));
+            }
+            let is_new = names.insert(name);
+            if !is_new {
+                return Err(format!("{name:?} is listed twice"));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -187,10 +177,11 @@ const NAME_BYTES_MAX: usize = 80;
 /// short enough to fit in a basic tar header together with the directory name.
 #[must_use]
 pub fn is_plain(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && !name.starts_with('.')
-        && name.bytes().all(is_allowed)
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_'))
 }
 
 /// The BLAKE3 checksum of a backup entry.
@@ -255,24 +246,54 @@ impl ChecksumList {
     /// # Errors
     /// Fails if a line does not consist of a checksum and a file name.
     pub fn parse(bytes: &[u8]) -> Result<Self, BackupFormatError> {
-        let corrupt = |line_number: usize| {
-            BackupFormatError::Damaged(format!(
-                "line {line_number} of {SUMS} does not consist of a checksum and a file name"
-            ))
-        };
         let mut sums = Self::default();
-        for (line_number, line) in
-            bytes.split(|byte| *byte == b'\n').enumerate().filter(|(_, line)| !line.is_empty())
-        {
-            let line = std::str::from_utf8(line).map_err(|_| corrupt(line_number + 1))?;
-            let (sum, path) = line.split_once("  ").ok_or_else(|| corrupt(line_number + 1))?;
-            sums.add(
-                path,
-                Checksum(blake3::Hash::from_hex(sum).map_err(|_| corrupt(line_number + 1))?),
-            );
+        for (index, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
+            if line.is_empty() {
+                continue;
+            }
+
+            let Some((sum, path)) = parse_checksum_line(line) else {
+                let line_number = index + 1;
+                return Err(BackupFormatError::Damaged(format!(
+                    "line {line_number} of {SUMS} does not consist of a checksum and a file name"
+                )));
+            };
+            sums.add(path, sum);
         }
         Ok(sums)
     }
+}
+
+/// Checks that the input is a manifest in a format that this version can read.
+fn check_version(bytes: &[u8]) -> Result<(), BackupFormatError> {
+    #[derive(Deserialize)]
+    struct ManifestVersion {
+        kind: String,
+        format: u32,
+    }
+
+    let ManifestVersion { kind, format } = serde_json::from_slice(bytes).map_err(|error| {
+        BackupFormatError::NotABackup(format!("cannot parse {MANIFEST} ({error})"))
+    })?;
+
+    if kind != KIND {
+        let reason = format!("{MANIFEST} has the unexpected kind {kind:?}");
+        return Err(BackupFormatError::NotABackup(reason));
+    }
+    if format > FORMAT {
+        return Err(BackupFormatError::Newer { found: format });
+    }
+    Ok(())
+}
+
+fn corrupt_manifest(reason: &str) -> BackupFormatError {
+    BackupFormatError::Damaged(format!("{MANIFEST}: {reason}"))
+}
+
+/// Splits a line of the checksum file into its checksum and its path.
+fn parse_checksum_line(line: &[u8]) -> Option<(Checksum, &str)> {
+    let (sum, path) = std::str::from_utf8(line).ok()?.split_once("  ")?;
+    Some((Checksum(blake3::Hash::from_hex(sum).ok()?), path))
 }
 
 #[cfg(test)]

@@ -5,10 +5,12 @@ use crate::{
     Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Page, Patch, Receipt, RequestHash,
     Revision, Timestamp, Ttl, Value,
     commit_hold::{CommitHold, HoldSlot},
-    encoding::Writer,
     limits::{BATCH_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
 use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
+
+/// The fixed overhead of an item in the weight of a batch.
+pub(crate) const ITEM_WEIGHT_BYTES: usize = 64;
 
 /// A precondition on a key that must be satisfied for the batch to be applied. It is checked
 /// atomically with the write, so no other write can come in between.
@@ -104,7 +106,7 @@ impl Item {
             Mutation::Patch(Patch { edit: Edit::Merge(patch), .. }) => patch.len(),
             Mutation::Patch(_) | Mutation::Delete | Mutation::Check => 0,
         };
-        self.key.as_bytes().len() + value + 64
+        self.key.as_bytes().len() + value + ITEM_WEIGHT_BYTES
     }
 }
 
@@ -139,107 +141,6 @@ pub enum BatchError {
     DuplicateKeys(Vec<(usize, usize)>),
 }
 
-impl RequestHash {
-    /// Hashes a request that is given as a sequence of byte strings.
-    #[must_use]
-    pub fn of_parts(parts: &[&[u8]]) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        for part in parts {
-            hasher.update(&(part.len() as u64).to_le_bytes());
-            hasher.update(part);
-        }
-        Self(*hasher.finalize().as_bytes())
-    }
-
-    /// Hashes the items of a batch, including their conditions.
-    #[must_use]
-    pub fn of(items: &[Item]) -> Self {
-        let mut hasher = blake3::Hasher::new();
-        let mut buffer = Vec::with_capacity(300);
-        for item in items {
-            buffer.clear();
-            buffer.put_varint(item.key.as_bytes().len() as u64);
-            buffer.extend_from_slice(item.key.as_bytes());
-            match item.condition {
-                None => buffer.push(0),
-                Some(Condition::Revision(revision)) => {
-                    buffer.push(1);
-                    buffer.put_varint(revision.0);
-                }
-                Some(Condition::Present) => buffer.push(2),
-                Some(Condition::Absent) => buffer.push(3),
-                Some(Condition::UnmodifiedSince(time)) => {
-                    buffer.push(4);
-                    buffer.extend_from_slice(&time.as_micros().to_le_bytes());
-                }
-            }
-            match &item.mutation {
-                Mutation::Delete => buffer.push(0),
-                Mutation::Check => buffer.push(2),
-                Mutation::Put { value, .. } | Mutation::Update { value } => {
-                    let (bytes, media_type) = (&value.bytes, &value.media_type);
-                    buffer.push(if media_type.is_some() { 3 } else { 1 });
-                    match &item.mutation {
-                        Mutation::Put { ttl, .. } => buffer.put_varint(ttl.map_or(0, Ttl::code)),
-                        _ => buffer.put_varint(u64::MAX),
-                    }
-                    if let Some(media_type) = media_type {
-                        buffer.put_varint(media_type.as_str().len() as u64);
-                        buffer.extend_from_slice(media_type.as_str().as_bytes());
-                    }
-                    buffer.put_varint(bytes.len() as u64);
-                    hasher.update(&buffer);
-                    buffer.clear();
-                    hasher.update(bytes);
-                }
-                Mutation::Patch(Patch { edit, expiry, .. }) => {
-                    buffer.push(4);
-                    match expiry {
-                        Expiry::Keep => buffer.put_varint(u64::MAX),
-                        Expiry::Set(ttl) => buffer.put_varint(ttl.map_or(0, Ttl::code)),
-                    }
-                    match edit {
-                        Edit::Keep => buffer.push(0),
-                        Edit::Increment(by) => {
-                            buffer.push(1);
-                            buffer.extend_from_slice(&by.to_le_bytes());
-                        }
-                        Edit::IncrementFor { by, initial_ttl } => {
-                            buffer.push(3);
-                            buffer.extend_from_slice(&by.to_le_bytes());
-                            buffer.put_varint(initial_ttl.code());
-                        }
-                        Edit::Merge(patch) => {
-                            buffer.push(2);
-                            buffer.put_varint(patch.len() as u64);
-                            hasher.update(&buffer);
-                            buffer.clear();
-                            hasher.update(patch.as_bytes());
-                        }
-                    }
-                }
-            }
-            hasher.update(&buffer);
-        }
-        Self(*hasher.finalize().as_bytes())
-    }
-}
-
-impl RequestHash {
-    /// Hashes the items without their media types, as older versions of kvstore did before media
-    /// types were stored. This lets a retry match an idempotency record written by such a version
-    /// until the record expires.
-    pub(crate) fn without_media_types(items: &[Item]) -> Self {
-        let mut items = items.to_vec();
-        for item in &mut items {
-            if let Mutation::Put { value, .. } | Mutation::Update { value } = &mut item.mutation {
-                *value = value.bytes.clone().into();
-            }
-        }
-        Self::of(&items)
-    }
-}
-
 impl WriteBatch {
     /// Validates the items and creates a batch.
     ///
@@ -254,18 +155,7 @@ impl WriteBatch {
         }
 
         if items.len() > 1 {
-            let mut first_indexes = HashMap::with_capacity(items.len());
-            let duplicates: Vec<_> = items
-                .iter()
-                .enumerate()
-                .filter_map(|(index, item)| match first_indexes.entry(&item.key) {
-                    std::collections::hash_map::Entry::Occupied(seen) => Some((index, *seen.get())),
-                    std::collections::hash_map::Entry::Vacant(slot) => {
-                        slot.insert(index);
-                        None
-                    }
-                })
-                .collect();
+            let duplicates = duplicate_keys(&items);
             if !duplicates.is_empty() {
                 return Err(BatchError::DuplicateKeys(duplicates));
             }
@@ -279,6 +169,7 @@ impl WriteBatch {
     /// Fails if there are no items, or more than [`TRANSACTION_KEYS_MAX`] distinct keys.
     pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
         if items.len() > 1 {
+            // The flags are in reverse order, so each item pops its own and none gets the default.
             let mut seen = HashSet::with_capacity(items.len());
             let mut is_last: Vec<bool> =
                 items.iter().rev().map(|item| seen.insert(&item.key)).collect();
@@ -317,10 +208,13 @@ impl WriteBatch {
     /// # Errors
     /// Fails like [`Self::last_of_each`].
     pub fn deleting(page: Page) -> Result<Self, BatchError> {
-        let delete = |key| Item { key, mutation: Mutation::Delete, condition: None };
-        let (items, headers): (_, Vec<_>) =
-            page.entries.into_iter().map(|entry| (delete(entry.key), entry.header)).unzip();
+        let deletes = page.entries.into_iter().map(|entry| {
+            (Item { key: entry.key, mutation: Mutation::Delete, condition: None }, entry.header)
+        });
+        let (items, headers): (_, Vec<_>) = deletes.unzip();
         let batch = Self::last_of_each(items)?;
+
+        // If a duplicate key was dropped, the headers do not line up with the items.
         let listed = (batch.items.len() == headers.len()).then(|| (page.applied, headers).into());
         Ok(Self { listed, ..batch })
     }
@@ -345,23 +239,27 @@ impl WriteBatch {
 
     /// Announces that another batch is likely to follow as soon as this one has its outcome. `hold`
     /// is the hold that this batch's predecessor received.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_successor(self, hold: Option<CommitHold>) -> Self {
         Self { hold: HoldSlot::new(hold), ..self }
     }
 
     /// Returns whether [`Self::with_successor`] was called.
+    #[doc(hidden)]
     #[must_use]
     pub const fn has_successor(&self) -> bool {
         self.hold.exists()
     }
 
     /// Removes the batch's hold and returns it.
+    #[doc(hidden)]
     pub fn take_hold(&self) -> Option<CommitHold> {
         self.hold.replace(None)
     }
 
     /// Stores a hold for the batch's successor, if it has one.
+    #[doc(hidden)]
     pub fn set_hold(&self, hold: &CommitHold) {
         self.hold.replace(Some(hold.clone()));
     }
@@ -455,4 +353,17 @@ impl WriteBatch {
     pub fn weight(&self) -> usize {
         self.items.iter().map(Item::weight).sum()
     }
+}
+
+/// Returns the pairs for [`BatchError::DuplicateKeys`].
+fn duplicate_keys(items: &[Item]) -> Vec<(usize, usize)> {
+    let mut first_indexes = HashMap::with_capacity(items.len());
+    let mut duplicates = Vec::new();
+    for (index, item) in items.iter().enumerate() {
+        let first = *first_indexes.entry(&item.key).or_insert(index);
+        if first != index {
+            duplicates.push((index, first));
+        }
+    }
+    duplicates
 }

@@ -68,6 +68,8 @@ impl CollectionKind {
                 MediaType::new(&[MEDIA_TYPE_PREFIX, kind.name(), MEDIA_TYPE_SUFFIX].concat()).ok()
             })
         });
+
+        // Every kind has a valid media type at its own index, so the default is never used.
         MEDIA_TYPES.get(self as usize).cloned().flatten().unwrap_or_else(MediaType::json)
     }
 }

@@ -13,6 +13,9 @@ use std::{
 
 /// Asks a store to postpone its next commit until all clones of this value are dropped. The store
 /// limits the wait, and may ignore it. No outcome depends on a hold.
+///
+/// This type is a detail of the server, and is not part of the stable API.
+#[doc(hidden)]
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct CommitHold {

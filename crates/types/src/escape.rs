@@ -14,24 +14,23 @@ const ESCAPE_LEAD_BYTE: u8 = 0xF4;
 /// Converts bytes to a string. Valid UTF-8 without special characters stays as it is.
 #[must_use]
 pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
-    if !bytes
+    let has_special_byte = bytes
         .iter()
-        .fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == ESCAPE_LEAD_BYTE))
-        && let Ok(text) = std::str::from_utf8(bytes)
-    {
+        .fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == ESCAPE_LEAD_BYTE));
+    if !has_special_byte && let Ok(text) = std::str::from_utf8(bytes) {
         return Cow::Borrowed(text);
     }
-    let escaped = |byte: u8| char::from_u32(ESCAPE_BASE + u32::from(byte));
+
     let mut text = String::with_capacity(bytes.len() + 16);
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             if character == '\0' || unescape_char(character).is_some() {
-                text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escaped));
+                text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escape_byte));
             } else {
                 text.push(character);
             }
         }
-        text.extend(chunk.invalid().iter().copied().filter_map(escaped));
+        text.extend(chunk.invalid().iter().copied().filter_map(escape_byte));
     }
     Cow::Owned(text)
 }
@@ -57,6 +56,11 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
         }
     }
     bytes
+}
+
+/// Never returns `None`, because all 256 code points from [`ESCAPE_BASE`] on are characters.
+fn escape_byte(byte: u8) -> Option<char> {
+    char::from_u32(ESCAPE_BASE + u32::from(byte))
 }
 
 fn unescape_char(character: char) -> Option<u8> {

@@ -67,80 +67,135 @@ pub fn evaluate<'a, E>(
     if let (Some((_, hash)), Some(record)) = (batch.idempotency(), record)
         && record.is_live(stamp)
     {
-        return Ok(Evaluation::without_changes(
-            if record.hash == *hash
-                || record.hash == RequestHash::without_media_types(batch.items())
-            {
-                Outcome::Applied(record.replay(batch))
-            } else {
-                Outcome::IdempotencyMismatch
-            },
-        ));
+        return Ok(Evaluation::without_changes(outcome_of_retry(batch, hash, record)));
     }
 
     let failed = failed_conditions(batch, current, stamp);
     if !failed.is_empty() {
         return Ok(Evaluation::without_changes(Outcome::ConditionFailed(failed)));
     }
-    let (mut items, mut changes) =
-        (Vec::with_capacity(current.len()), Vec::with_capacity(current.len()));
-    let (mut values, mut rejected_patches) = (Vec::new(), Vec::new());
+
+    let mut effects = Effects::new(current.len(), revision, stamp);
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
-        let before = live_header(stored, stamp);
-        let (value, expires_at) = match &item.mutation {
-            Mutation::Put { value, ttl } => (value.clone(), ttl.map(|ttl| ttl.expires_at(stamp))),
+        effects.add(index, item, stored, &value)?;
+    }
+    Ok(effects.into_evaluation(batch))
+}
+
+/// The effects of the items that have been evaluated so far.
+struct Effects<'a> {
+    applied: Applied,
+    changes: Vec<Change<'a>>,
+    rejected_patches: Vec<FailedPatch>,
+}
+
+impl<'a> Effects<'a> {
+    #[inline]
+    fn new(item_count: usize, revision: Revision, stamp: Timestamp) -> Self {
+        let items = Vec::with_capacity(item_count);
+        Self {
+            applied: Applied { revision, stamp, items, values: Vec::new(), replayed: false },
+            changes: Vec::with_capacity(item_count),
+            rejected_patches: Vec::new(),
+        }
+    }
+
+    /// Evaluates the item at `index`, whose condition has passed.
+    #[inline]
+    fn add<E>(
+        &mut self,
+        index: usize,
+        item: &'a Item,
+        stored: &Option<Header>,
+        load_value: impl Fn(&Key) -> Result<Value, E>,
+    ) -> Result<(), E> {
+        let stamp = self.applied.stamp;
+        let live = live_header(stored, stamp);
+
+        match &item.mutation {
+            Mutation::Put { value, ttl } => {
+                self.store(item, stored, value.clone(), ttl.map(|ttl| ttl.expires_at(stamp)));
+            }
             Mutation::Update { value } => {
-                (value.clone(), before.and_then(|header| header.expires_at))
+                self.store(item, stored, value.clone(), live.and_then(|header| header.expires_at));
             }
             Mutation::Patch(patch) => {
-                match patch.apply(before.map(|_| value(&item.key)).transpose()?) {
+                let old_value = if live.is_some() { Some(load_value(&item.key)?) } else { None };
+                match patch.apply(old_value) {
                     Ok(value) => {
-                        values.push((index, value.clone()));
-                        (value, patch.expires_at(stamp, before.as_ref()))
+                        self.applied.values.push((index, value.clone()));
+                        self.store(item, stored, value, patch.expires_at(stamp, live.as_ref()));
                     }
-                    Err(reason) => {
-                        rejected_patches.push(FailedPatch { index, reason });
-                        continue;
-                    }
+                    Err(reason) => self.rejected_patches.push(FailedPatch { index, reason }),
                 }
             }
-            Mutation::Delete if before.is_some() => {
-                items.push(ItemOutcome { kind: Kind::Deleted, header: None });
-                changes.push(Change { item, before: *stored, after: None });
-                continue;
+            Mutation::Delete if live.is_some() => {
+                self.report(Kind::Deleted, None);
+                self.changes.push(Change { item, before: *stored, after: None });
             }
-            Mutation::Delete | Mutation::Check => {
-                let kind =
-                    if item.mutation == Mutation::Check { Kind::Checked } else { Kind::Missing };
-                items.push(ItemOutcome { kind, header: None });
-                continue;
-            }
-        };
+            Mutation::Delete => self.report(Kind::Missing, None),
+            Mutation::Check => self.report(Kind::Checked, None),
+        }
+        Ok(())
+    }
+
+    /// Records that an item creates or updates its entry.
+    #[inline]
+    fn store(
+        &mut self,
+        item: &'a Item,
+        stored: &Option<Header>,
+        value: Value,
+        expires_at: Option<Timestamp>,
+    ) {
+        let Applied { revision, stamp, .. } = self.applied;
+        let live = live_header(stored, stamp);
         let header = Header {
-            version: before.map_or(1, |header| header.version + 1),
+            version: live.map_or(1, |header| header.version + 1),
             revision,
-            created_at: before.map_or(stamp, |header| header.created_at),
+            created_at: live.map_or(stamp, |header| header.created_at),
             updated_at: stamp,
             expires_at,
             value_len: value.len() as u64,
         };
-        items.push(ItemOutcome {
-            kind: if before.is_some() { Kind::Updated } else { Kind::Created },
-            header: Some(header),
-        });
-        changes.push(Change { item, before: *stored, after: Some((header, value)) });
+
+        self.report(if live.is_some() { Kind::Updated } else { Kind::Created }, Some(header));
+        self.changes.push(Change { item, before: *stored, after: Some((header, value)) });
     }
-    if !rejected_patches.is_empty() {
-        return Ok(Evaluation::without_changes(Outcome::PatchFailed(rejected_patches)));
+
+    #[inline]
+    fn report(&mut self, kind: Kind, header: Option<Header>) {
+        self.applied.items.push(ItemOutcome { kind, header });
     }
-    // A batch with an idempotency key is recorded even if it changes nothing, so that a retry is
-    // not evaluated against data that other clients have written since.
-    if changes.is_empty() && batch.idempotency().is_none() {
-        return Ok(Evaluation::without_changes(Outcome::Unchanged));
+
+    #[inline]
+    fn into_evaluation(self, batch: &WriteBatch) -> Evaluation<'a> {
+        let Self { applied, changes, rejected_patches } = self;
+        if !rejected_patches.is_empty() {
+            return Evaluation::without_changes(Outcome::PatchFailed(rejected_patches));
+        }
+
+        // A batch with an idempotency key is recorded even if it changes nothing, so that a retry
+        // is not evaluated against data that other clients have written since.
+        if changes.is_empty() && batch.idempotency().is_none() {
+            return Evaluation::without_changes(Outcome::Unchanged);
+        }
+
+        let record =
+            batch.idempotency().map(|(_, hash)| IdempotencyRecord::of(*hash, batch, &applied));
+        Evaluation { outcome: Outcome::Applied(applied), changes, record }
     }
-    let applied = Applied { revision, stamp, items, values, replayed: false };
-    let record = batch.idempotency().map(|(_, hash)| IdempotencyRecord::of(*hash, batch, &applied));
-    Ok(Evaluation { outcome: Outcome::Applied(applied), changes, record })
+}
+
+/// Returns the outcome of a batch whose idempotency key already has a live record.
+fn outcome_of_retry(batch: &WriteBatch, hash: &RequestHash, record: &IdempotencyRecord) -> Outcome {
+    let is_same_request =
+        record.hash == *hash || record.hash == RequestHash::without_media_types(batch.items());
+    if is_same_request {
+        Outcome::Applied(record.replay(batch))
+    } else {
+        Outcome::IdempotencyMismatch
+    }
 }
 
 fn live_header(stored: &Option<Header>, stamp: Timestamp) -> Option<Header> {
@@ -152,15 +207,14 @@ fn failed_conditions(
     current: &[Option<Header>],
     stamp: Timestamp,
 ) -> Vec<FailedCondition> {
-    let items = batch.items().iter().zip(current).enumerate();
-    items
-        .filter_map(|(index, (item, stored))| {
-            let current = live_header(stored, stamp);
-            item.condition
-                .is_some_and(|condition| !condition.holds(current.as_ref()))
-                .then_some(FailedCondition { index, current })
-        })
-        .collect()
+    let mut failed = Vec::new();
+    for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
+        let current = live_header(stored, stamp);
+        if item.condition.is_some_and(|condition| !condition.holds(current.as_ref())) {
+            failed.push(FailedCondition { index, current });
+        }
+    }
+    failed
 }
 
 #[cfg(test)]

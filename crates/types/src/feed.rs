@@ -72,20 +72,18 @@ impl FromStr for FeedCursor {
     type Err = FeedCursorError;
 
     fn from_str(text: &str) -> Result<Self, FeedCursorError> {
-        let mut numbers = text.split('-').map(|number| {
-            let is_hex = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_hexdigit());
-            if is_hex {
-                u64::from_str_radix(number, 16).map_err(|_| FeedCursorError)
-            } else {
-                Err(FeedCursorError)
-            }
-        });
-        let mut next = || numbers.next().unwrap_or(Err(FeedCursorError));
-        let run = next()?;
-        let store = u32::try_from(next()?).map_err(|_| FeedCursorError)?;
-        let cursor =
-            Self { store, record: next()?, run, changes: next()?, place: (next()?, next()?) };
-        if numbers.next().is_none() { Ok(cursor) } else { Err(FeedCursorError) }
+        let mut fields = text.split('-');
+        let run = take_number(&mut fields)?;
+        let store = u32::try_from(take_number(&mut fields)?).map_err(|_| FeedCursorError)?;
+        let record = take_number(&mut fields)?;
+        let changes = take_number(&mut fields)?;
+        let file = take_number(&mut fields)?;
+        let offset = take_number(&mut fields)?;
+
+        if fields.next().is_some() {
+            return Err(FeedCursorError);
+        }
+        Ok(Self { store, record, run, changes, place: (file, offset) })
     }
 }
 
@@ -145,14 +143,12 @@ impl FromStr for ChangesCursor {
         let Some((feed, key)) = text.split_once("-k") else {
             return Ok(Self { feed: text.parse()?, known: KnownKeys::All });
         };
-        let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
-        let is_hex =
-            key.len().is_multiple_of(2) && key.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let bytes: Option<Vec<u8>> = key.as_bytes().chunks(2).map(byte).collect();
-        let known = match bytes.filter(|_| is_hex) {
-            Some(bytes) if bytes.is_empty() => KnownKeys::None,
-            Some(bytes) => KnownKeys::UpTo(Key::from_bytes(&bytes).map_err(|_| FeedCursorError)?),
-            None => return Err(FeedCursorError),
+
+        let key = decode_hex(key).ok_or(FeedCursorError)?;
+        let known = if key.is_empty() {
+            KnownKeys::None
+        } else {
+            KnownKeys::UpTo(Key::from_bytes(&key).map_err(|_| FeedCursorError)?)
         };
         Ok(Self { feed: feed.parse()?, known })
     }
@@ -179,6 +175,27 @@ pub struct FeedPage {
     pub events: Vec<ChangeEvent>,
     /// The position after the last change that was examined. It advances even if no change matched.
     pub next: FeedCursor,
+}
+
+/// Parses the next field of a cursor as a hexadecimal number.
+fn take_number<'a>(fields: &mut impl Iterator<Item = &'a str>) -> Result<u64, FeedCursorError> {
+    let digits = fields.next().filter(|field| is_hex(field)).ok_or(FeedCursorError)?;
+    u64::from_str_radix(digits, 16).map_err(|_| FeedCursorError)
+}
+
+/// Decodes pairs of hexadecimal digits.
+fn decode_hex(text: &str) -> Option<Vec<u8>> {
+    if !text.len().is_multiple_of(2) || !is_hex(text) {
+        return None;
+    }
+
+    let pairs = text.as_bytes().chunks(2);
+    pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect()
+}
+
+/// This check is needed because `from_str_radix` also accepts a plus sign.
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]

@@ -21,28 +21,38 @@ pub fn matches_with_check<E>(
     mut name: &[u8],
     check: impl Fn() -> Result<(), E>,
 ) -> Result<bool, E> {
-    let (mut last_star, mut backtracks) = (None, 0_usize);
+    // The pattern after the last `*`, and the part of the name that this `*` has not consumed.
+    let mut last_star = None;
+    let mut backtracks = 0_usize;
+
     loop {
         match (pattern, name) {
             ([b'*'], _) | ([], []) => return Ok(true),
             ([b'*', after @ ..], _) => {
-                (pattern, last_star) = (after, Some((after, name)));
+                pattern = after;
+                last_star = Some((after, name));
                 continue;
             }
             (_, [byte, rest @ ..]) => {
                 if let Some(after) = match_byte(pattern, *byte) {
-                    (pattern, name) = (after, rest);
+                    pattern = after;
+                    name = rest;
                     continue;
                 }
             }
             (_, []) => {}
         }
+
+        // After a mismatch, the last `*` consumes one more byte.
         let Some((after, [_, rest @ ..])) = last_star else { return Ok(false) };
         backtracks += 1;
         if backtracks.is_multiple_of(CHECK_EVERY_BACKTRACKS) {
             check()?;
         }
-        (pattern, name, last_star) = (after, rest, Some((after, rest)));
+
+        pattern = after;
+        name = rest;
+        last_star = Some((after, rest));
     }
 }
 

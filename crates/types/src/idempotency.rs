@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::{
     Applied, DecodeError, Expiry, Header, Item, ItemOutcome, Kind, MediaType, Mutation, Patch,
-    RequestHash, Revision, Timestamp, Ttl, Value, WriteBatch,
+    RequestHash, Revision, Timestamp, Value, WriteBatch,
     encoding::{Reader, Writer},
     limits::IDEMPOTENCY_KEPT_SECONDS,
 };
@@ -22,6 +22,29 @@ pub struct RecordedItem {
     /// The expiry time if the write preserved the existing expiry, because it cannot then be
     /// derived from the request.
     pub kept_expiry: Option<Timestamp>,
+}
+
+impl RecordedItem {
+    fn of(outcome: &ItemOutcome, item: &Item) -> Self {
+        let kind = outcome.kind;
+        let Some(header) = outcome.header else {
+            return Self { kind, version: 0, created_at: Timestamp::ZERO, kept_expiry: None };
+        };
+
+        let kept_expiry = if item.mutation.keeps_expiry() { header.expires_at } else { None };
+        Self { kind, version: header.version, created_at: header.created_at, kept_expiry }
+    }
+
+    /// Reads one item of a record. Only the long format has an expiry, in which zero means none.
+    fn decode(bytes: &mut &[u8], is_long: bool) -> Result<Self, DecodeError> {
+        let kind = Kind::from_byte(bytes.take_u8()?).ok_or(DecodeError::OutOfRange)?;
+        let version = bytes.take_varint()?;
+        let created_at = bytes.take_time()?;
+
+        let expiry = if is_long { bytes.take_time()? } else { Timestamp::ZERO };
+        let kept_expiry = (expiry != Timestamp::ZERO).then_some(expiry);
+        Ok(Self { kind, version, created_at, kept_expiry })
+    }
 }
 
 /// The record of an applied batch. It is stored in the same transaction as the batch.
@@ -55,28 +78,15 @@ impl IdempotencyRecord {
     /// Creates the record for a batch that has just been applied.
     #[must_use]
     pub fn of(hash: RequestHash, batch: &WriteBatch, applied: &Applied) -> Self {
-        let recorded = |(outcome, item): (&ItemOutcome, &Item)| RecordedItem {
-            kind: outcome.kind,
-            version: outcome.header.map_or(0, |header| header.version),
-            created_at: outcome.header.map_or(Timestamp::ZERO, |header| header.created_at),
-            kept_expiry: outcome
-                .header
-                .filter(|_| item.mutation.keeps_expiry())
-                .and_then(|header| header.expires_at),
-        };
-        let items = applied.items.iter().zip(batch.items()).map(recorded).collect();
-        let is_increment = |index: usize| {
-            batch.items().get(index).is_some_and(|item| item.mutation.is_increment())
-        };
-        let numbers =
-            applied.values.iter().filter(|(index, _)| is_increment(*index)).map(|(_, value)| value);
-        Self {
-            hash,
-            revision: applied.revision,
-            stamp: applied.stamp,
-            items,
-            memo: encode_increment_results(numbers).into(),
-        }
+        let outcomes = applied.items.iter().zip(batch.items());
+        let items = outcomes.map(|(outcome, item)| RecordedItem::of(outcome, item)).collect();
+
+        let increments = applied.values.iter().filter(|(index, _)| {
+            batch.items().get(*index).is_some_and(|item| item.mutation.is_increment())
+        });
+        let memo = encode_increment_results(increments.map(|(_, value)| value)).into();
+
+        Self { hash, revision: applied.revision, stamp: applied.stamp, items, memo }
     }
 
     /// Returns whether the record has not yet expired when the store clock reads `now`.
@@ -91,35 +101,30 @@ impl IdempotencyRecord {
     pub fn replay(&self, batch: &WriteBatch) -> Applied {
         let increments = batch.items().iter().filter(|item| item.mutation.is_increment()).count();
         let mut numbers = decode_increment_results(&self.memo, increments).into_iter();
-        let (mut items, mut values) = (Vec::with_capacity(self.items.len()), Vec::new());
+
+        let mut items = Vec::with_capacity(self.items.len());
+        let mut values = Vec::new();
         for (index, (recorded, item)) in self.items.iter().zip(batch.items()).enumerate() {
-            let expiry_for = |ttl: Option<Ttl>| ttl.map(|ttl| ttl.expires_at(self.stamp));
-            let stored = match &item.mutation {
-                Mutation::Put { value, ttl } => Some((value.len(), expiry_for(*ttl))),
-                Mutation::Update { value } => Some((value.len(), recorded.kept_expiry)),
+            let header = match &item.mutation {
+                Mutation::Put { value, ttl } => {
+                    Some(self.header(recorded, value.len(), Expiry::Set(*ttl)))
+                }
+                Mutation::Update { value } => {
+                    Some(self.header(recorded, value.len(), Expiry::Keep))
+                }
                 Mutation::Patch(Patch { expiry, .. }) => {
-                    let number = if item.mutation.is_increment() { numbers.next() } else { None };
-                    let length = number.as_ref().map_or(0, Value::len);
-                    values.extend(number.map(|number| (index, number)));
-                    Some((
-                        length,
-                        if let Expiry::Set(ttl) = expiry {
-                            expiry_for(*ttl)
-                        } else {
-                            recorded.kept_expiry
-                        },
-                    ))
+                    // The result of any other patch is not recorded, so its length is given as 0.
+                    let mut length = 0;
+                    if item.mutation.is_increment()
+                        && let Some(number) = numbers.next()
+                    {
+                        length = number.len();
+                        values.push((index, number));
+                    }
+                    Some(self.header(recorded, length, *expiry))
                 }
                 Mutation::Delete | Mutation::Check => None,
             };
-            let header = stored.map(|(length, expires_at)| Header {
-                version: recorded.version,
-                revision: self.revision,
-                created_at: recorded.created_at,
-                updated_at: self.stamp,
-                expires_at,
-                value_len: length as u64,
-            });
             items.push(ItemOutcome { kind: recorded.kind, header });
         }
 
@@ -170,43 +175,54 @@ impl IdempotencyRecord {
         let revision = Revision(bytes.take_varint()?);
         let stamp = bytes.take_time()?;
         let count = bytes.take_varint()?;
-        let items = (0..count)
-            .map(|_| {
-                Ok(RecordedItem {
-                    kind: Kind::from_byte(bytes.take_u8()?).ok_or(DecodeError::OutOfRange)?,
-                    version: bytes.take_varint()?,
-                    created_at: bytes.take_time()?,
-                    kept_expiry: if is_long {
-                        Some(bytes.take_time()?).filter(|at| *at != Timestamp::ZERO)
-                    } else {
-                        None
-                    },
-                })
-            })
-            .collect::<Result<_, DecodeError>>()?;
-        let memo =
-            if is_long { Bytes::copy_from_slice(std::mem::take(bytes)) } else { Bytes::new() };
-        if bytes.is_empty() {
-            Ok(Self { hash, revision, stamp, items, memo })
+        let items =
+            (0..count).map(|_| RecordedItem::decode(bytes, is_long)).collect::<Result<_, _>>()?;
+
+        // The memo is the rest of the record.
+        let memo = if is_long {
+            Bytes::copy_from_slice(bytes)
+        } else if bytes.is_empty() {
+            Bytes::new()
         } else {
-            Err(DecodeError::TrailingBytes)
+            return Err(DecodeError::TrailingBytes);
+        };
+        Ok(Self { hash, revision, stamp, items, memo })
+    }
+
+    /// Rebuilds the header that an item has stored.
+    fn header(&self, recorded: &RecordedItem, value_len: usize, expiry: Expiry) -> Header {
+        let expires_at = match expiry {
+            Expiry::Keep => recorded.kept_expiry,
+            Expiry::Set(ttl) => ttl.map(|ttl| ttl.expires_at(self.stamp)),
+        };
+
+        Header {
+            version: recorded.version,
+            revision: self.revision,
+            created_at: recorded.created_at,
+            updated_at: self.stamp,
+            expires_at,
+            value_len: value_len as u64,
         }
     }
 }
 
 fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
-    let (mut memo, mut types, mut has_types) = (Vec::new(), Vec::new(), false);
+    let mut memo = Vec::new();
+    let mut types = Vec::new();
+    let mut has_types = false;
+
     for (index, number) in numbers.enumerate() {
-        let (bytes, media_type) = (&number.bytes, &number.media_type);
         if index > 0 {
             memo.push(b',');
         }
-        if media_type.as_ref().is_some_and(MediaType::is_json) {
-            memo.extend_from_slice(bytes);
+        if number.media_type.as_ref().is_some_and(MediaType::is_json) {
+            memo.extend_from_slice(&number.bytes);
             continue;
         }
-        memo.extend([&b"\""[..], bytes, b"\""].concat());
-        if let Some(media_type) = media_type {
+
+        memo.extend([&b"\""[..], &number.bytes, b"\""].concat());
+        if let Some(media_type) = &number.media_type {
             types.extend_from_slice(media_type.as_str().as_bytes());
             has_types = true;
         }
@@ -224,17 +240,21 @@ fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec
 fn decode_increment_results(memo: &Bytes, increments: usize) -> Vec<Value> {
     let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
     let numbers: Vec<_> = parts.by_ref().take(increments).collect();
+
+    // The list of media types is omitted if no quoted result has one.
     let mut types = parts.next().unwrap_or_default().split(|byte| *byte == b'\n');
-    let value = |number: &[u8]| match number
-        .strip_prefix(b"\"")
-        .and_then(|text| text.strip_suffix(b"\""))
-    {
-        Some(text) => {
-            let media_type =
-                types.next().and_then(|name| MediaType::new(std::str::from_utf8(name).ok()?).ok());
+
+    let values = numbers.into_iter().map(|number| match number {
+        [b'"', text @ .., b'"'] => {
+            let media_type = types.next().and_then(parse_media_type);
             Value::from_stored(memo.slice_ref(text), media_type)
         }
-        None => Value::from_stored(memo.slice_ref(number), Some(MediaType::json())),
-    };
-    numbers.into_iter().map(value).collect()
+        _ => Value::from_stored(memo.slice_ref(number), Some(MediaType::json())),
+    });
+    values.collect()
+}
+
+/// Parses a line of the memo, which is empty for a result without a media type.
+fn parse_media_type(line: &[u8]) -> Option<MediaType> {
+    MediaType::new(std::str::from_utf8(line).ok()?).ok()
 }

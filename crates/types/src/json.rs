@@ -27,17 +27,7 @@ fn is_short_integer(text: &[u8]) -> bool {
 
 /// Accepts an object that has only strings without escape sequences, and no whitespace around them.
 fn check_plain_object(text: &[u8]) -> Option<()> {
-    fn take_string<'a>(rest: &mut &'a [u8], opening: &[u8; 2]) -> Option<&'a [u8]> {
-        let text = rest.strip_prefix(opening)?;
-        let (string, after) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
-        *rest = after.get(1..)?;
-        Some(string)
-    }
-    let is_special = |found, byte: &u8| found | (*byte < b' ') | (*byte == b'\\');
-    if text.len() > INLINE_VALUE_BYTES_MAX
-        || !text.ends_with(b"\"}")
-        || text.iter().fold(false, is_special)
-    {
+    if text.len() > INLINE_VALUE_BYTES_MAX || !text.ends_with(b"\"}") || has_special_byte(text) {
         return None;
     }
 
@@ -45,19 +35,35 @@ fn check_plain_object(text: &[u8]) -> Option<()> {
     let mut rest = text;
     while rest != b"}" {
         let opening = if names.is_empty() { b"{\"" } else { b",\"" };
-        names.insert(take_string(&mut rest, opening)?).then_some(())?;
+        let name = take_string(&mut rest, opening)?;
+        let is_new = names.insert(name);
+        if !is_new {
+            return None;
+        }
         take_string(&mut rest, b":\"")?;
     }
     Some(())
 }
 
+/// Returns whether the text contains a control character or a backslash.
+fn has_special_byte(text: &[u8]) -> bool {
+    text.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'\\'))
+}
+
+/// Removes `opening`, the string after it and its closing quote.
+fn take_string<'a>(rest: &mut &'a [u8], opening: &[u8; 2]) -> Option<&'a [u8]> {
+    let text = rest.strip_prefix(opening)?;
+    let (string, after) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
+    *rest = after.get(1..)?;
+    Some(string)
+}
+
 fn parse_strictly(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let has_number = &Cell::new(false);
-    let checked =
-        StrictJsonVisitor { depth: 0, has_number, fields_hint: (text.len() / 8).min(100) }
-            .deserialize(&mut deserializer)
-            .and_then(|()| deserializer.end());
+    let visitor =
+        StrictJsonVisitor { depth: 0, has_number, fields_hint: (text.len() / 8).min(100) };
+    let checked = visitor.deserialize(&mut deserializer).and_then(|()| deserializer.end());
     checked.map_err(|error| json_error(&error))?;
 
     if has_number.get() && longest_number(text) > JSON_NUMBER_CHARS_MAX {
@@ -83,7 +89,11 @@ pub struct JsonString<'a>(#[serde(borrow)] pub Cow<'a, str>);
 /// Returns the length of the longest sequence of number characters outside strings. `text` must be
 /// valid JSON.
 fn longest_number(text: &str) -> usize {
-    let (mut longest, mut current_len, mut in_string, mut escaped) = (0, 0, false, false);
+    let mut longest = 0;
+    let mut current_len = 0;
+    let mut in_string = false;
+    let mut escaped = false;
+
     for byte in text.bytes() {
         match byte {
             _ if escaped => escaped = false,
@@ -159,7 +169,9 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
-        let (nested, mut names) = (self.nested()?, HashSet::with_capacity(self.fields_hint));
+        let nested = self.nested()?;
+        let mut names = HashSet::with_capacity(self.fields_hint);
+
         while let Some(name) = fields.next_key::<JsonString<'de>>()? {
             if let Some(name) = names.replace(name.0) {
                 let truncated_name: String = name.chars().take(80).collect();

@@ -30,6 +30,7 @@ mod patch;
 mod range;
 mod receipt;
 pub mod redis_names;
+mod request_hash;
 mod restore;
 mod time;
 mod ttl;
@@ -38,6 +39,7 @@ mod wire_entry;
 
 pub use batch::{BatchError, Condition, Item, Mutation, WriteBatch};
 pub use collection::CollectionKind;
+#[doc(hidden)]
 pub use commit_hold::CommitHold;
 #[expect(deprecated, reason = "the former names must stay available")]
 pub use deprecated::{MemberForm, Unfit, UnfitItem, WireMember, json_fault};

@@ -42,54 +42,80 @@ impl<'a> MergeChange<'a> {
 
 /// Applies `change` to the value at the `target` cursor and appends the result to `out`. Advances
 /// the cursor past that value.
-fn write_merged(
-    mut target: Option<&mut JsonScanner<'_>>,
-    change: &MergeChange<'_>,
-    out: &mut String,
-) {
-    let changes = match change {
+fn write_merged(target: Option<&mut JsonScanner<'_>>, change: &MergeChange<'_>, out: &mut String) {
+    match change {
         MergeChange::Value(text) => {
             if let Some(target) = target {
                 target.value();
             }
-            return out.push_str(text);
+            out.push_str(text);
         }
-        MergeChange::Fields(changes) => changes,
-    };
+        MergeChange::Fields(changes) => write_merged_object(target, changes, out),
+    }
+}
+
+/// Writes the fields that the target already has in their order, and then the new fields.
+fn write_merged_object(
+    target: Option<&mut JsonScanner<'_>>,
+    changes: &[(Cow<'_, str>, MergeChange<'_>)],
+    out: &mut String,
+) {
     // If a field name occurs twice, the last occurrence wins.
-    let last_indexes: HashMap<&str, usize> =
-        changes.iter().enumerate().map(|(index, (name, _))| (&**name, index)).collect();
-    let mut is_used = vec![false; changes.len()];
+    let mut by_name: HashMap<&str, FieldChange<'_>> = changes
+        .iter()
+        .enumerate()
+        .map(|(index, (name, change))| (&**name, FieldChange { index, change, is_used: false }))
+        .collect();
+
     out.push('{');
     let mut object = ObjectWriter { out, is_first: true };
-    if let Some(target) = target.as_mut() {
-        if target.enter_object() {
-            while let Some(name) = target.next_name() {
-                let index = last_indexes.get(&*name).copied();
-                match index.and_then(|index| changes.get(index)) {
-                    None => object.begin_field(&name).push_str(target.value()),
-                    Some((_, change)) if change.removes() => drop(target.value()),
-                    Some((_, change)) => {
-                        write_merged(Some(target), change, object.begin_field(&name))
-                    }
-                }
-                if let Some(is_used) = index.and_then(|index| is_used.get_mut(index)) {
-                    *is_used = true;
-                }
-            }
-        } else {
-            target.value();
-        }
+    if let Some(target) = target {
+        write_existing_fields(target, &mut by_name, &mut object);
     }
 
     for (index, (name, change)) in changes.iter().enumerate() {
         let is_new_field =
-            last_indexes.get(&**name) == Some(&index) && is_used.get(index) == Some(&false);
+            by_name.get(&**name).is_some_and(|last| last.index == index && !last.is_used);
         if is_new_field && !change.removes() {
             write_merged(None, change, object.begin_field(name));
         }
     }
     out.push('}');
+}
+
+/// Copies, changes or removes each field of the target. A target that is not an object is skipped.
+fn write_existing_fields(
+    target: &mut JsonScanner<'_>,
+    changes: &mut HashMap<&str, FieldChange<'_>>,
+    object: &mut ObjectWriter<'_>,
+) {
+    if !target.enter_object() {
+        target.value();
+        return;
+    }
+
+    while let Some(name) = target.next_name() {
+        let Some(field) = changes.get_mut(&*name) else {
+            object.begin_field(&name).push_str(target.value());
+            continue;
+        };
+
+        field.is_used = true;
+        if field.change.removes() {
+            target.value();
+        } else {
+            write_merged(Some(target), field.change, object.begin_field(&name));
+        }
+    }
+}
+
+/// The change that applies to one field name.
+struct FieldChange<'a> {
+    /// The position of the change among the fields of the patch.
+    index: usize,
+    change: &'a MergeChange<'a>,
+    /// Whether the target has the field.
+    is_used: bool,
 }
 
 /// Writes the fields of a JSON object, separated by commas.
@@ -101,9 +127,11 @@ struct ObjectWriter<'a> {
 impl ObjectWriter<'_> {
     /// Writes a field name and returns the buffer, to which the caller must append the value.
     fn begin_field(&mut self, name: &str) -> &mut String {
-        if !std::mem::take(&mut self.is_first) {
+        if !self.is_first {
             self.out.push(',');
         }
+        self.is_first = false;
+
         // Serializing a string cannot fail.
         self.out.push_str(&serde_json::to_string(name).unwrap_or_default());
         self.out.push(':');
@@ -159,6 +187,7 @@ impl<'a> JsonScanner<'a> {
         Some(if is_plain {
             Cow::Borrowed(plain)
         } else {
+            // Only invalid JSON has a name that cannot be unescaped.
             Cow::Owned(serde_json::from_str(name).unwrap_or_default())
         })
     }
@@ -166,7 +195,10 @@ impl<'a> JsonScanner<'a> {
     /// Consumes the next value and returns its source text.
     fn value(&mut self) -> &'a str {
         self.skip(&[]);
-        let (mut depth, mut in_string, mut is_escaped) = (0_usize, false, false);
+        let mut depth = 0_usize;
+        let mut in_string = false;
+        let mut is_escaped = false;
+
         for (at, byte) in self.rest.bytes().enumerate() {
             let is_last_byte = match byte {
                 _ if is_escaped => {

@@ -91,9 +91,10 @@ impl Patch {
     /// # Errors
     /// See [`PatchError`].
     pub fn apply(&self, current: Option<Value>) -> Result<Value, PatchError> {
-        let json = |text: String| Value::from_stored(text.into(), Some(MediaType::json()));
         let value = match (&self.edit, current) {
-            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => json(by.to_string()),
+            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => {
+                json_value(by.to_string())
+            }
             (_, None) => return Err(PatchError::Absent),
             (Edit::Keep, Some(current)) => current,
             (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(current)) => {
@@ -103,7 +104,9 @@ impl Patch {
                     .ok_or(PatchError::SumTooLarge)?;
                 Value::from_stored(sum.to_string().into(), current.into_parts().media_type)
             }
-            (Edit::Merge(patch), Some(current)) => json(merge(Some(json_text(&current)?), patch)),
+            (Edit::Merge(patch), Some(current)) => {
+                json_value(merge(Some(json_text(&current)?), patch))
+            }
         };
 
         if value.len() > self.value_bytes_max {
@@ -117,11 +120,12 @@ impl Patch {
         stamp: Timestamp,
         before: Option<&Header>,
     ) -> Option<Timestamp> {
-        let expiry_for = |ttl: Ttl| ttl.expires_at(stamp);
         match (&self.edit, self.expiry, before) {
-            (Edit::IncrementFor { initial_ttl, .. }, _, None) => Some(expiry_for(*initial_ttl)),
+            (Edit::IncrementFor { initial_ttl, .. }, _, None) => {
+                Some(initial_ttl.expires_at(stamp))
+            }
             (_, Expiry::Keep, _) => before.and_then(|header| header.expires_at),
-            (_, Expiry::Set(ttl), _) => ttl.map(expiry_for),
+            (_, Expiry::Set(ttl), _) => ttl.map(|ttl| ttl.expires_at(stamp)),
         }
     }
 
@@ -135,13 +139,15 @@ impl Patch {
     }
 }
 
+fn json_value(text: String) -> Value {
+    Value::from_stored(text.into(), Some(MediaType::json()))
+}
+
 fn json_text(value: &Value) -> Result<&str, PatchError> {
-    let text = value
-        .media_type
-        .as_ref()
-        .filter(|media_type| media_type.is_json())
-        .and_then(|_| std::str::from_utf8(&value.bytes).ok());
-    text.ok_or(PatchError::NotJson)
+    if !value.media_type.as_ref().is_some_and(MediaType::is_json) {
+        return Err(PatchError::NotJson);
+    }
+    std::str::from_utf8(&value.bytes).map_err(|_| PatchError::NotJson)
 }
 
 /// Parses a value as an integer. A value that is not JSON must be in canonical form, because

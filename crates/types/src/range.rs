@@ -85,12 +85,10 @@ impl KeyRange {
     /// Returns whether every possible key in the range starts with `prefix`.
     #[must_use]
     pub fn lies_within(&self, prefix: &str) -> bool {
-        let has_prefix = |text: Option<&str>| text.is_some_and(|text| text.starts_with(prefix));
         // If both bounds have the prefix, so does every string between them.
         prefix.is_empty()
-            || has_prefix(self.prefix.as_deref())
-            || (has_prefix(self.start.as_ref().map(Key::as_str))
-                && has_prefix(self.end.as_ref().map(Key::as_str)))
+            || self.prefix.as_ref().is_some_and(|own| own.starts_with(prefix))
+            || (has_prefix(self.start.as_ref(), prefix) && has_prefix(self.end.as_ref(), prefix))
     }
 
     /// Returns the inclusive lower bound, which is the greatest of the start key, the prefix and
@@ -146,6 +144,10 @@ impl KeyRange {
             (a, b) => a.or(b),
         }
     }
+}
+
+fn has_prefix(bound: Option<&Key>, prefix: &str) -> bool {
+    bound.is_some_and(|key| key.as_str().starts_with(prefix))
 }
 
 /// Returns the smallest byte string that is greater than every string starting with `prefix`, if

@@ -39,11 +39,16 @@ pub fn database_prefix(database: u8) -> Option<&'static str> {
 #[must_use]
 #[inline]
 pub fn split_database(key: &str) -> (u8, &str) {
-    let strip = |database| Some((database, key.strip_prefix(database_prefix(database)?)?));
-    key.starts_with("db")
-        .then(|| (1..REDIS_DATABASES).find_map(strip))
-        .flatten()
-        .unwrap_or((0, key))
+    if !key.starts_with("db") {
+        return (0, key);
+    }
+
+    for database in 1..REDIS_DATABASES {
+        if let Some(rest) = database_prefix(database).and_then(|prefix| key.strip_prefix(prefix)) {
+            return (database, rest);
+        }
+    }
+    (0, key)
 }
 
 /// Returns the stored key for a name, or `None` if the database does not exist or the name is

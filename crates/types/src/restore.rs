@@ -5,6 +5,7 @@ use std::collections::HashMap;
 
 use crate::{
     BatchError, FailedCondition, Header, Key, Revision, Timestamp, Value,
+    batch::ITEM_WEIGHT_BYTES,
     limits::{BATCH_ITEMS_MAX, CLOCK_JUMP_SECONDS_MAX},
 };
 
@@ -113,7 +114,10 @@ impl RestoreBatch {
     /// overhead per entry.
     #[must_use]
     pub fn weight(&self) -> usize {
-        self.items.iter().map(|item| item.key.as_bytes().len() + item.value.len() + 64).sum()
+        self.items
+            .iter()
+            .map(|item| item.key.as_bytes().len() + item.value.len() + ITEM_WEIGHT_BYTES)
+            .sum()
     }
 }
 
@@ -174,48 +178,30 @@ pub fn evaluate_restore<'a>(
     assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
     let without_changes =
         |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
-    let now = stamp.max(proposed);
-    let is_restored = |item: &RestoreItem, stored: &Option<Header>| match stored {
-        // Compare the whole header. Every store numbers its revisions from 1, so an equal revision
-        // does not prove that the entry is the same.
-        Some(header) => *header == item.header,
-        None => !item.header.is_live(now),
-    };
-    let pairs = || batch.items.iter().zip(current);
+
     if batch.expected != revision {
-        // At least one of the entries must be present in the store. An expired entry counts as
-        // restored even if it is missing, so a batch of only such entries does not prove that it
-        // was ever restored here.
-        let is_retry = pairs().all(|(item, stored)| is_restored(item, stored))
-            && current.iter().any(Option::is_some);
-        return without_changes(if is_retry {
+        return without_changes(if is_retry(batch, current, stamp.max(proposed)) {
             RestoreOutcome::Restored { applied: revision }
         } else {
             RestoreOutcome::RevisionMismatch { applied: revision }
         });
     }
-    let occupied = pairs()
-        .enumerate()
-        .filter(|(_, (item, stored))| stored.is_some_and(|header| header != item.header));
-    let occupied: Vec<_> =
-        occupied.map(|(index, (_, stored))| FailedCondition { index, current: *stored }).collect();
+
+    let occupied = occupied_keys(batch, current);
     if !occupied.is_empty() {
         return without_changes(RestoreOutcome::Occupied(occupied));
     }
 
     // An entry from the far future would advance the store clock permanently, because that clock
     // never moves back.
-    let latest = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
-    let ahead: Vec<_> = pairs()
-        .enumerate()
-        .filter(|(_, (item, _))| item.header.updated_at > latest)
-        .map(|(index, _)| index)
-        .collect();
+    let latest_allowed = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
+    let ahead = written_after(batch, latest_allowed);
     if !ahead.is_empty() {
         return without_changes(RestoreOutcome::Ahead(ahead));
     }
-    let entries: Vec<_> =
-        pairs().filter(|(_, stored)| stored.is_none()).map(|(item, _)| item).collect();
+
+    let missing = batch.items.iter().zip(current).filter(|(_, stored)| stored.is_none());
+    let entries: Vec<_> = missing.map(|(item, _)| item).collect();
     let greatest = entries.iter().map(|item| item.header.revision).fold(revision, Ord::max);
     let latest = entries.iter().map(|item| item.header.updated_at).fold(stamp, Ord::max);
     RestoreEvaluation {
@@ -224,6 +210,38 @@ pub fn evaluate_restore<'a>(
         revision: greatest,
         stamp: latest,
     }
+}
+
+/// Returns whether this store has already restored the batch.
+fn is_retry(batch: &RestoreBatch, current: &[Option<Header>], now: Timestamp) -> bool {
+    let all_restored = batch.items.iter().zip(current).all(|(item, stored)| match stored {
+        // Compare the whole header. Every store numbers its revisions from 1, so an equal revision
+        // does not prove that the entry is the same.
+        Some(header) => *header == item.header,
+        None => !item.header.is_live(now),
+    });
+
+    // At least one of the entries must be present in the store. An expired entry counts as restored
+    // even if it is missing, so a batch of only such entries does not prove that it was ever
+    // restored here.
+    all_restored && current.iter().any(Option::is_some)
+}
+
+/// Returns the items whose keys already have different entries.
+fn occupied_keys(batch: &RestoreBatch, current: &[Option<Header>]) -> Vec<FailedCondition> {
+    let mut occupied = Vec::new();
+    for (index, (item, stored)) in batch.items.iter().zip(current).enumerate() {
+        if stored.is_some_and(|header| header != item.header) {
+            occupied.push(FailedCondition { index, current: *stored });
+        }
+    }
+    occupied
+}
+
+/// Returns the indexes of the items that were last written after `time`.
+fn written_after(batch: &RestoreBatch, time: Timestamp) -> Vec<usize> {
+    let items = batch.items.iter().enumerate();
+    items.filter(|(_, item)| item.header.updated_at > time).map(|(index, _)| index).collect()
 }
 
 #[cfg(test)]

@@ -234,7 +234,7 @@ impl<'a> PageReader<'a> {
         Ok(first.saturating_add(skipped).min(end))
     }
 
-    /// Converts elements to JSON from a position on, until it reaches the limit or the page is full.
+    /// Converts elements to JSON from a position on, until the limit or a full page stops it.
     fn read(
         &self,
         view: &mut TransactionView,

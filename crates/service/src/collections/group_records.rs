@@ -100,7 +100,7 @@ impl StreamGroups<'_> {
         let Some(id) = self.children(STREAM, at.group, 1)?.pop() else { return Ok(None) };
         let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
 
-        // If the cursor's group does not exist, the export continues at the start of the next group.
+        // If the cursor's group does not exist, the export continues with the next group.
         if id != at.group || at.stage == GROUP {
             records.push(GroupRecord::Group {
                 name: to_text(&group.name),

@@ -115,7 +115,7 @@ impl PagedElements<'_> {
         }
     }
 
-    /// Appends the index entries of one listing, and returns the key after which the index continues.
+    /// Appends the index entries of one listing, and returns the key after which they continue.
     fn list_index(
         &mut self,
         query: &RangeQuery,

@@ -104,7 +104,7 @@ impl WatchedDocuments {
         Ok(AssembledPage::Outdated)
     }
 
-    /// Returns the latest state of a hash, if it has been read and `head` is the change that wrote it.
+    /// Returns the latest state of a hash, if it has been read and the change `head` wrote it.
     fn latest_at(&self, head: &Entry) -> Option<&Entry> {
         let latest = self.0.as_ref()?.get(&head.key)?;
         (latest.header.revision == head.header.revision).then_some(latest)

@@ -1,0 +1,134 @@
+//! Computes the `RequestHash` of a request. Idempotency records store these hashes, so the bytes
+//! that are hashed, including the tags, must never change.
+
+use crate::{Condition, Edit, Expiry, Item, Mutation, RequestHash, Ttl, Value, encoding::Writer};
+
+/// Stands for an expiry that is kept. [`Ttl::code`] never returns it.
+const KEPT_EXPIRY: u64 = u64::MAX;
+/// Stands for an expiry that is cleared. [`Ttl::code`] never returns it.
+const NO_EXPIRY: u64 = 0;
+
+impl RequestHash {
+    /// Hashes a request that is given as a sequence of byte strings.
+    #[must_use]
+    pub fn of_parts(parts: &[&[u8]]) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        for part in parts {
+            hasher.update(&(part.len() as u64).to_le_bytes());
+            hasher.update(part);
+        }
+        Self(*hasher.finalize().as_bytes())
+    }
+
+    /// Hashes the items of a batch, including their conditions.
+    #[must_use]
+    pub fn of(items: &[Item]) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = Vec::with_capacity(300);
+
+        for item in items {
+            buffer.clear();
+            buffer.put_bytes(item.key.as_bytes());
+            put_condition(&mut buffer, item.condition);
+            let content = put_mutation(&mut buffer, &item.mutation);
+
+            hasher.update(&buffer);
+            if let Some(content) = content {
+                hasher.update(content);
+            }
+        }
+        Self(*hasher.finalize().as_bytes())
+    }
+
+    /// Hashes the items without their media types, as older versions of kvstore did before media
+    /// types were stored. This lets a retry match an idempotency record written by such a version
+    /// until the record expires.
+    pub(crate) fn without_media_types(items: &[Item]) -> Self {
+        let mut items = items.to_vec();
+        for item in &mut items {
+            if let Mutation::Put { value, .. } | Mutation::Update { value } = &mut item.mutation {
+                *value = value.bytes.clone().into();
+            }
+        }
+        Self::of(&items)
+    }
+}
+
+fn put_condition(buffer: &mut Vec<u8>, condition: Option<Condition>) {
+    match condition {
+        None => buffer.push(0),
+        Some(Condition::Revision(revision)) => {
+            buffer.push(1);
+            buffer.put_varint(revision.0);
+        }
+        Some(Condition::Present) => buffer.push(2),
+        Some(Condition::Absent) => buffer.push(3),
+        Some(Condition::UnmodifiedSince(time)) => {
+            buffer.push(4);
+            buffer.put_time(time);
+        }
+    }
+}
+
+/// Encodes a mutation up to the length of its value or merge patch. That content can be large, so
+/// it is returned instead of being copied, and must be hashed after the buffer.
+fn put_mutation<'a>(buffer: &mut Vec<u8>, mutation: &'a Mutation) -> Option<&'a [u8]> {
+    match mutation {
+        Mutation::Delete => {
+            buffer.push(0);
+            None
+        }
+        Mutation::Check => {
+            buffer.push(2);
+            None
+        }
+        Mutation::Put { value, ttl } => Some(put_value(buffer, value, Expiry::Set(*ttl))),
+        Mutation::Update { value } => Some(put_value(buffer, value, Expiry::Keep)),
+        Mutation::Patch(patch) => {
+            buffer.push(4);
+            put_expiry(buffer, patch.expiry);
+            put_edit(buffer, &patch.edit)
+        }
+    }
+}
+
+/// Encodes a write of a value, except for the bytes of the value, which it returns.
+fn put_value<'a>(buffer: &mut Vec<u8>, value: &'a Value, expiry: Expiry) -> &'a [u8] {
+    buffer.push(if value.media_type.is_some() { 3 } else { 1 });
+    put_expiry(buffer, expiry);
+    if let Some(media_type) = &value.media_type {
+        buffer.put_bytes(media_type.as_str().as_bytes());
+    }
+
+    buffer.put_varint(value.len() as u64);
+    &value.bytes
+}
+
+/// Encodes an edit, except for the text of a merge patch, which it returns.
+fn put_edit<'a>(buffer: &mut Vec<u8>, edit: &'a Edit) -> Option<&'a [u8]> {
+    match edit {
+        Edit::Keep => buffer.push(0),
+        Edit::Increment(by) => {
+            buffer.push(1);
+            buffer.extend_from_slice(&by.to_le_bytes());
+        }
+        Edit::IncrementFor { by, initial_ttl } => {
+            buffer.push(3);
+            buffer.extend_from_slice(&by.to_le_bytes());
+            buffer.put_varint(initial_ttl.code());
+        }
+        Edit::Merge(patch) => {
+            buffer.push(2);
+            buffer.put_varint(patch.len() as u64);
+            return Some(patch.as_bytes());
+        }
+    }
+    None
+}
+
+fn put_expiry(buffer: &mut Vec<u8>, expiry: Expiry) {
+    buffer.put_varint(match expiry {
+        Expiry::Keep => KEPT_EXPIRY,
+        Expiry::Set(ttl) => ttl.map_or(NO_EXPIRY, Ttl::code),
+    });
+}
