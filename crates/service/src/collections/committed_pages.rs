@@ -1,4 +1,4 @@
-//! The tree pages that a group on a busy key passes on to the next one, if the store is remote. Every
+//! The tree pages that a bundle on a busy key passes on to the next one, if the store is remote. Every
 //! change to a tree also changes its head, so they are current if the head still has the same revision.
 
 use foldhash::HashMap;
