@@ -260,6 +260,7 @@ impl Service {
         item: Option<usize>,
     ) -> Result<(), ServiceError> {
         self.check_value_size(value.len(), item)?;
+
         let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else { return Ok(()) };
         check_inline_head(kind, &value.bytes).map_err(|reason| {
             ServiceError::InvalidCollection {
@@ -267,6 +268,7 @@ impl Service {
                 item,
             }
         })?;
+
         if self.store.supports_collections() {
             Ok(())
         } else {
@@ -295,6 +297,7 @@ impl Service {
         if keys.len() < 2 || error.reason() != Some(RejectionReason::MemoryFull) {
             return error;
         }
+
         // Reads may use three quarters of the budget. Compare against only five eighths, because
         // each value needs some memory in addition to the bytes that are counted below.
         let limit = self.budget.limit() / 8 * 5;
@@ -305,6 +308,7 @@ impl Service {
                 break;
             };
             let length = entry.map_or(0, |entry| entry.header.value_len);
+
             // A value exists twice while it is being read, and one chunk of up to 64 KiB exists
             // twice while it is being sent.
             (total, largest) = (total + length + length.min(64 << 10), length.max(largest));
@@ -352,6 +356,7 @@ impl Service {
             }
             result => result?,
         };
+
         match outcome {
             Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
             Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),

@@ -48,6 +48,7 @@ impl TokenRecord {
             reserve_grants.extend(grant.rights.contains(&Permission::Reserve).then_some(index));
             grant.rights.retain(|right| *right != Permission::Reserve);
         }
+
         let mut grants = grants.into_iter();
         let (first_grant, further_grants) = (grants.next().unwrap_or_default(), grants.collect());
         Self {
@@ -67,6 +68,7 @@ impl TokenRecord {
     pub fn grants(&self) -> Vec<PermissionGrant> {
         let stored = std::iter::once(&self.first_grant).chain(&self.further_grants);
         let mut grants: Vec<_> = stored.cloned().collect();
+
         for (index, grant) in grants.iter_mut().enumerate() {
             grant
                 .rights

@@ -169,6 +169,7 @@ impl Caller {
     /// Charges `commands` commands to the rate limit and returns how many of them are allowed.
     pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, RejectionReason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
+
         let all = u32::try_from(commands).ok().and_then(NonZeroU32::new);
         if all.is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
             return Ok(commands);
@@ -188,6 +189,7 @@ impl Caller {
             // The token was revoked while the request was in flight.
             return Err(ServiceError::TokenRevoked);
         }
+
         if self.has(permission) {
             Ok(())
         } else {
@@ -220,6 +222,7 @@ impl Caller {
             .filter(|item| !matches!(item.mutation, Mutation::Check | Mutation::Delete))
             .map(|item| item.key.as_str())
             .filter(|key| !is_part(key) && !messages::is_reserved(key));
+
         if self.has(Permission::Reserve) && keys.all(|key| self.may_use_reserve(key)) {
             SpaceClass::Reserve
         } else {
@@ -249,11 +252,13 @@ impl Caller {
             if self.may_stage && is_staged_head(name) {
                 return Ok(());
             }
+
             let purpose =
                 if is_part(name) { "the elements of collections" } else { "published messages" };
             let keys = format!("{name:?}, because that name is reserved for {purpose}");
             return Err(ServiceError::Forbidden { permission, keys: keys.into() });
         }
+
         self.check_keys(permission, || format!("{name:?}"), |prefix| name.starts_with(prefix))
     }
 
@@ -280,6 +285,7 @@ impl Caller {
         if self.covers(permission, matches_prefix) {
             return Ok(());
         }
+
         let listed = self.listed_prefixes(permission);
         let verb = permission.name();
         let keys = format!("{}; it may only {verb} keys that start with {listed}", keys());
@@ -300,6 +306,7 @@ impl Caller {
         let mut prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
         let first = prefixes.by_ref().take(LISTED_PREFIXES_MAX);
         let mut listed: Vec<_> = first.map(|prefix| format!("{prefix:?}")).collect();
+
         if let more @ 1.. = prefixes.count() {
             listed.push(format!("{more} more"));
         }

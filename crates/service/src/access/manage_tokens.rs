@@ -75,6 +75,7 @@ impl Session<'_> {
         let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
         let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
         let record = TokenRecord::new(token, self.now(), hash);
+
         // An operator may need a token for the workers when the disk is already full.
         self.change_document(SpaceClass::Essential, |document| {
             document.tokens.retain(|existing| existing.is_valid_at(self.now()));
@@ -104,6 +105,7 @@ impl Session<'_> {
     /// Fails if the caller is not an administrator or the store fails.
     pub async fn revoke_token(&self, name: &str) -> Result<bool, ServiceError> {
         self.caller.check(Permission::Admin)?;
+
         let mut existed = false;
         self.change_document(SpaceClass::Removal, |document| {
             let before = document.tokens.len();
@@ -112,6 +114,7 @@ impl Session<'_> {
             Ok(())
         })
         .await?;
+
         if existed {
             tracing::info!(by = self.caller.name(), token = name, "token revoked");
         }
@@ -124,6 +127,7 @@ impl Session<'_> {
         mut change: impl FnMut(&mut AccessDocument) -> Result<(), ServiceError>,
     ) -> Result<(), ServiceError> {
         let _administration = self.lock_administration().await?;
+
         for _ in 0..ATTEMPTS_MAX {
             let (before, condition) = self.read_document(Consistency::Linearizable).await?;
             let mut document = before.clone();
@@ -131,6 +135,7 @@ impl Session<'_> {
             if document == before {
                 return Ok(());
             }
+
             let mutation = Mutation::put(document.to_bytes().into(), Expiry::default());
             let item =
                 Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
@@ -142,6 +147,7 @@ impl Session<'_> {
                 return Ok(());
             }
         }
+
         Err(RejectionReason::Contention.into())
     }
 }
@@ -168,6 +174,7 @@ impl Service {
         let entry =
             self.store.read(&Key::of_access_document(), Projection::Full, consistency).await?;
         let Some(entry) = entry else { return Ok((AccessDocument::default(), Condition::Absent)) };
+
         let document = AccessDocument::parse(&entry.value.unwrap_or_default());
         let public = document.as_ref().map_err(|_| "see the server log");
         kvstore_storage::job_health::record("read the store's tokens", &public);
@@ -178,6 +185,7 @@ impl Service {
             );
             ServiceError::TokenConflict("the store's tokens cannot be read; see the server log")
         })?;
+
         Ok((document, Condition::Revision(entry.header.revision)))
     }
 
@@ -189,6 +197,7 @@ impl Service {
             result = self.read_document(consistency) => result.ok(),
             () = self.reload_timeout() => None,
         };
+
         match result {
             Some((document, _)) if consistency == Consistency::Stale => {
                 self.token_cache().update_from_stale(&document, self.now())
@@ -220,12 +229,14 @@ impl Service {
     pub async fn run_token_reloader(self, stop: CancellationToken) {
         loop {
             self.reload_tokens(Consistency::Linearizable).await;
+
             // The linearizable read failed, so fall back to this node's local data. It may be newer
             // than the cached tokens, because a cluster node may have applied more of its log since
             // it started or was partitioned.
             if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }
+
             let interval = if self.token_cache().is_unconfirmed() {
                 STARTUP_RELOAD_INTERVAL
             } else {

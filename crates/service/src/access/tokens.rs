@@ -187,6 +187,7 @@ impl TokenCache {
                 _ => Ok(Arc::clone(Caller::unrestricted())),
             };
         };
+
         let hash = blake3::hash(token.ok_or(AuthenticationFailure::NoToken)?);
         // Hashes are compared in constant time, and the timing of a lookup by hash reveals nothing
         // about a token.
@@ -220,6 +221,7 @@ impl TokenCache {
         if name == ROOT_NAME {
             return Ok((*root.hash.as_bytes(), Arc::clone(&root.caller)));
         }
+
         let table = self.table.load();
         let found = table
             .by_hash
@@ -246,6 +248,7 @@ impl TokenCache {
             valid_until: Some(Instant::now() + CACHE_TTL),
             ..TokenTable::default()
         };
+
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
             let same = before.by_hash.get(hash.as_bytes()).filter(|(cached, _)| cached == record);
@@ -253,6 +256,7 @@ impl TokenCache {
             let caller = same.map_or_else(new, |(_, caller)| Arc::clone(caller));
             table.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
         }
+
         self.replace(before, table)
     }
 
@@ -261,6 +265,7 @@ impl TokenCache {
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
         let is_first = before.valid_until.is_none() && !before.has_tokens;
+
         // A node with a root token does not trust an empty document, because it may be about to
         // receive the tokens from the cluster that it joins.
         if is_first && document.tokens.is_empty() && !self.has_root() {

@@ -16,6 +16,7 @@ impl Session<'_> {
                 and in a cluster send the request to the leader";
             return Err(StoreError::NotSupported(reason).into());
         }
+
         tracing::info!(by = self.caller.name(), "archive snapshot requested");
         Ok(())
     }

@@ -96,6 +96,7 @@ impl Service {
         let (checkpoint, permit, chunk_reservation) =
             result.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
         let checkpoint = checkpoint?;
+
         let transfer = Arc::downgrade(&permit.transfer);
         tokio::spawn(abort_if_disk_fills(Arc::downgrade(&self.store), transfer));
         let Position { revision, stamp } = checkpoint.position();

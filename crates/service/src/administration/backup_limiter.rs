@@ -69,6 +69,7 @@ impl BackupLimiter {
                 .filter(|(time, _)| *time >= Duration::from_millis(BACKUP_STALL_MS))?;
             active.swap_remove(index).revoked.cancel();
         }
+
         let transfer = Arc::new(BackupTransfer {
             revoked: cancellation.child_token(),
             ..BackupTransfer::default()

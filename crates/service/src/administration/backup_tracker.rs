@@ -40,6 +40,7 @@ impl BackupTracker {
     pub(crate) fn start(&self, interval: Duration, last: Option<Timestamp>, clock: Arc<dyn Clock>) {
         describe_gauge!("kvstore_backup_interval_seconds", "Interval between scheduled backups.");
         gauge!("kvstore_backup_interval_seconds").set(interval.as_secs_f64());
+
         describe_gauge!(
             "kvstore_backup_last_success_timestamp_seconds",
             "Unix time at which the last successful scheduled backup started, or 0 if there is \
@@ -47,6 +48,7 @@ impl BackupTracker {
         );
         let last_success_gauge = gauge!("kvstore_backup_last_success_timestamp_seconds");
         last_success_gauge.set(last.map_or(0.0, seconds));
+
         *self.lock() = Some(BackupState {
             clock,
             last,
@@ -83,6 +85,7 @@ impl BackupTracker {
     pub(crate) fn health(&self) -> Option<BackupHealth> {
         let state = self.lock();
         let BackupState { clock, last, has_failed, .. } = state.as_ref()?;
+
         let now = clock.wall().as_micros();
         let age = last.map(|last| {
             Duration::from_micros(u64::try_from(now.saturating_sub(last.as_micros())).unwrap_or(0))

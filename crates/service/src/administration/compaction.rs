@@ -13,6 +13,7 @@ impl Session<'_> {
     /// Fails like [`Self::compaction`].
     pub fn start_compaction(&self) -> Result<Option<CompactionProgress>, ServiceError> {
         self.compaction()?;
+
         let mut last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_ref().is_none_or(|progress| progress.borrow().result.is_some()) {
             tracing::info!(by = self.caller.name(), "compaction requested");
@@ -28,6 +29,7 @@ impl Session<'_> {
             }));
         }
         drop(last);
+
         self.compaction()
     }
 
@@ -42,6 +44,7 @@ impl Session<'_> {
                 with VACUUM";
             return Err(StoreError::NotSupported(reason).into());
         }
+
         let last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(last.as_ref().map(|progress| progress.borrow().clone()))
     }

@@ -109,13 +109,16 @@ impl Service {
         let Some(identity) = self.store.maintenance().and_then(Maintenance::identity) else {
             return;
         };
+
         let backups = BackupCollection::new(&schedule.dir, &identity);
         let last = last_backup_before(&backups, clock.wall()).await;
         self.backup_tracker.start(schedule.interval, last, Arc::clone(&clock));
+
         let next_in_seconds =
             last.map_or(0, |last| seconds_until(plus(last, schedule.interval), clock.wall()));
         let mut due = clock.now().plus_seconds(next_in_seconds);
         tracing::info!(directory = %schedule.dir.display(), next_in_seconds, keep = schedule.keep, "scheduled backups enabled");
+
         let mut failures = 0;
         loop {
             tokio::select! {
@@ -161,6 +164,7 @@ impl Service {
             move || backups.begin(now)
         });
         let new = prepared.await??;
+
         let backup = tokio::select! {
             () = stop.cancelled() => return Err(ScheduledBackupError::Interrupted),
             backup = self.begin_backup(stop) => backup?,
@@ -203,10 +207,12 @@ fn write(
         throttle.wait_blocking(bytes)
     })
     .map_err(|error| ScheduledBackupError::from_write(error, backups))?;
+
     // Release the checkpoint's disk space before the slow verification.
     drop(backup);
     verify(&new, schedule, throttle)?;
     let path = new.finish()?;
+
     // The new backup succeeded even if this fails, and the next backup will retry the removal.
     let removed = backups.remove_old(schedule.keep, &path);
     job_health::record_without_retry("delete old backups", &removed);
@@ -227,6 +233,7 @@ fn verify(
             error => error.to_string(),
         }));
     }
+
     match first_finding(schedule.check_database, &backup_dir.data_dir(), &mut throttle) {
         _ if throttle.is_cancelled() => Err(ScheduledBackupError::Interrupted),
         Some(CheckFinding { location: place, description: what, .. }) => {

@@ -81,11 +81,13 @@ impl Session<'_> {
             if after.as_ref().is_some_and(|after| !after.as_str().starts_with(scope)) {
                 continue;
             }
+
             let range = KeyRange::prefix(scope);
             let query =
                 RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
             let read = read_page(&*self.store, &query, Consistency::Linearizable).await?;
             let entries = &read.value.entries;
+
             let sizes = self.collection_sizes(entries).await?;
             let early_end = entries.iter().take(sizes.len()).next_back();
             let early_end = early_end.filter(|_| sizes.len() < entries.len());
@@ -107,6 +109,7 @@ impl Session<'_> {
         else {
             return Ok(vec![prefix]);
         };
+
         let mut scopes = self.caller.prefixes(Permission::Read)?;
         scopes.retain(|scope| scope.starts_with(prefix));
         scopes.sort_unstable();
@@ -125,9 +128,11 @@ impl Session<'_> {
         let heads: Vec<_> = (entries.iter().enumerate())
             .filter(|(_, entry)| CollectionKind::of(entry.media_type.as_ref()).is_some())
             .collect();
+
         for heads in heads.chunks(USAGE_HEADS_PER_READ) {
             let keys: Vec<_> = heads.iter().map(|(_, entry)| entry.key.clone()).collect();
             let read = self.store.read_many(&keys, Consistency::Linearizable).await?;
+
             for ((index, _), head) in heads.iter().zip(&read.value) {
                 let Some(head) = head else { continue };
                 let mut size = CollectionSize::of_entry(head);
@@ -156,6 +161,7 @@ impl Session<'_> {
             }
             tokio::task::yield_now().await;
         }
+
         sizes.resize_with(entries.len(), CollectionSizes::default);
         Ok(sizes)
     }
@@ -218,6 +224,7 @@ fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError>
         Err(ViewError::WrongType) => return Ok(0),
         hash => hash?,
     };
+
     let mut sampled = 0;
     let mut escapes = 0;
     hash.visit(view, 0..hash.len(), false, |_, element| {
@@ -228,6 +235,7 @@ fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError>
         }
         Ok::<_, ViewError>(sampled < USAGE_SAMPLE_BYTES)
     })?;
+
     Ok(hash.paged_bytes().unwrap_or(0).saturating_mul(escapes) / sampled.max(1))
 }
 
@@ -246,6 +254,7 @@ fn rank<T: Ord>(
         }
         ranking.remove(last);
     }
+
     ranking.insert(place, usage.clone());
 }
 

@@ -28,6 +28,7 @@ impl NodeLoad {
             "kvstore_listeners",
             "Clients that are currently waiting for changes, also called watchers."
         );
+
         Self {
             working: AtomicIsize::new(0),
             exempt: AtomicIsize::new(0),

@@ -66,6 +66,7 @@ impl LowSpacePolicy {
         if store.status().disk_free_bytes.is_none() {
             return Err(rejection);
         }
+
         let now = store.time().unwrap_or_default();
         let write = |class| store.write_as(Arc::clone(batch), class);
         match claim.class {
@@ -81,6 +82,7 @@ impl LowSpacePolicy {
                 result => return result,
             },
         }
+
         if claim.is_divisible {
             return Err(rejection);
         }
@@ -130,9 +132,11 @@ impl SpaceException {
         if frees_space || library == Some(LibraryWrite::KeepsJob) {
             return Some(essential(growth));
         }
+
         if keys.is_empty() && changes.rewritten_bytes > LEASE_BYTES_MAX as u64 {
             return Some(worker(changes.rewritten_bytes.cast_signed()));
         }
+
         let is_small_step = growth <= WORKER_GROWTH_BYTES_MAX
             && (takes_job || keys.iter().all(|change| change.is_lease || change.is_message));
         if is_small_step {

@@ -98,6 +98,7 @@ impl Service {
         if caller.is_revoked() {
             return Err(ServiceError::TokenRevoked);
         }
+
         let (counter, requests_max, bytes) = match demand {
             ResourceDemand::Entries { bytes } => {
                 (&self.load.working, self.limits().requests_max, bytes)
@@ -109,9 +110,11 @@ impl Service {
         if usize::try_from(before).unwrap_or(0) >= requests_max {
             return Err(RejectionReason::TooManyRequests.into());
         }
+
         if bytes > 0 {
             session._memory = Some(self.reserve(bytes)?);
         }
+
         // Apply the rate limit last, because its capacity cannot be returned.
         Ok((session, caller.acquire_rate_limit(commands)?))
     }

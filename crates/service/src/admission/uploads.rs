@@ -99,6 +99,7 @@ impl<'a> Upload<'a> {
         if bytes > SMALL_UPLOAD_BYTES && self.ticket.is_none() {
             self.ticket = Some(UploadTicket::enqueue(self.uploads));
         }
+
         let mut deadline = None;
         while !self.reservation.resize(bytes) {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_TIMEOUT);

@@ -124,11 +124,13 @@ impl Session<'_> {
             waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
         let permit = permit.map_err(|_| RejectionReason::TooManyListeners)?;
         self.store.check_change_feed()?;
+
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
         let cursor = match query.after.clone() {
             Some(cursor) => cursor,
             None => ChangesCursor { feed: self.store.changes_end().await?, known },
         };
+
         Ok(Watcher {
             service: Service::clone(self),
             cursor,
@@ -169,6 +171,7 @@ impl Service {
         let prefix = prefix.into();
         let query =
             ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection };
+
         let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
         Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
     }
@@ -240,6 +243,7 @@ impl Watcher {
             () = self.revocation.cancelled() => return Ok(None),
             page = self.page_after(&self.cursor, deadline) => page,
         };
+
         let mut page = match page {
             Err(ServiceError::Store(StoreError::Purged)) if self.query.from_beginning => {
                 let feed = self.service.store.changes_end().await?;
@@ -248,6 +252,7 @@ impl Watcher {
             }
             page => page?,
         };
+
         page.has_updates =
             !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
         self.is_current |= page.is_current;
@@ -278,7 +283,9 @@ impl Watcher {
             page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
             page.reservations.push(reservation);
         }
+
         self.service.store.check_change_feed()?;
+
         // Finding the end of the feed costs a database query on PostgreSQL, so skip it if this page
         // cannot bring the client up to date.
         let may_be_current =
@@ -315,6 +322,7 @@ impl Watcher {
         let mut query = FeedQuery { after: cursor.feed, prefix: prefix.clone(), limit, projection };
         let mut documents = WatchedDocuments::default();
         let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
+
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
             let read = self.service.store.read_changes(query.clone(), wait).await;
@@ -325,6 +333,7 @@ impl Watcher {
                 }
                 page => page?,
             };
+
             let mut events = std::mem::take(&mut page.value.events);
             if !self.service.store.capabilities().store_wide_order {
                 messages::sort_within_batches(&mut events);
@@ -356,6 +365,7 @@ impl Watcher {
                 }
                 Err(error) => return Err(error),
             }
+
             // If every change was filtered out above, keep reading. Returning an empty page would
             // end a long poll early, or make the client think that it has caught up.
             if !page.value.events.is_empty() || Instant::now() >= skip_deadline {

@@ -50,11 +50,13 @@ impl Channel {
         if name.len() > Self::NAME_BYTES_MAX {
             return None;
         }
+
         // A character has at most four bytes, so this much shows whether the name fits.
         let text = escape::to_text(name.get(..=NAME_CHARS_MAX * 4).unwrap_or(name));
         if text.chars().count() <= NAME_CHARS_MAX {
             return Self::with_stored_name(&text);
         }
+
         let hash = blake3::hash(name).to_hex();
         let beginning = text.chars().take(NAME_CHARS_MAX - 1 - HASH_DIGITS);
         let shortened: String =
@@ -83,6 +85,7 @@ impl Channel {
             if !is_reserved(entry.key.as_str()) && notes.contains_key(&(revision, SILENCE_MARKER)) {
                 return None;
             }
+
             let channel = Self::from_key(&entry.key)?;
             let long_name = channel.name_key().and_then(|key| {
                 notes.get(&(revision, key.as_str()))?.as_deref().map(Bytes::copy_from_slice)

@@ -59,10 +59,12 @@ impl Service {
         handle: impl Fn(ForwardedRequest) -> F,
     ) {
         let Some(cluster) = self.store.cluster() else { return };
+
         let mut requests = cluster.forwarded_requests(topic);
         while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
             tokio::spawn(handle(request));
         }
+
         requests.close();
         while let Some(request) = requests.recv().await {
             let _ = request.response.send(None);

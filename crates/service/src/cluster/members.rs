@@ -12,6 +12,7 @@ impl Session<'_> {
     pub async fn change_members(&self, change: MembershipChange) -> Result<(), ServiceError> {
         self.caller.check(Permission::Admin)?;
         tracing::info!(by = self.caller.name(), %change, "cluster membership change requested");
+
         let no_cluster = StoreError::NotSupported("this node is not part of a cluster");
         Ok(self.store.cluster().ok_or(no_cluster)?.change_members(change).await?)
     }

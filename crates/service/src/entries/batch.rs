@@ -85,6 +85,7 @@ impl Session<'_> {
             batch = WriteBatch::new([batch.items(), &hidden].concat(), idempotency_key)
                 .map_err(|_| ServiceError::unexpected_outcome())?;
         }
+
         let audit = extras.is_undo.then(|| DeletionAudit::of_undo(self.caller, self.client));
         let mut outcome = self.write_checked(batch, audit).await?;
         if let BatchOutcome::Committed { items, .. } = &mut outcome {
@@ -96,6 +97,7 @@ impl Session<'_> {
     /// Checks the caller's permissions for an item, and the size of its value.
     pub(crate) fn check_item(&self, index: usize, item: &Item) -> Result<(), ServiceError> {
         self.caller.check_key(Permission::Write, &item.key)?;
+
         match &item.mutation {
             Mutation::Patch(patch) if patch.edit.increment().is_some() => {
                 self.caller.check_key(Permission::Read, &item.key)

@@ -32,10 +32,12 @@ impl Session<'_> {
         after: Option<Key>,
     ) -> Result<DeletedRange, ServiceError> {
         self.caller.check_range(Permission::Write, &range)?;
+
         let query = RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
         let audit =
             DeletionAudit::new(self.caller, self.client, "delete_range", Some(&query.range));
         let result = self.delete_page(&query, |_| true, &audit).await?;
+
         if result.deleted == 0 {
             audit.log_without_keys();
         }
@@ -81,6 +83,7 @@ impl Session<'_> {
             read_page(&*self.store, query, Consistency::Linearizable).await?;
         page.entries.retain(|entry| includes(&entry.key));
         let next = page.next.take();
+
         let is_long = page.entries.len() >= long_work::ITEMS_MIN;
         let delete = async {
             let Ok(batch) = WriteBatch::deleting(page) else { return Ok(0) };
@@ -97,6 +100,7 @@ impl Session<'_> {
         for item in batch.items() {
             self.caller.check_key(Permission::Write, &item.key)?;
         }
+
         let batch = Arc::new(batch);
         let outcome = self.write(&batch, SpaceClass::Removal).await;
         match outcome.inspect_err(|_| audit.log_without_keys())? {

@@ -42,9 +42,11 @@ impl Session<'_> {
     /// Fails if the idempotency key was used for a different request, or if the store fails.
     pub async fn delete_value(&self, delete: DeleteValue) -> Result<DeleteOutcome, ServiceError> {
         self.caller.check_key(Permission::Write, &delete.key)?;
+
         let item =
             Item { key: delete.key, mutation: Mutation::Delete, condition: delete.condition };
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
+
         Ok(match self.write(&batch, SpaceClass::Removal).await? {
             BatchWriteOutcome::Applied(Applied { items, replayed, .. })
                 if items.iter().any(|item| item.kind == Kind::Deleted) =>

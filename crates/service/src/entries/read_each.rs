@@ -30,6 +30,7 @@ impl Session<'_> {
             visit(None);
             return Ok(());
         }
+
         let keys = keys.get(..permitted).unwrap_or_default();
         if let [key] = keys
             && let Ok(key) = Key::new(key)
@@ -38,6 +39,7 @@ impl Session<'_> {
             visit(entry.and_then(Entry::into_value).as_ref());
             return Ok(());
         }
+
         Ok(self.store.read_each(keys, consistency, visit).await?)
     }
 }

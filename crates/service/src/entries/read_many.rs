@@ -37,6 +37,7 @@ impl Session<'_> {
     ) -> Result<ReadManyResult, ServiceError> {
         self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
+
         let mut attempts_left = DOCUMENT_ATTEMPTS_MAX;
         'attempt: loop {
             attempts_left -= 1;
@@ -63,6 +64,7 @@ impl Session<'_> {
                     continue 'attempt;
                 }
             }
+
             return Ok(ReadManyResult { entries, applied, reservation });
         }
     }
@@ -79,11 +81,13 @@ impl Session<'_> {
     ) -> Result<ReadManyResult, ServiceError> {
         self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
+
         let mut memory = ResponseReservation::new(self.budget());
         let mut entries = Vec::with_capacity(keys.len());
         for keys in keys.chunks(INDEPENDENT_READS_MAX) {
             let reads =
                 keys.iter().map(|key| self.store.start_read(key, Projection::Full, consistency));
+
             // Wait for all reads even after an error. An abandoned read would still hold its memory
             // when the client repeats the reads singly.
             for read in join_all(reads).await {
@@ -93,17 +97,20 @@ impl Session<'_> {
                     }
                     entry => entry,
                 };
+
                 if let Some(Entry { key, value: Some(value), .. }) = &entry {
                     let reserved = memory.reserve(key, value.len() as u64);
                     reserved.map_err(|error| StoreError::from(EngineError::from(error)))?;
                 }
                 entries.push(entry);
             }
+
             // After one read barrier, a cluster node's own data is recent enough.
             if self.store.capabilities().store_wide_order {
                 consistency = Consistency::Stale;
             }
         }
+
         let ReservedRead { value: entries, reservation } = memory.attach(entries);
         Ok(ReadManyResult { entries, applied, reservation })
     }

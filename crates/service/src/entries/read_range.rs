@@ -34,6 +34,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<ReadRangeResult, ServiceError> {
         self.caller.check_range(Permission::Read, &scan.range)?;
+
         let ReservedRead { value: mut page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
         let last = self.assemble_documents(&mut page.entries, scan.projection, consistency).await?;
@@ -51,11 +52,13 @@ impl Session<'_> {
         let mut rest = keys.iter();
         let mut names = Vec::new();
         let mut bytes = 0;
+
         while rest.len() > 0 {
             for name in self.original_names(rest.as_slice()).await? {
                 let Some((key, name)) = rest.next().zip(name) else { continue };
                 bytes += name.len();
                 names.push((key.clone(), name));
+
                 if bytes >= PAGE_NAME_BYTES_MAX && rest.len() > 0 {
                     page.entries.truncate(keys.len() - rest.len());
                     page.next = Some(key.clone());

@@ -26,6 +26,7 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<ReadValueResult, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
+
         let applied = self.stale_read_revision(consistency);
         let entry = match self.store.read(key, projection, consistency).await? {
             Some(head) if is_hash_head(&head) => {

@@ -26,6 +26,7 @@ impl Session<'_> {
             self.caller.check_key(Permission::Write, &item.key)?;
             self.check_value(&item.value, Some(index))?;
         }
+
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");
         let count = batch.items().len();
         if !names.is_empty() && self.store.supports_collections() {
@@ -33,6 +34,7 @@ impl Session<'_> {
                 .with_name_records(&batch, names)
                 .ok_or_else(ServiceError::unexpected_outcome)?;
         }
+
         let mut outcome = self.store.restore(Arc::new(batch)).await?;
         match &mut outcome {
             RestoreOutcome::Occupied(failed) => failed.retain(|failed| failed.index < count),
@@ -53,6 +55,7 @@ impl Session<'_> {
             let header = Header { expires_at, ..*header };
             items.push(RestoreItem::new(name_record_key(key), header, name.record()).ok()?);
         }
+
         RestoreBatch::new(batch.expected(), items).ok()
     }
 }

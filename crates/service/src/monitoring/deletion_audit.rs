@@ -81,6 +81,7 @@ impl DeletionAudit {
             .map(|(item, _)| item.key.as_str())
             .filter(|key| !is_part(key) && !messages::is_reserved(key))
             .collect();
+
         if !keys.is_empty() && !applied.replayed {
             self.log(&keys, Some(applied.revision));
         }
@@ -95,10 +96,12 @@ impl DeletionAudit {
                 prefix.pop();
             }
         }
+
         // A client in database 0 can name the keys of other databases.
         let database =
             self.database.filter(|number| keys.iter().all(|key| split_database(key).0 == *number));
         let revision = revision.map(|revision| revision.0);
+
         tracing::info!(
             by = self.by,
             client = self.client.map(tracing::field::display),

@@ -49,14 +49,17 @@ impl Service {
     pub async fn health(&self) -> NodeHealth {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
         let mut status = self.store.status();
+
         let clock_ahead_seconds = (status.clock_ahead_micros.abs() > CLOCK_TOLERANCE_MICROS)
             .then_some(status.clock_ahead_micros / 1_000_000);
         let damage = status.damage.clone().or_else(|| self.backup_tracker.damage());
         let warnings =
             [damage, clock_ahead_seconds.map(describe_clock_difference), job_health::problem()];
         let has_warning = warnings.iter().any(Option::is_some);
+
         let problems = status.problem.into_iter().chain(warnings.into_iter().flatten());
         status.problem = problems.reduce(|all, next| format!("{all}; {next}"));
+
         NodeHealth {
             status,
             has_warning,

@@ -102,6 +102,7 @@ pub(crate) async fn record_sizes(
     // The caller has read the keys from this node, so the node also has their records.
     let is_local = store.capabilities().store_wide_order;
     let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
+
     let mut sizes = Vec::with_capacity(entries.len());
     for entries in entries.chunks(NAMES_PER_READ_MAX) {
         let reads = entries.iter().map(|Entry { key, .. }| async move {

@@ -38,9 +38,11 @@ impl Service {
         let mut query =
             RangeQuery { limit: COLLECTED_NAMES_MAX, ..RangeQuery::of(name_record_keys()) };
         let mut result = Ok(());
+
         while self.store.may_collect_garbage() {
             let started = Instant::now();
             let read = self.store.read_range(&query, Consistency::Linearizable).await?;
+
             // Each record has its own batch, so that one busy key cannot fail the others.
             let mut updates = stream::iter(read.value.entries)
                 .map(|record| self.update_name_expiry(record))
@@ -53,6 +55,7 @@ impl Service {
                 result = result.and(update.map(drop));
             }
             drop(read.reservation);
+
             if read.value.next <= query.after {
                 break;
             }
@@ -66,6 +69,7 @@ impl Service {
     async fn update_name_expiry(&self, record: Entry) -> Result<bool, ServiceError> {
         let name = LongName::from_record(&record)?;
         let entry = self.store.read_retained(&name.key, Projection::Header).await?;
+
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
         let (condition, ttl) = match (entry, record.header.expires_at) {
             (None, end) if end.is_none_or(|end| end > grace_end) => {
@@ -74,6 +78,7 @@ impl Service {
             (Some(entry), Some(end)) if entry.header.is_live(end) => (Condition::Present, None),
             _ => return Ok(false),
         };
+
         let update = Item {
             key: record.key,
             mutation: Mutation::Put { value: name.record(), ttl },

@@ -92,6 +92,7 @@ fn puts_job_back(batch: &WriteBatch, now: Timestamp) -> bool {
         Mutation::Put { value, .. } | Mutation::Update { value } => searchable_text(&value.bytes),
         _ => None,
     });
+
     let newest = texts.clone().filter_map(|text| newest_sidekiq_job(&text)).max();
     newest.is_some_and(|created| created.plus_seconds(NEW_JOB_SECONDS_MAX) < now)
         || texts.any(|text| has_celery_retry(&text))

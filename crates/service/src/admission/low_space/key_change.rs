@@ -42,6 +42,7 @@ impl BatchChanges {
             }
             consistency = Consistency::Stale;
         }
+
         Ok(Some(changes))
     }
 
@@ -94,9 +95,11 @@ impl KeyContents {
             is_paged: false,
             grouped_last_id: None,
         });
+
         // A hash has the size of its JSON object, so converting it does not count as growth.
         let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
         let key_bytes = item.key.as_bytes().len() as u64;
+
         Self {
             bytes: ENTRY_OVERHEAD_BYTES + key_bytes + size.bytes + separators,
             length: size.length,
@@ -167,6 +170,7 @@ impl KeyChange {
                 _ => KeyContents::new(item, None, before.bytes, &[]),
             },
         };
+
         // Deliveries and acknowledgments change only the groups of a stream.
         if after.grouped_last_id.is_some()
             && (after.grouped_last_id, after.bytes) == (before.grouped_last_id, before.bytes)

@@ -54,6 +54,7 @@ impl Session<'_> {
             query.filter = Some(KeyFilter::contains_behind(prefix, delimiter));
             query.projection = Projection::Header;
         }
+
         let mut listing = DelimitedPage::default();
         let (limit, started) = (query.limit, Instant::now());
         // Read only one key at first, because a common prefix is often followed by another, and any
@@ -68,6 +69,7 @@ impl Session<'_> {
             let ReservedRead { value: page, reservation } =
                 read_page(&*self.store, &query, Consistency::Linearizable).await?;
             listing.reservations.push(reservation);
+
             step *= 2;
             let mut next = page.next;
             for entry in page.entries {

@@ -39,10 +39,12 @@ pub(crate) async fn read_page(
             return store.read_range(&query, consistency).await;
         }
     };
+
     let mut read = read_without_messages(store, &first, consistency).await?;
     if read.value.next.is_some() {
         return Ok(read);
     }
+
     // On a cluster node, the first read has already waited for any read barrier that `consistency`
     // requires, so the remaining reads can use the node's local data.
     let consistency =
@@ -50,11 +52,13 @@ pub(crate) async fn read_page(
     let Some(last) = read.value.entries.last().map(|entry| entry.key.clone()) else {
         return read_without_messages(store, &second, consistency).await;
     };
+
     let probe = RangeQuery { limit: 1, projection: Projection::Header, ..second.clone() };
     let beyond = store.read_range(&probe, consistency).await?.value;
     if beyond.entries.is_empty() && beyond.next.is_none() {
         return Ok(read);
     }
+
     // Both sides have keys, so one page spans them as far as its limit allows.
     read.value.next = Some(last);
     let limit = query.limit.clamp(1, PAGE_ENTRIES_MAX).saturating_sub(read.value.entries.len());
@@ -89,12 +93,14 @@ async fn read_without_messages(
     {
         return Ok(reserved_page);
     }
+
     // Messages have used up part of the limit. A page must be one snapshot, so read it again with
     // the largest limit instead of extending it.
     drop(reserved_page);
     let mut reserved_page = store
         .read_range(&RangeQuery { limit: PAGE_ENTRIES_MAX, ..query.clone() }, consistency)
         .await?;
+
     let page = &mut reserved_page.value;
     remove_messages(page);
     if page.entries.len() > query.limit.max(1) {

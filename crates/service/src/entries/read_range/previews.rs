@@ -60,6 +60,7 @@ impl Session<'_> {
             reservations.push(self.fill_previews(part, bytes, consistency).await?);
             rest = later;
         }
+
         Ok(PreviewPage { entries, truncated_after, reservations })
     }
 
@@ -72,6 +73,7 @@ impl Session<'_> {
         let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
         let ReservedRead { value: found, mut reservation } =
             self.store.read_many(&keys, consistency).await?;
+
         let mut preview_bytes = 0;
         for (entry, found) in entries.iter_mut().zip(found) {
             let found = match found.filter(|found| found.header.revision == entry.header.revision) {
@@ -85,12 +87,14 @@ impl Session<'_> {
             {
                 entry.header.value_len = entry.header.value_len.max(size.bytes);
             }
+
             let Some(value) = found.and_then(|found| found.value) else { continue };
             let preview = value.get(..bytes).unwrap_or(&value);
             preview_bytes += preview.len() as u64;
             // Copy the bytes, because a slice would keep the whole value in memory.
             entry.value = Some(Bytes::copy_from_slice(preview));
         }
+
         // Escaping a preview in the response can double its size. Shrinking a reservation cannot
         // fail.
         let _ = reservation.resize(reservation.bytes().min(2 * preview_bytes));
