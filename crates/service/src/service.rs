@@ -33,6 +33,9 @@ use crate::{
     transactions::state::TransactionState,
 };
 
+/// The size of the largest chunk in which a value is sent.
+const SENT_CHUNK_BYTES_MAX: u64 = 64 << 10;
+
 /// The configurable limits of the service.
 #[derive(Debug, Clone, Copy)]
 pub struct ServiceLimits {
@@ -194,10 +197,13 @@ impl Service {
     /// Fails if the TTL is a deadline that has passed on the store clock but not on the system clock.
     pub fn check_ttl(&self, ttl: Option<Ttl>, item: Option<usize>) -> Result<(), ServiceError> {
         let Some(deadline) = ttl.and_then(Ttl::deadline) else { return Ok(()) };
-        let (system_time, store_time) = (self.now(), self.store_clock());
+
+        let system_time = self.now();
+        let store_time = self.store_clock();
         let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
-        if ahead_micros > CLOCK_TOLERANCE_MICROS && system_time < deadline && deadline <= store_time
-        {
+
+        let has_passed_only_in_store = system_time < deadline && deadline <= store_time;
+        if ahead_micros > CLOCK_TOLERANCE_MICROS && has_passed_only_in_store {
             return Err(ServiceError::ExpiryPassed {
                 ahead_seconds: ahead_micros / 1_000_000,
                 item,
@@ -301,7 +307,8 @@ impl Service {
         // Reads may use three quarters of the budget. Compare against only five eighths, because
         // each value needs some memory in addition to the bytes that are counted below.
         let limit = self.budget.limit() / 8 * 5;
-        let (mut total, mut largest) = (0, 0);
+        let mut total = 0;
+        let mut largest = 0;
         for key in keys {
             let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await
             else {
@@ -311,7 +318,8 @@ impl Service {
 
             // A value exists twice while it is being read, and one chunk of up to 64 KiB exists
             // twice while it is being sent.
-            (total, largest) = (total + length + length.min(64 << 10), length.max(largest));
+            total += length + length.min(SENT_CHUNK_BYTES_MAX);
+            largest = length.max(largest);
             if total + largest > limit {
                 return StoreError::TooLarge { limit }.into();
             }

@@ -40,17 +40,23 @@ pub struct TokenRecord {
 impl TokenRecord {
     pub(crate) fn new(token: TokenSpec, now: Timestamp, hash: String) -> Self {
         let TokenSpec { name, mut grants, ttl_seconds, requests_per_second } = token;
-        let micros =
-            |seconds: u64| i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
-        let expires_at = ttl_seconds.map(|seconds| now.as_micros().saturating_add(micros(seconds)));
+        let expires_at = ttl_seconds.map(|seconds| {
+            let ttl_micros = i64::try_from(seconds.saturating_mul(1_000_000)).unwrap_or(i64::MAX);
+            now.as_micros().saturating_add(ttl_micros)
+        });
+
         let mut reserve_grants = Vec::new();
         for (index, grant) in grants.iter_mut().enumerate() {
-            reserve_grants.extend(grant.rights.contains(&Permission::Reserve).then_some(index));
-            grant.rights.retain(|right| *right != Permission::Reserve);
+            if grant.rights.contains(&Permission::Reserve) {
+                reserve_grants.push(index);
+                grant.rights.retain(|right| *right != Permission::Reserve);
+            }
         }
 
         let mut grants = grants.into_iter();
-        let (first_grant, further_grants) = (grants.next().unwrap_or_default(), grants.collect());
+        let first_grant = grants.next().unwrap_or_default();
+        let further_grants = grants.collect();
+
         Self {
             name,
             first_grant,
@@ -70,9 +76,9 @@ impl TokenRecord {
         let mut grants: Vec<_> = stored.cloned().collect();
 
         for (index, grant) in grants.iter_mut().enumerate() {
-            grant
-                .rights
-                .extend(self.reserve_grants.contains(&index).then_some(Permission::Reserve));
+            if self.reserve_grants.contains(&index) {
+                grant.rights.push(Permission::Reserve);
+            }
         }
         grants
     }
@@ -143,6 +149,7 @@ impl AccessDocument {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        // Serializing strings, numbers and lists into memory cannot fail.
         serde_json::to_vec(self).unwrap_or_default()
     }
 }

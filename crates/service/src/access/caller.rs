@@ -87,13 +87,11 @@ impl Caller {
         grants: Vec<PermissionGrant>,
         requests_per_second: Option<NonZeroU32>,
     ) -> Self {
-        let add = |all, permission: &Permission| all | *permission as u8;
         let unprefixed = grants.iter().filter(|grant| grant.prefixes.is_empty());
-        let rights = grants.iter().flat_map(|grant| &grant.rights);
         Self {
             name: name.into(),
-            unprefixed_bits: unprefixed.flat_map(|grant| &grant.rights).fold(0, add),
-            permission_bits: rights.fold(0, add),
+            unprefixed_bits: permission_bits(unprefixed),
+            permission_bits: permission_bits(grants.iter()),
             grants,
             may_stage: false,
             expires_at: None,
@@ -107,6 +105,7 @@ impl Caller {
     /// Encodes the caller's name and grants, so that the leader can run its transaction.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        // Serializing strings and lists into memory cannot fail.
         serde_json::to_vec(&(&self.name, &self.grants)).unwrap_or_default()
     }
 
@@ -174,6 +173,8 @@ impl Caller {
         if all.is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
             return Ok(commands);
         }
+
+        // The limit does not allow all of the commands, so admit as many as it does.
         match (0..commands).take_while(|_| rate.check().is_ok()).count() {
             0 if commands > 0 => Err(RejectionReason::RateLimited),
             allowed => Ok(allowed),
@@ -237,9 +238,13 @@ impl Caller {
     /// Fails if the caller does not have the permission for any key.
     pub fn prefixes(&self, permission: Permission) -> Result<Vec<&str>, ServiceError> {
         self.check(permission)?;
-        let all = self.grants_with(permission).any(|grant| grant.prefixes.is_empty()).then_some("");
-        let prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
-        Ok(prefixes.map(|prefix| &**prefix).chain(all).collect())
+
+        let listed = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
+        let mut prefixes: Vec<&str> = listed.map(|prefix| &**prefix).collect();
+        if self.grants_with(permission).any(|grant| grant.prefixes.is_empty()) {
+            prefixes.push("");
+        }
+        Ok(prefixes)
     }
 
     /// Checks that the caller has a permission for `key`.
@@ -268,17 +273,13 @@ impl Caller {
         permission: Permission,
         range: &KeyRange,
     ) -> Result<(), ServiceError> {
-        let keys = || match range.lower_text() {
-            "\u{1}" => "a range without a prefix".to_owned(),
-            text => format!("part of the range that starts at {text:?}"),
-        };
-        self.check_keys(permission, keys, |prefix| range.lies_within(prefix))
+        self.check_keys(permission, || describe_range(range), |prefix| range.lies_within(prefix))
     }
 
     fn check_keys(
         &self,
         permission: Permission,
-        keys: impl FnOnce() -> String,
+        describe_keys: impl FnOnce() -> String,
         matches_prefix: impl Fn(&str) -> bool,
     ) -> Result<(), ServiceError> {
         self.check(permission)?;
@@ -288,13 +289,16 @@ impl Caller {
 
         let listed = self.listed_prefixes(permission);
         let verb = permission.name();
-        let keys = format!("{}; it may only {verb} keys that start with {listed}", keys());
+        let keys = format!("{}; it may only {verb} keys that start with {listed}", describe_keys());
         Err(ServiceError::Forbidden { permission, keys: keys.into() })
     }
 
     fn covers(&self, permission: Permission, matches_prefix: impl Fn(&str) -> bool) -> bool {
-        let matches = |grant: &PermissionGrant| grant.prefixes.iter().any(|it| matches_prefix(it));
-        self.unprefixed_bits & permission as u8 != 0 || self.grants_with(permission).any(matches)
+        let covers_all_keys = self.unprefixed_bits & permission as u8 != 0;
+        covers_all_keys
+            || self
+                .grants_with(permission)
+                .any(|grant| grant.prefixes.iter().any(|prefix| matches_prefix(prefix)))
     }
 
     fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &PermissionGrant> {
@@ -311,6 +315,19 @@ impl Caller {
             listed.push(format!("{more} more"));
         }
         listed.join(" or ")
+    }
+}
+
+/// Returns the union of the permissions of `grants`, as a bit set.
+fn permission_bits<'a>(grants: impl Iterator<Item = &'a PermissionGrant>) -> u8 {
+    grants.flat_map(|grant| &grant.rights).fold(0, |bits, permission| bits | *permission as u8)
+}
+
+/// Describes a range for a permission error.
+fn describe_range(range: &KeyRange) -> String {
+    match range.lower_text() {
+        "\u{1}" => "a range without a prefix".to_owned(),
+        text => format!("part of the range that starts at {text:?}"),
     }
 }
 

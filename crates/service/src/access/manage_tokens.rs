@@ -42,7 +42,8 @@ impl Session<'_> {
     pub async fn tokens(&self) -> Result<Vec<TokenRecord>, ServiceError> {
         self.caller.check(Permission::Admin)?;
         let _administration = self.lock_administration().await?;
-        Ok(self.read_document(Consistency::Linearizable).await?.0.tokens)
+        let (document, _) = self.read_document(Consistency::Linearizable).await?;
+        Ok(document.tokens)
     }
 
     /// Creates a token and returns its record and its secret. The secret is not stored.
@@ -54,46 +55,16 @@ impl Session<'_> {
         token: TokenSpec,
     ) -> Result<(TokenRecord, String), ServiceError> {
         self.caller.check(Permission::Admin)?;
-        if !self.token_cache().has_root() {
-            return Err(ServiceError::TokenConflict(
-                "start the server with KVSTORE_TOKEN first, because without a root token every \
-                 client has all permissions",
-            ));
-        }
-        let has_reserve =
-            token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
-        if has_reserve
-            && let Some(cluster) = self.store.cluster()
-            && !cluster.supports_reserve().await
-        {
-            return Err(RejectionReason::UpgradeIncomplete.into());
-        }
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret).map_err(|_| {
-            ServiceError::TokenConflict("the system's random number generator is unavailable")
-        })?;
-        let secret = format!("kvt_{}", blake3::Hash::from_bytes(secret).to_hex());
+        self.check_token_support(&token).await?;
+
+        let secret = generate_secret()?;
         let hash = blake3::hash(secret.as_bytes()).to_hex().to_string();
         let record = TokenRecord::new(token, self.now(), hash);
 
         // An operator may need a token for the workers when the disk is already full.
-        self.change_document(SpaceClass::Essential, |document| {
-            document.tokens.retain(|existing| existing.is_valid_at(self.now()));
-            if document.tokens.iter().any(|existing| existing.name == record.name) {
-                return Err(ServiceError::TokenConflict(
-                    "a token with this name already exists; revoke it first, or choose a \
-                     different name",
-                ));
-            }
-            if document.tokens.len() >= TOKENS_MAX {
-                return Err(ServiceError::TokenConflict(
-                    "the maximum number of tokens has been reached; revoke unused tokens first",
-                ));
-            }
-            document.tokens.push(record.clone());
-            Ok(())
-        })
-        .await?;
+        self.change_document(SpaceClass::Essential, |document| self.add_token(document, &record))
+            .await?;
+
         let rights: Vec<_> = record.grants().into_iter().flat_map(|grant| grant.rights).collect();
         tracing::info!(by = self.caller.name(), token = record.name, ?rights, "token created");
         Ok((record, secret))
@@ -121,6 +92,50 @@ impl Session<'_> {
         Ok(existed)
     }
 
+    /// Checks that the server has a root token, and that the cluster supports the permissions.
+    async fn check_token_support(&self, token: &TokenSpec) -> Result<(), ServiceError> {
+        if !self.token_cache().has_root() {
+            return Err(ServiceError::TokenConflict(
+                "start the server with KVSTORE_TOKEN first, because without a root token every \
+                 client has all permissions",
+            ));
+        }
+
+        let has_reserve =
+            token.grants.iter().any(|grant| grant.rights.contains(&Permission::Reserve));
+        if has_reserve
+            && let Some(cluster) = self.store.cluster()
+            && !cluster.supports_reserve().await
+        {
+            return Err(RejectionReason::UpgradeIncomplete.into());
+        }
+        Ok(())
+    }
+
+    /// Adds a token to the document, after removing the tokens that have expired.
+    fn add_token(
+        &self,
+        document: &mut AccessDocument,
+        record: &TokenRecord,
+    ) -> Result<(), ServiceError> {
+        document.tokens.retain(|existing| existing.is_valid_at(self.now()));
+
+        if document.tokens.iter().any(|existing| existing.name == record.name) {
+            return Err(ServiceError::TokenConflict(
+                "a token with this name already exists; revoke it first, or choose a different \
+                 name",
+            ));
+        }
+        if document.tokens.len() >= TOKENS_MAX {
+            return Err(ServiceError::TokenConflict(
+                "the maximum number of tokens has been reached; revoke unused tokens first",
+            ));
+        }
+
+        document.tokens.push(record.clone());
+        Ok(())
+    }
+
     async fn change_document(
         &self,
         class: SpaceClass,
@@ -139,10 +154,10 @@ impl Session<'_> {
             let mutation = Mutation::put(document.to_bytes().into(), Expiry::default());
             let item =
                 Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
+            let batch = Arc::new(WriteBatch::one(item, None));
+
             let _guard = self.token_cache().update_lock.lock().await;
-            if let BatchWriteOutcome::Applied(_) =
-                self.write(&Arc::new(WriteBatch::one(item, None)), class).await?
-            {
+            if let BatchWriteOutcome::Applied(_) = self.write(&batch, class).await? {
                 self.token_cache().update(&document, self.now());
                 return Ok(());
             }
@@ -213,11 +228,12 @@ impl Service {
         let start = tokio::time::Instant::now();
         loop {
             tokio::time::sleep(ELECTION_GRACE / 5).await;
-            if self.is_replicated()
+
+            let may_wait_for_election = self.is_replicated()
                 && !self.is_out_of_service()
                 && self.token_cache().is_current()
-                && start.elapsed() < ELECTION_WAIT_MAX
-            {
+                && start.elapsed() < ELECTION_WAIT_MAX;
+            if may_wait_for_election {
                 self.token_cache().keep_for(ELECTION_GRACE);
             } else if start.elapsed() >= CACHE_TTL - RELOAD_INTERVAL {
                 return;
@@ -248,4 +264,12 @@ impl Service {
             }
         }
     }
+}
+
+fn generate_secret() -> Result<String, ServiceError> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|_| {
+        ServiceError::TokenConflict("the system's random number generator is unavailable")
+    })?;
+    Ok(format!("kvt_{}", blake3::Hash::from_bytes(random).to_hex()))
 }

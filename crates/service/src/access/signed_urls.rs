@@ -14,11 +14,6 @@ use crate::{AuthenticationFailure, Caller, Service, ServiceError, Session};
 /// The key derivation context, which separates these MACs from other uses of the same hash.
 const CONTEXT: &str = "kvstore 2026-12-22 signed links";
 
-fn mac(key: &[u8; 32], target: &str, expiry_seconds: i64) -> blake3::Hash {
-    let message = format!("{expiry_seconds}\n{target}");
-    blake3::keyed_hash(&blake3::derive_key(CONTEXT, key), message.as_bytes())
-}
-
 impl Session<'_> {
     /// Returns a signature that allows `target`, a path with its query, to be read without a token
     /// for `ttl_seconds`. Returns `None` if the server requires no token.
@@ -29,11 +24,16 @@ impl Session<'_> {
         if !self.token_cache().has_root() {
             return Ok(None);
         }
-        let expiry_seconds = self.now().as_micros().div_euclid(1_000_000) + i64::from(ttl_seconds);
+
+        let expiry_seconds = self.now_seconds() + i64::from(ttl_seconds);
         let name = self.caller.name();
-        let signer = self.token_cache().signer(name).ok().filter(|_| !self.caller.is_revoked());
-        let (key, _) = signer.ok_or(ServiceError::TokenRevoked)?;
-        Ok(Some(format!("{name}.{expiry_seconds}.{}", mac(&key, target, expiry_seconds).to_hex())))
+        let (key, _) = self.token_cache().signer(name).map_err(|_| ServiceError::TokenRevoked)?;
+        if self.caller.is_revoked() {
+            return Err(ServiceError::TokenRevoked);
+        }
+
+        let mac = mac(&key, target, expiry_seconds).to_hex();
+        Ok(Some(format!("{name}.{expiry_seconds}.{mac}")))
     }
 }
 
@@ -48,20 +48,43 @@ impl Service {
         encodings: &[String],
         signature: &str,
     ) -> Result<Arc<Caller>, AuthenticationFailure> {
-        let (name, expiry_seconds, received_mac) =
-            parse(signature).ok_or(AuthenticationFailure::Unknown)?;
-        let (key, caller) = self.token_cache().signer(name)?;
+        let Signature { token_name, expiry_seconds, mac: received_mac } =
+            Signature::parse(signature).ok_or(AuthenticationFailure::Unknown)?;
+        let (key, caller) = self.token_cache().signer(token_name)?;
+
         // `blake3::Hash` compares in constant time.
         let is_authentic =
             encodings.iter().any(|target| received_mac == mac(&key, target, expiry_seconds));
-        (is_authentic && self.now().as_micros().div_euclid(1_000_000) < expiry_seconds)
-            .then_some(caller)
-            .ok_or(AuthenticationFailure::Unknown)
+        if is_authentic && self.now_seconds() < expiry_seconds {
+            Ok(caller)
+        } else {
+            Err(AuthenticationFailure::Unknown)
+        }
+    }
+
+    fn now_seconds(&self) -> i64 {
+        self.now().as_micros().div_euclid(1_000_000)
     }
 }
 
-/// Splits a signature into the token name, the expiry time and the MAC.
-fn parse(signature: &str) -> Option<(&str, i64, blake3::Hash)> {
-    let mut parts = signature.splitn(3, '.');
-    Some((parts.next()?, parts.next()?.parse().ok()?, blake3::Hash::from_hex(parts.next()?).ok()?))
+/// The parts of a signature, which are separated by dots.
+struct Signature<'a> {
+    token_name: &'a str,
+    expiry_seconds: i64,
+    mac: blake3::Hash,
+}
+
+impl<'a> Signature<'a> {
+    fn parse(text: &'a str) -> Option<Self> {
+        let mut parts = text.splitn(3, '.');
+        let token_name = parts.next()?;
+        let expiry_seconds = parts.next()?.parse().ok()?;
+        let mac = blake3::Hash::from_hex(parts.next()?).ok()?;
+        Some(Self { token_name, expiry_seconds, mac })
+    }
+}
+
+fn mac(key: &[u8; 32], target: &str, expiry_seconds: i64) -> blake3::Hash {
+    let message = format!("{expiry_seconds}\n{target}");
+    blake3::keyed_hash(&blake3::derive_key(CONTEXT, key), message.as_bytes())
 }

@@ -73,9 +73,15 @@ struct RootToken {
     caller: Arc<Caller>,
 }
 
+#[derive(Debug, Clone)]
+struct CachedToken {
+    record: TokenRecord,
+    caller: Arc<Caller>,
+}
+
 #[derive(Debug, Default, Clone)]
 struct TokenTable {
-    by_hash: HashMap<[u8; 32], (TokenRecord, Arc<Caller>)>,
+    by_hash: HashMap<[u8; 32], CachedToken>,
     /// While `is_unreadable` is set, contains metrics-only callers for the tokens that had the
     /// `metrics` permission.
     metrics_callers: HashMap<[u8; 32], Arc<Caller>>,
@@ -94,20 +100,23 @@ struct TokenTable {
 impl TokenTable {
     /// Creates the table for a node that cannot determine which of `records` have been revoked.
     fn outdated<'a>(records: impl Iterator<Item = &'a TokenRecord>) -> Self {
-        let metrics_caller = |record: &TokenRecord| {
-            let caller =
-                Caller::from_token(record, vec![PermissionGrant::unscoped(&[Permission::Metrics])]);
-            Some((*Hash::from_hex(&record.hash).ok()?.as_bytes(), Arc::new(caller)))
-        };
-        let metrics_callers = records.filter(|record| {
-            record.grants().iter().any(|grant| grant.rights.contains(&Permission::Metrics))
-        });
-        Self {
-            metrics_callers: metrics_callers.filter_map(metrics_caller).collect(),
-            has_tokens: true,
-            is_unreadable: true,
-            ..Self::default()
+        let mut metrics_callers = HashMap::new();
+        for record in records {
+            let has_metrics =
+                record.grants().iter().any(|grant| grant.rights.contains(&Permission::Metrics));
+            if has_metrics && let Ok(hash) = Hash::from_hex(&record.hash) {
+                let grants = vec![PermissionGrant::unscoped(&[Permission::Metrics])];
+                metrics_callers
+                    .insert(*hash.as_bytes(), Arc::new(Caller::from_token(record, grants)));
+            }
         }
+
+        Self { metrics_callers, has_tokens: true, is_unreadable: true, ..Self::default() }
+    }
+
+    /// Returns whether the store is known to have no tokens.
+    const fn is_open(&self) -> bool {
+        !self.is_unreadable && !self.has_tokens
     }
 
     /// Returns the error for a token that is not in the table.
@@ -127,8 +136,9 @@ impl TokenCache {
         if self.root.load().as_ref().is_some_and(|root| root.hash == hash) {
             return;
         }
-        let before =
-            self.root.swap(Some(Arc::new(RootToken { hash, caller: Arc::new(Caller::root()) })));
+
+        let root = RootToken { hash, caller: Arc::new(Caller::root()) };
+        let before = self.root.swap(Some(Arc::new(root)));
         self.generation.fetch_add(1, Ordering::Release);
         if let Some(before) = before {
             before.caller.revoke();
@@ -179,7 +189,9 @@ impl TokenCache {
     /// Fails if the token is missing, is invalid, or cannot currently be verified.
     pub fn caller(&self, token: Option<&[u8]>) -> Result<Arc<Caller>, AuthenticationFailure> {
         self.invalidate_if_expired();
-        let (root, table) = (self.root.load(), self.table.load());
+        let root = self.root.load();
+        let table = self.table.load();
+
         let Some(root) = &*root else {
             return match &**table {
                 TokenTable { is_unreadable: true, .. } => Err(AuthenticationFailure::Unreadable),
@@ -194,12 +206,11 @@ impl TokenCache {
         if hash == root.hash {
             return Ok(Arc::clone(&root.caller));
         }
-        let caller = table
-            .by_hash
-            .get(hash.as_bytes())
-            .map(|(_, caller)| caller)
-            .filter(|caller| !caller.is_revoked());
-        caller.cloned().ok_or(table.lookup_failure())
+
+        match table.by_hash.get(hash.as_bytes()) {
+            Some(token) if !token.caller.is_revoked() => Ok(Arc::clone(&token.caller)),
+            _ => Err(table.lookup_failure()),
+        }
     }
 
     /// Returns a metrics-only caller, for use when [`Self::caller`] returns
@@ -226,9 +237,11 @@ impl TokenCache {
         let found = table
             .by_hash
             .iter()
-            .find(|(_, (record, caller))| record.name == name && !caller.is_revoked());
-        let (hash, (_, caller)) = found.ok_or(table.lookup_failure())?;
-        Ok((*blake3::keyed_hash(root.hash.as_bytes(), hash).as_bytes(), Arc::clone(caller)))
+            .find(|(_, token)| token.record.name == name && !token.caller.is_revoked());
+        let (hash, token) = found.ok_or(table.lookup_failure())?;
+
+        let key = blake3::keyed_hash(root.hash.as_bytes(), hash);
+        Ok((*key.as_bytes(), Arc::clone(&token.caller)))
     }
 
     /// Updates the cache from the document. Callers whose tokens were removed or changed are
@@ -250,11 +263,15 @@ impl TokenCache {
         };
 
         for record in document.tokens.iter().filter(|record| record.is_valid_at(now)) {
+            // No secret can match a malformed hash, so such a token is left out.
             let Ok(hash) = Hash::from_hex(&record.hash) else { continue };
-            let same = before.by_hash.get(hash.as_bytes()).filter(|(cached, _)| cached == record);
-            let new = || Arc::new(Caller::from_token(record, record.grants()));
-            let caller = same.map_or_else(new, |(_, caller)| Arc::clone(caller));
-            table.by_hash.insert(*hash.as_bytes(), (record.clone(), caller));
+
+            // An unchanged token keeps its caller, which `replace` would otherwise revoke.
+            let caller = match before.by_hash.get(hash.as_bytes()) {
+                Some(cached) if cached.record == *record => Arc::clone(&cached.caller),
+                _ => Arc::new(Caller::from_token(record, record.grants())),
+            };
+            table.by_hash.insert(*hash.as_bytes(), CachedToken { record: record.clone(), caller });
         }
 
         self.replace(before, table)
@@ -270,10 +287,11 @@ impl TokenCache {
         // receive the tokens from the cluster that it joins.
         if is_first && document.tokens.is_empty() && !self.has_root() {
             self.update(document, now);
-        } else if is_first
-            || before.is_unreadable
-            || (!before.has_tokens && !document.tokens.is_empty())
-        {
+            return;
+        }
+
+        let has_gained_tokens = !before.has_tokens && !document.tokens.is_empty();
+        if is_first || before.is_unreadable || has_gained_tokens {
             let is_unconfirmed = is_first || before.is_unconfirmed;
             let outdated = TokenTable::outdated(document.tokens.iter());
             self.replace(&before, TokenTable { is_unconfirmed, ..outdated });
@@ -282,7 +300,8 @@ impl TokenCache {
 
     /// Keeps a cache that has not expired valid for at least `duration`.
     pub(crate) fn keep_for(&self, duration: Duration) {
-        let (table, now) = (self.table.load_full(), Instant::now());
+        let table = self.table.load_full();
+        let now = Instant::now();
         if table.valid_until.is_some_and(|at| (now..now + duration).contains(&at)) {
             let valid_until = Some(now + duration);
             self.replace(&table, TokenTable { valid_until, ..(*table).clone() });
@@ -306,7 +325,8 @@ impl TokenCache {
         if !table.has_tokens || table.valid_until.is_none_or(|at| Instant::now() <= at) {
             return;
         }
-        let outdated = TokenTable::outdated(table.by_hash.values().map(|(record, _)| record));
+
+        let outdated = TokenTable::outdated(table.by_hash.values().map(|token| &token.record));
         if self.replace(&table, outdated) {
             tracing::warn!(
                 "cannot read the store's tokens; until this is resolved, this node accepts \
@@ -318,15 +338,20 @@ impl TokenCache {
     /// Replaces the table if it is still `before`, and returns whether it did.
     fn replace(&self, before: &Arc<TokenTable>, table: TokenTable) -> bool {
         let table = Arc::new(table);
-        if !Arc::ptr_eq(&self.table.compare_and_swap(before, Arc::clone(&table)), before) {
+        let is_replaced =
+            Arc::ptr_eq(&self.table.compare_and_swap(before, Arc::clone(&table)), before);
+        if !is_replaced {
             return false;
         }
-        let is_open = |table: &TokenTable| !table.is_unreadable && !table.has_tokens;
-        if is_open(before) != is_open(&table) {
+
+        if before.is_open() != table.is_open() {
             self.generation.fetch_add(1, Ordering::Release);
         }
-        for (hash, (_, caller)) in &before.by_hash {
-            if table.by_hash.get(hash).is_none_or(|(_, current)| !Arc::ptr_eq(caller, current)) {
+
+        for (hash, CachedToken { caller, .. }) in &before.by_hash {
+            let is_kept =
+                table.by_hash.get(hash).is_some_and(|token| Arc::ptr_eq(caller, &token.caller));
+            if !is_kept {
                 caller.revoke();
                 self.generation.fetch_add(1, Ordering::Release);
             }

@@ -11,7 +11,9 @@ impl Session<'_> {
     /// Fails if the caller is not an administrator or this node does not write an archive.
     pub fn request_archive_snapshot(&self) -> Result<(), ServiceError> {
         self.caller.check(Permission::Admin)?;
-        if !self.archive.as_ref().is_some_and(|archive| archive.request_snapshot()) {
+
+        let is_started = self.archive.as_ref().is_some_and(|archive| archive.request_snapshot());
+        if !is_started {
             let reason = "this node does not write an archive. Start the server with --archive, \
                 and in a cluster send the request to the leader";
             return Err(StoreError::NotSupported(reason).into());

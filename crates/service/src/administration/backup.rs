@@ -84,28 +84,50 @@ impl Service {
         // Reserve one extra chunk for the one that is being filled.
         let chunk_reservation =
             self.reserve((BACKUP_PIECE_BYTES * (BACKUP_PIECES_MAX + 1)) as u64)?;
-        // The checkpoint is created even if the caller disconnects or times out, so a separate task
-        // holds the permit until it is finished.
-        let store = Arc::clone(&self.store);
-        let task =
-            tokio::spawn(async move { (checkpoint(&*store).await, permit, chunk_reservation) });
-        let result =
-            tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), task).await;
-        let result =
-            result.map_err(|_| StoreError::Checkpoint("timed out; the disk may be busy".into()))?;
-        let (checkpoint, permit, chunk_reservation) =
-            result.map_err(|error| StoreError::Checkpoint(error.to_string()))?;
+
+        let CheckpointAttempt { checkpoint, permit, chunk_reservation } =
+            self.checkpoint_in_background(permit, chunk_reservation).await?;
         let checkpoint = checkpoint?;
 
         let transfer = Arc::downgrade(&permit.transfer);
         tokio::spawn(abort_if_disk_fills(Arc::downgrade(&self.store), transfer));
-        let Position { revision, stamp } = checkpoint.position();
-        let files = checkpoint.files().to_vec();
-        let manifest =
-            Manifest::new(env!("CARGO_PKG_VERSION"), checkpoint.identity(), revision, stamp, files);
+
+        let manifest = manifest_of(&checkpoint);
         let chunk_reservation = Arc::new(chunk_reservation);
         Ok(PreparedBackup { manifest, checkpoint, chunk_reservation, permit })
     }
+
+    /// The checkpoint is created even if the caller disconnects or times out, so a separate task
+    /// holds the permit until it is finished.
+    async fn checkpoint_in_background(
+        &self,
+        permit: BackupPermit,
+        chunk_reservation: Reservation,
+    ) -> Result<CheckpointAttempt, StoreError> {
+        let store = Arc::clone(&self.store);
+        let task = tokio::spawn(async move {
+            let checkpoint = checkpoint(&*store).await;
+            CheckpointAttempt { checkpoint, permit, chunk_reservation }
+        });
+
+        match tokio::time::timeout(Duration::from_millis(CHECKPOINT_WAIT_MS_MAX), task).await {
+            Ok(joined) => joined.map_err(|error| StoreError::Checkpoint(error.to_string())),
+            Err(_) => Err(StoreError::Checkpoint("timed out; the disk may be busy".into())),
+        }
+    }
+}
+
+/// The result of the task that creates a checkpoint, and the resources that it has held.
+struct CheckpointAttempt {
+    checkpoint: Result<Checkpoint, StoreError>,
+    permit: BackupPermit,
+    chunk_reservation: Reservation,
+}
+
+fn manifest_of(checkpoint: &Checkpoint) -> Manifest {
+    let Position { revision, stamp } = checkpoint.position();
+    let files = checkpoint.files().to_vec();
+    Manifest::new(env!("CARGO_PKG_VERSION"), checkpoint.identity(), revision, stamp, files)
 }
 
 async fn checkpoint(store: &dyn Store) -> Result<Checkpoint, StoreError> {
@@ -120,12 +142,15 @@ async fn abort_if_disk_fills(store: Weak<dyn Store>, transfer: Weak<BackupTransf
     let mut full_seconds = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let Some((store, transfer)) = store.upgrade().zip(transfer.upgrade()) else { return };
+        let Some(store) = store.upgrade() else { return };
+        let Some(transfer) = transfer.upgrade() else { return };
+
         let is_full = store.status().state == StoreState::DiskFull;
         full_seconds = if is_full { full_seconds + 1 } else { 0 };
         if full_seconds == BACKUP_ON_FULL_DISK_SECONDS_MAX {
             tracing::warn!("aborting a backup, because it keeps a full disk from being freed");
-            return transfer.revoked().cancel();
+            transfer.revoked().cancel();
+            return;
         }
     }
 }

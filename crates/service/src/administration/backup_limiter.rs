@@ -60,13 +60,7 @@ impl BackupLimiter {
     ) -> Option<BackupPermit> {
         let mut active = lock(&self.0);
         if active.len() >= BACKUPS_MAX {
-            let stalled = active
-                .iter()
-                .enumerate()
-                .map(|(index, transfer)| (transfer.stalled_for(now), index));
-            let (_, index) = stalled
-                .max()
-                .filter(|(time, _)| *time >= Duration::from_millis(BACKUP_STALL_MS))?;
+            let index = find_longest_stalled(&active, now)?;
             active.swap_remove(index).revoked.cancel();
         }
 
@@ -90,6 +84,14 @@ impl Drop for BackupPermit {
     fn drop(&mut self) {
         lock(&self.limiter.0).retain(|transfer| !Arc::ptr_eq(transfer, &self.transfer));
     }
+}
+
+/// Returns the index of the transfer that has been stalled the longest, if that is long enough for
+/// it to lose its permit.
+fn find_longest_stalled(transfers: &[Arc<BackupTransfer>], now: Instant) -> Option<usize> {
+    let stalls = transfers.iter().map(|transfer| transfer.stalled_for(now));
+    let (index, longest) = stalls.enumerate().max_by_key(|(_, stall)| *stall)?;
+    (longest >= Duration::from_millis(BACKUP_STALL_MS)).then_some(index)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

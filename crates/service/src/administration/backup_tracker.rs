@@ -61,7 +61,8 @@ impl BackupTracker {
     /// Records a successful backup that started at `started_at`.
     pub(crate) fn succeeded(&self, started_at: Timestamp) {
         if let Some(state) = &mut *self.lock() {
-            (state.last, state.has_failed) = (Some(started_at), false);
+            state.last = Some(started_at);
+            state.has_failed = false;
             state.has_found_damage = false;
             state.last_success_gauge.set(seconds(started_at));
         }

@@ -3,6 +3,7 @@
 use std::sync::PoisonError;
 
 use kvstore_storage::{CompactionProgress, CompactionReporter, StoreError};
+use tokio::sync::watch;
 
 use crate::{Permission, Service, ServiceError, Session};
 
@@ -17,16 +18,7 @@ impl Session<'_> {
         let mut last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
         if last.as_ref().is_none_or(|progress| progress.borrow().result.is_some()) {
             tracing::info!(by = self.caller.name(), "compaction requested");
-            let (reporter, progress) = CompactionReporter::channel();
-            *last = Some(progress);
-            let service = Service::clone(self);
-            tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
-                // The elements of deleted collections are live data until they are collected.
-                service.collect_garbage_or_warn().await;
-                if let Some(maintenance) = service.store.maintenance() {
-                    maintenance.compact(reporter).await;
-                }
-            }));
+            *last = Some(self.spawn_compaction());
         }
         drop(last);
 
@@ -47,5 +39,19 @@ impl Session<'_> {
 
         let last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(last.as_ref().map(|progress| progress.borrow().clone()))
+    }
+
+    /// Starts a compaction that ends at shutdown, and returns the receiver of its progress.
+    fn spawn_compaction(&self) -> watch::Receiver<CompactionProgress> {
+        let (reporter, progress) = CompactionReporter::channel();
+        let service = Service::clone(self);
+        tokio::spawn(self.stopping.clone().run_until_cancelled_owned(async move {
+            // The elements of deleted collections are live data until they are collected.
+            service.collect_garbage_or_warn().await;
+            if let Some(maintenance) = service.store.maintenance() {
+                maintenance.compact(reporter).await;
+            }
+        }));
+        progress
     }
 }

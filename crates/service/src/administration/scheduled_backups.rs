@@ -125,29 +125,58 @@ impl Service {
                 () = stop.cancelled() => return,
                 () = sleep_until(&*clock, due) => {}
             }
-            let (timer, started_at, next) =
-                (Instant::now(), clock.wall(), plus(clock.now(), schedule.interval));
-            match self.create_backup(&backups, &schedule, started_at, &stop).await {
-                _ if stop.is_cancelled() => return,
-                Ok(CompletedBackup { path, revision, bytes, removed }) => {
-                    let (path, seconds) = (path.display(), timer.elapsed().as_secs());
-                    tracing::info!(%path, revision = revision.0, bytes, seconds, removed, "scheduled backup completed and verified");
-                    (failures, due) = (0, next);
-                    job_health::clear(BACKUP_JOB);
-                    self.backup_tracker.succeeded(started_at);
+
+            let timer = Instant::now();
+            let started_at = clock.wall();
+            let next_due = plus(clock.now(), schedule.interval);
+            let result = self.create_backup(&backups, &schedule, started_at, &stop).await;
+            if stop.is_cancelled() {
+                return;
+            }
+
+            match result {
+                Ok(backup) => {
+                    self.report_backup_success(&backup, started_at, timer.elapsed());
+                    failures = 0;
+                    due = next_due;
                 }
                 Err(error) => {
                     let wait = retry_delay(failures).min(schedule.interval);
-                    let next_try_in_seconds = wait.as_secs();
-                    tracing::error!(%error, next_try_in_seconds, "scheduled backup failed; \
-                        earlier backups are kept");
-                    (failures, due) = (failures + 1, plus(clock.now(), wait));
-                    job_health::record_failure(BACKUP_JOB, error.public_text());
-                    self.backup_tracker
-                        .failed(matches!(error, ScheduledBackupError::StoreCorrupt(_)));
+                    failures += 1;
+                    due = plus(clock.now(), wait);
+                    self.report_backup_failure(&error, wait);
                 }
             }
         }
+    }
+
+    fn report_backup_success(
+        &self,
+        backup: &CompletedBackup,
+        started_at: Timestamp,
+        duration: Duration,
+    ) {
+        tracing::info!(
+            path = %backup.path.display(),
+            revision = backup.revision.0,
+            bytes = backup.bytes,
+            seconds = duration.as_secs(),
+            removed = backup.removed,
+            "scheduled backup completed and verified"
+        );
+
+        job_health::clear(BACKUP_JOB);
+        self.backup_tracker.succeeded(started_at);
+    }
+
+    fn report_backup_failure(&self, error: &ScheduledBackupError, retry_delay: Duration) {
+        let next_try_in_seconds = retry_delay.as_secs();
+        tracing::error!(%error, next_try_in_seconds, "scheduled backup failed; \
+            earlier backups are kept");
+
+        job_health::record_failure(BACKUP_JOB, error.public_text());
+        let has_found_damage = matches!(error, ScheduledBackupError::StoreCorrupt(_));
+        self.backup_tracker.failed(has_found_damage);
     }
 
     async fn create_backup(
@@ -169,7 +198,9 @@ impl Service {
             () = stop.cancelled() => return Err(ScheduledBackupError::Interrupted),
             backup = self.begin_backup(stop) => backup?,
         };
-        let (backups, schedule) = (backups.clone(), schedule.clone());
+
+        let backups = backups.clone();
+        let schedule = schedule.clone();
         // This token is a child of `stop`.
         let stop = backup.transfer().revoked().clone();
         on_background_thread(move || write(&backups, &schedule, new, backup, stop)).await?
@@ -180,15 +211,16 @@ impl Service {
 /// created while the clock was ahead, are ignored.
 async fn last_backup_before(backups: &BackupCollection, now: Timestamp) -> Option<Timestamp> {
     let backups = backups.clone();
-    let read = move || {
+    let read = on_background_thread(move || {
         backups.remove_leftovers();
         if let Some(others) = backups.describe_other_stores() {
             tracing::warn!("{others}");
         }
         backups.complete_backups()
-    };
+    });
+
     // If the directory is unreadable, the next backup reports the error.
-    let complete = on_background_thread(read).await.ok()?.ok()?;
+    let complete = read.await.ok()?.ok()?;
     complete.iter().map(|backup| backup.started_at).find(|started_at| *started_at <= now)
 }
 
@@ -201,7 +233,9 @@ fn write(
     stop: CancellationToken,
 ) -> Result<CompletedBackup, ScheduledBackupError> {
     let manifest = backup.manifest();
-    let (revision, bytes) = (manifest.revision(), manifest.bytes());
+    let revision = manifest.revision();
+    let bytes = manifest.bytes();
+
     let mut throttle = IoThrottle::new(SCHEDULED_BACKUP_BYTES_PER_SECOND, stop);
     new.write(manifest, schedule.free_space_floor_bytes, |file| backup.open(file), &mut |bytes| {
         throttle.wait_blocking(bytes)
@@ -236,8 +270,8 @@ fn verify(
 
     match first_finding(schedule.check_database, &backup_dir.data_dir(), &mut throttle) {
         _ if throttle.is_cancelled() => Err(ScheduledBackupError::Interrupted),
-        Some(CheckFinding { location: place, description: what, .. }) => {
-            Err(ScheduledBackupError::StoreCorrupt(format!("{place}: {what}")))
+        Some(CheckFinding { location, description, .. }) => {
+            Err(ScheduledBackupError::StoreCorrupt(format!("{location}: {description}")))
         }
         None => Ok(()),
     }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kvstore_types::{
-    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery,
+    CollectionKind, Consistency, Entry, Key, KeyRange, MediaType, Page, Projection, RangeQuery,
     Timestamp, escape,
 };
 
@@ -57,7 +57,12 @@ pub struct KeyUsage {
 }
 
 /// The sizes of a collection's elements and of its consumer groups.
-type CollectionSizes = (Option<CollectionSize>, GroupsSize);
+#[derive(Default)]
+struct CollectionSizes {
+    /// This is `None` unless the entry is a collection.
+    elements: Option<CollectionSize>,
+    groups: GroupsSize,
+}
 
 impl Session<'_> {
     /// Measures the next page of those keys with `prefix` that the caller may read. A folder ends
@@ -77,6 +82,7 @@ impl Session<'_> {
         while usage.next.is_none()
             && let Some(scope) = scopes.next()
         {
+            // A cursor before the scope does not restrict it, and a cursor past the scope skips it.
             let after = after.clone().filter(|after| after.as_str() >= scope);
             if after.as_ref().is_some_and(|after| !after.as_str().starts_with(scope)) {
                 continue;
@@ -89,16 +95,14 @@ impl Session<'_> {
             let entries = &read.value.entries;
 
             let sizes = self.collection_sizes(entries).await?;
-            let early_end = entries.iter().take(sizes.len()).next_back();
-            let early_end = early_end.filter(|_| sizes.len() < entries.len());
             let measured = entries.get(..sizes.len()).unwrap_or(entries);
             let names = record_sizes(&*self.store, measured).await?;
-            for ((entry, size), name_bytes) in entries.iter().zip(sizes).zip(names) {
+            for ((entry, size), name_bytes) in measured.iter().zip(sizes).zip(names) {
                 usage.add(entry, size, name_bytes, folder(entry.key.as_str(), prefix, delimiter));
             }
-            let last = scopes.peek().and(entries.last()).map(|entry| entry.key.clone());
-            usage.next =
-                early_end.map(|entry| &entry.key).or(read.value.next.as_ref()).cloned().or(last);
+
+            let has_more_scopes = scopes.peek().is_some();
+            usage.next = next_cursor(&read.value, measured, has_more_scopes).cloned();
         }
         Ok(usage)
     }
@@ -124,7 +128,7 @@ impl Session<'_> {
         entries: &[Entry],
     ) -> Result<Vec<CollectionSizes>, ServiceError> {
         let mut sizes = Vec::with_capacity(entries.len());
-        let mut group_count = 0;
+        let mut cost = 0;
         let heads: Vec<_> = (entries.iter().enumerate())
             .filter(|(_, entry)| CollectionKind::of(entry.media_type.as_ref()).is_some())
             .collect();
@@ -135,27 +139,11 @@ impl Session<'_> {
 
             for ((index, _), head) in heads.iter().zip(&read.value) {
                 let Some(head) = head else { continue };
-                let mut size = CollectionSize::of_entry(head);
-                // Sampling small hashes or huge fields would make the scan read most of the data.
-                if let Some(size) = size.as_mut().filter(|_| is_hash_head(head))
-                    && (1..size.length).contains(&(size.bytes / USAGE_SAMPLE_BYTES))
-                {
-                    let key = head.key.clone();
-                    let read = move |view: &mut TransactionView| escape_bytes(view, &key);
-                    let caller = Arc::clone(Caller::unrestricted());
-                    let escapes =
-                        self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read);
-                    size.bytes = size.bytes.saturating_sub(escapes.await??);
-                    group_count += 1;
-                }
-                let mut groups = GroupsSize::default();
-                if size.as_ref().is_some_and(|size| size.grouped_last_id.is_some()) {
-                    groups = self.groups_size(head).await?;
-                    group_count += groups.groups.max(1);
-                }
+                let size = self.measure_collection(head, &mut cost).await?;
+                // The entries since the previous collection have no sizes.
                 sizes.resize_with(*index, CollectionSizes::default);
-                sizes.push((size, groups));
-                if group_count >= USAGE_GROUPS_MAX {
+                sizes.push(size);
+                if cost >= USAGE_GROUPS_MAX {
                     return Ok(sizes);
                 }
             }
@@ -165,55 +153,151 @@ impl Session<'_> {
         sizes.resize_with(entries.len(), CollectionSizes::default);
         Ok(sizes)
     }
+
+    /// Measures one collection. Each sampled hash and each consumer group adds 1 to `cost`.
+    async fn measure_collection(
+        &self,
+        head: &Entry,
+        cost: &mut u64,
+    ) -> Result<CollectionSizes, ServiceError> {
+        let Some(mut size) = CollectionSize::of_entry(head) else {
+            return Ok(CollectionSizes::default());
+        };
+
+        // Sampling small hashes or huge fields would make the scan read most of the data.
+        if is_hash_head(head) && (1..size.length).contains(&(size.bytes / USAGE_SAMPLE_BYTES)) {
+            let escapes = self.read_escape_bytes(&head.key).await?;
+            size.bytes = size.bytes.saturating_sub(escapes);
+            *cost += 1;
+        }
+
+        let mut groups = GroupsSize::default();
+        if size.grouped_last_id.is_some() {
+            groups = self.groups_size(head).await?;
+            *cost += groups.groups.max(1);
+        }
+
+        Ok(CollectionSizes { elements: Some(size), groups })
+    }
+
+    async fn read_escape_bytes(&self, key: &Key) -> Result<u64, ServiceError> {
+        let caller = Arc::clone(Caller::unrestricted());
+        let keys = vec![key.clone()];
+        let key = key.clone();
+        let read = self.read_snapshot(caller, keys, u32::MAX, move |view: &mut TransactionView| {
+            escape_bytes(view, &key)
+        });
+        Ok(read.await??)
+    }
 }
 
 impl UsagePage {
     fn add(
         &mut self,
         entry: &Entry,
-        (size, groups): CollectionSizes,
+        sizes: CollectionSizes,
         name_bytes: u64,
         folder: Option<&str>,
     ) {
-        let media_type = entry.media_type.as_ref();
-        let kind = CollectionKind::of(media_type);
-        let value_bytes = size.as_ref().map_or(entry.header.value_len, |size| match kind {
-            Some(CollectionKind::SortedSet) => size.bytes + size.length * size_of::<f64>() as u64,
-            // The head of a hash also counts the JSON punctuation of each field.
-            Some(CollectionKind::Hash) => {
-                size.bytes.saturating_sub(size.length * r#""":"","#.len() as u64)
+        let kind = CollectionKind::of(entry.media_type.as_ref());
+        let usage = KeyUsage::new(entry, kind, sizes, name_bytes);
+
+        self.totals.add(entry, usage.bytes);
+        if let Some(folder) = folder {
+            self.add_to_folder(folder, entry, usage.bytes);
+        }
+
+        self.add_to_rankings(&usage, kind);
+    }
+
+    /// Keys arrive in order, so a key belongs either to the last folder or to a new one.
+    fn add_to_folder(&mut self, folder: &str, entry: &Entry, bytes: u64) {
+        match self.folders.last_mut() {
+            Some((last, totals)) if last == folder => totals.add(entry, bytes),
+            _ => {
+                let mut totals = UsageTotals::default();
+                totals.add(entry, bytes);
+                self.folders.push((folder.into(), totals));
             }
-            _ => size.bytes,
-        });
-        let plain = if media_type.is_some_and(MediaType::is_json) { "json" } else { "string" };
-        let usage = KeyUsage {
+        }
+    }
+
+    fn add_to_rankings(&mut self, usage: &KeyUsage, kind: Option<CollectionKind>) {
+        rank(&mut self.largest, usage, Rivals::All, |usage| usage.bytes);
+
+        let Some(length) = usage.length else { return };
+        rank(&mut self.longest, usage, Rivals::SameType, |usage| usage.length);
+
+        let may_be_queue = !matches!(kind, Some(CollectionKind::Set | CollectionKind::Hash));
+        let backlog = length.max(usage.pending.unwrap_or(0));
+        if may_be_queue && backlog >= USAGE_ACTIVE_LENGTH_MIN {
+            rank(&mut self.active, usage, Rivals::SameType, |usage| usage.updated_at);
+        }
+    }
+}
+
+impl UsageTotals {
+    fn add(&mut self, entry: &Entry, bytes: u64) {
+        self.keys += 1;
+        self.bytes += bytes;
+        if entry.header.expires_at.is_none() {
+            self.keys_without_ttl += 1;
+        }
+    }
+}
+
+impl KeyUsage {
+    fn new(
+        entry: &Entry,
+        kind: Option<CollectionKind>,
+        sizes: CollectionSizes,
+        name_bytes: u64,
+    ) -> Self {
+        let CollectionSizes { elements, groups } = sizes;
+        let value_bytes =
+            elements.as_ref().map_or(entry.header.value_len, |size| element_bytes(kind, size));
+
+        let is_json = entry.media_type.as_ref().is_some_and(MediaType::is_json);
+        let plain_type = if is_json { "json" } else { "string" };
+
+        Self {
             key: entry.key.clone(),
-            type_name: kind.map_or(plain, CollectionKind::name),
+            type_name: kind.map_or(plain_type, CollectionKind::name),
             bytes: entry.key.as_bytes().len() as u64 + name_bytes + value_bytes + groups.bytes,
-            length: size.map(|size| size.length),
+            length: elements.map(|size| size.length),
             pending: (groups.groups > 0).then_some(groups.pending),
             updated_at: entry.header.updated_at,
-        };
-        if let Some(folder) = folder
-            && self.folders.last().is_none_or(|(last, _)| last != folder)
-        {
-            self.folders.push((folder.into(), UsageTotals::default()));
         }
-        let of_folder = folder.and(self.folders.last_mut()).map(|(_, totals)| totals);
-        for totals in of_folder.into_iter().chain([&mut self.totals]) {
-            totals.keys += 1;
-            totals.bytes += usage.bytes;
-            totals.keys_without_ttl += u64::from(entry.header.expires_at.is_none());
+    }
+}
+
+/// Returns the key after which the scan continues, or `None` if the scope is finished and either
+/// is the last one or had no keys on this page.
+fn next_cursor<'a>(
+    page: &'a Page,
+    measured: &'a [Entry],
+    has_more_scopes: bool,
+) -> Option<&'a Key> {
+    if measured.len() < page.entries.len()
+        && let Some(last) = measured.last()
+    {
+        Some(&last.key)
+    } else if page.next.is_none() && has_more_scopes {
+        page.entries.last().map(|entry| &entry.key)
+    } else {
+        page.next.as_ref()
+    }
+}
+
+/// Returns the size of a collection's elements, including the scores of a sorted set.
+fn element_bytes(kind: Option<CollectionKind>, size: &CollectionSize) -> u64 {
+    match kind {
+        Some(CollectionKind::SortedSet) => size.bytes + size.length * size_of::<f64>() as u64,
+        // The head of a hash also counts the JSON punctuation of each field.
+        Some(CollectionKind::Hash) => {
+            size.bytes.saturating_sub(size.length * r#""":"","#.len() as u64)
         }
-        rank(&mut self.largest, &usage, |_| true, |usage| usage.bytes);
-        let Some(length) = usage.length else { return };
-        let has_same_type = |other: &KeyUsage| other.type_name == usage.type_name;
-        rank(&mut self.longest, &usage, has_same_type, |usage| usage.length);
-        if !matches!(kind, Some(CollectionKind::Set | CollectionKind::Hash))
-            && length.max(groups.pending) >= USAGE_ACTIVE_LENGTH_MIN
-        {
-            rank(&mut self.active, &usage, has_same_type, |usage| usage.updated_at);
-        }
+        _ => size.bytes,
     }
 }
 
@@ -239,16 +323,28 @@ fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError>
     Ok(hash.paged_bytes().unwrap_or(0).saturating_mul(escapes) / sampled.max(1))
 }
 
+/// The keys with which a key competes for a place in a ranking.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rivals {
+    All,
+    SameType,
+}
+
 /// Inserts a key into a descending ranking, in which it competes only with its rivals.
 fn rank<T: Ord>(
     ranking: &mut Vec<KeyUsage>,
     usage: &KeyUsage,
-    is_rival: impl Fn(&KeyUsage) -> bool,
+    rivals: Rivals,
     measure: fn(&KeyUsage) -> T,
 ) {
     let place = ranking.partition_point(|other| measure(other) >= measure(usage));
-    let mut rivals = ranking.iter().enumerate().filter(|(_, other)| is_rival(other));
-    if let Some((last, _)) = rivals.nth(USAGE_RANKED_KEYS_MAX - 1) {
+
+    // If the rivals already fill all places, the key replaces the last one or is not ranked.
+    let mut ranked_rivals = ranking
+        .iter()
+        .enumerate()
+        .filter(|(_, other)| rivals == Rivals::All || other.type_name == usage.type_name);
+    if let Some((last, _)) = ranked_rivals.nth(USAGE_RANKED_KEYS_MAX - 1) {
         if last < place {
             return;
         }
@@ -260,7 +356,9 @@ fn rank<T: Ord>(
 
 fn folder<'a>(key: &'a str, prefix: &str, delimiter: Option<&str>) -> Option<&'a str> {
     let rest = key.strip_prefix(prefix)?;
-    let (_, name) =
-        delimiter.map_or_else(|| rest.split_once([':', '/']), |text| rest.split_once(text))?;
+    let (_, name) = match delimiter {
+        Some(delimiter) => rest.split_once(delimiter)?,
+        None => rest.split_once([':', '/'])?,
+    };
     key.strip_suffix(name)
 }

@@ -40,9 +40,8 @@ impl NodeLoad {
 
     /// Updates the gauges. This runs on each scrape, so that requests do not pay for it.
     pub(crate) fn publish(&self, bytes: u64, watchers: usize) {
-        self.requests.set(
-            (self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed)) as f64,
-        );
+        let requests = self.working.load(Ordering::Relaxed) + self.exempt.load(Ordering::Relaxed);
+        self.requests.set(requests as f64);
         self.bytes.set(bytes as f64);
         self.watchers.set(watchers as f64);
     }

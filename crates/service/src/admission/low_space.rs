@@ -14,11 +14,11 @@ use std::sync::{
 };
 
 use kvstore_storage::{RejectionReason, SpaceClass, Store, StoreError};
-use kvstore_types::{Mutation, Outcome, Timestamp, WriteBatch};
+use kvstore_types::{Outcome, Timestamp, WriteBatch};
 
 use self::{
     job_libraries::LibraryWrite,
-    key_change::{BatchChanges, KeyChange},
+    key_change::{BatchChanges, KeyChange, written_value},
 };
 use crate::limits::{
     JOB_RECORD_BYTES_MAX, LEASE_BYTES_MAX, WORKER_GROWTH_BYTES_MAX, WORKER_RECORD_BYTES_MAX,
@@ -68,16 +68,10 @@ impl LowSpacePolicy {
         }
 
         let now = store.time().unwrap_or_default();
-        let write = |class| store.write_as(Arc::clone(batch), class);
         match claim.class {
             SpaceClass::Ordinary => {}
-            SpaceClass::Removal => {
-                // A failed read only means that the allowance is not replenished.
-                let changes = BatchChanges::read(store, batch, now).await.ok().flatten();
-                self.charge(changes.map_or(0, |changes| changes.growth().min(0)), 0);
-                return write(SpaceClass::Removal).await;
-            }
-            class => match write(class).await {
+            SpaceClass::Removal => return self.write_removal(store, batch, now).await,
+            class => match store.write_as(Arc::clone(batch), class).await {
                 Err(error) if is_disk_full(&error) => rejection = error,
                 result => return result,
             },
@@ -86,18 +80,7 @@ impl LowSpacePolicy {
         if claim.is_divisible {
             return Err(rejection);
         }
-        let Some(changes) = BatchChanges::read(store, batch, now).await? else {
-            // The batch stores nothing, and its conflict lets a transaction run again.
-            return write(SpaceClass::Removal).await;
-        };
-        let exception = SpaceException::find(batch, &changes, now)
-            .filter(|exception| self.charge(exception.cost, exception.allowance))
-            .ok_or(rejection)?;
-        let result = write(exception.class).await;
-        if !matches!(result, Ok(Outcome::Applied(_))) {
-            self.charge(-exception.cost.max(0), 0);
-        }
-        result
+        self.write_as_exception(store, batch, now, rejection).await
     }
 
     /// Restores the full allowance if the store has accepted new data.
@@ -107,45 +90,107 @@ impl LowSpacePolicy {
         }
     }
 
+    /// Writes a removal, after crediting the bytes that it frees to the allowance.
+    async fn write_removal(
+        &self,
+        store: &dyn Store,
+        batch: &Arc<WriteBatch>,
+        now: Timestamp,
+    ) -> Result<Outcome, StoreError> {
+        // A failed read only means that the allowance is not replenished.
+        let changes = BatchChanges::read(store, batch, now).await.ok().flatten();
+        let growth = changes.map_or(0, |changes| changes.growth());
+        self.refund(-growth);
+
+        store.write_as(Arc::clone(batch), SpaceClass::Removal).await
+    }
+
+    /// Writes a batch if its contents qualify for an exception whose allowance is not used up.
+    /// Otherwise, returns `rejection`.
+    async fn write_as_exception(
+        &self,
+        store: &dyn Store,
+        batch: &Arc<WriteBatch>,
+        now: Timestamp,
+        rejection: StoreError,
+    ) -> Result<Outcome, StoreError> {
+        let Some(changes) = BatchChanges::read(store, batch, now).await? else {
+            // The batch stores nothing, and its conflict lets a transaction run again.
+            return store.write_as(Arc::clone(batch), SpaceClass::Removal).await;
+        };
+
+        let Some(exception) = SpaceException::find(batch, &changes, now) else {
+            return Err(rejection);
+        };
+        let is_charged = self.charge(exception.cost, exception.allowance);
+        if !is_charged {
+            return Err(rejection);
+        }
+
+        let result = store.write_as(Arc::clone(batch), exception.class).await;
+        if !matches!(result, Ok(Outcome::Applied(_))) {
+            self.refund(exception.cost);
+        }
+        result
+    }
+
     /// Returns `false` without adding anything if `cost` is positive and the allowance is used up.
     fn charge(&self, cost: i64, allowance: i64) -> bool {
-        let add = |used: i64| (cost <= 0 || used < allowance).then(|| (used + cost).max(0));
-        self.used_allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        let update =
+            self.used_allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+                let is_allowed = cost <= 0 || used < allowance;
+                is_allowed.then(|| (used + cost).max(0))
+            });
+        update.is_ok()
+    }
+
+    /// Credits `bytes` to the allowance. A negative number has no effect.
+    fn refund(&self, bytes: i64) {
+        self.charge(-bytes.max(0), 0);
     }
 }
 
 impl SpaceException {
     fn find(batch: &WriteBatch, changes: &BatchChanges, now: Timestamp) -> Option<Self> {
-        let essential =
-            |cost| Self { class: SpaceClass::Essential, cost, allowance: JOB_RECORD_BYTES_MAX };
-        let worker =
-            |cost| Self { class: SpaceClass::Reserve, cost, allowance: WORKER_RECORD_BYTES_MAX };
         let keys = &changes.keys;
         let growth = changes.growth();
-        // Saving one byte of a large value writes all of its other bytes again.
-        let shrinking_cost = growth + stored_bytes(batch) + changes.rewritten_bytes.cast_signed();
+        let rewritten_bytes = changes.rewritten_bytes.cast_signed();
         let takes_job = keys.iter().any(KeyChange::takes_job);
-        let frees_space = shrinking_cost < 0
-            || growth < 0 && takes_job && shrinking_cost <= WORKER_GROWTH_BYTES_MAX;
         let library = job_libraries::recognize(batch, keys, now);
+
+        // Saving one byte of a large value writes all of its other bytes again.
+        let shrinking_cost = growth + stored_bytes(batch) + rewritten_bytes;
+        let is_cheap_pop = growth < 0 && takes_job && shrinking_cost <= WORKER_GROWTH_BYTES_MAX;
+        let frees_space = shrinking_cost < 0 || is_cheap_pop;
+
         // Pops always succeed, so the writes that keep a popped job must be the last ones to fail.
         if frees_space || library == Some(LibraryWrite::KeepsJob) {
-            return Some(essential(growth));
+            return Some(Self::essential(growth));
         }
 
         if keys.is_empty() && changes.rewritten_bytes > LEASE_BYTES_MAX as u64 {
-            return Some(worker(changes.rewritten_bytes.cast_signed()));
+            return Some(Self::for_worker(rewritten_bytes));
         }
 
         let is_small_step = growth <= WORKER_GROWTH_BYTES_MAX
             && (takes_job || keys.iter().all(|change| change.is_lease || change.is_message));
         if is_small_step {
-            Some(worker(growth.min(0)))
+            Some(Self::for_worker(growth.min(0)))
         } else if growth < 0 {
-            Some(worker(shrinking_cost))
+            Some(Self::for_worker(shrinking_cost))
+        } else if library.is_some() {
+            Some(Self::for_worker(growth))
         } else {
-            library.map(|_| worker(growth))
+            None
         }
+    }
+
+    const fn essential(cost: i64) -> Self {
+        Self { class: SpaceClass::Essential, cost, allowance: JOB_RECORD_BYTES_MAX }
+    }
+
+    const fn for_worker(cost: i64) -> Self {
+        Self { class: SpaceClass::Reserve, cost, allowance: WORKER_RECORD_BYTES_MAX }
     }
 }
 
@@ -155,9 +200,6 @@ pub(crate) fn is_disk_full(error: &StoreError) -> bool {
 
 /// Returns the size of the values and pages that a batch writes.
 fn stored_bytes(batch: &WriteBatch) -> i64 {
-    let sizes = batch.items().iter().map(|item| match &item.mutation {
-        Mutation::Put { value, .. } | Mutation::Update { value } => value.len() as u64,
-        _ => 0,
-    });
-    sizes.sum::<u64>().cast_signed()
+    let values = batch.items().iter().filter_map(written_value);
+    values.map(|value| value.len() as u64).sum::<u64>().cast_signed()
 }

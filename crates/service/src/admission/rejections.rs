@@ -49,7 +49,10 @@ pub(crate) fn register_metrics() {
         "Requests rejected because too many were in flight. `kvstore_refusals_total` also counts \
          them, with the reason `too_many_requests`."
     );
-    RejectionReason::ALL.iter().for_each(|reason| count(*reason, 0));
+
+    for reason in RejectionReason::ALL.iter() {
+        count(*reason, 0);
+    }
 }
 
 fn count(reason: RejectionReason, rejections: u64) {

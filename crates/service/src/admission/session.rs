@@ -81,11 +81,11 @@ impl Service {
         self.enter_group(caller, 1, demand).map(|(session, _)| session)
     }
 
-    /// Admits a group of pipelined commands as one request. Each command counts toward the token's
+    /// Admits a run of pipelined commands as one request. Each command counts toward the token's
     /// rate limit.
     ///
     /// Returns the session and the number of admitted commands. If the rate limit allows only part
-    /// of the group, the remaining commands must be admitted separately.
+    /// of the run, the remaining commands must be admitted separately.
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::enter`].
@@ -105,9 +105,12 @@ impl Service {
             }
             ResourceDemand::Control => (&self.load.exempt, usize::MAX, 0),
         };
-        let before = counter.fetch_add(1, Ordering::Relaxed);
+
+        // Create the session before the checks, so that a rejection drops it and undoes the count.
+        let in_flight = counter.fetch_add(1, Ordering::Relaxed);
         let mut session = Session { service: self, caller, client: None, counter, _memory: None };
-        if usize::try_from(before).unwrap_or(0) >= requests_max {
+        // The counter can be negative while sessions are paused.
+        if usize::try_from(in_flight).unwrap_or(0) >= requests_max {
             return Err(RejectionReason::TooManyRequests.into());
         }
 
@@ -116,7 +119,8 @@ impl Service {
         }
 
         // Apply the rate limit last, because its capacity cannot be returned.
-        Ok((session, caller.acquire_rate_limit(commands)?))
+        let admitted = caller.acquire_rate_limit(commands)?;
+        Ok((session, admitted))
     }
 }
 
@@ -162,10 +166,12 @@ impl Session<'_> {
     /// If a write to `key` would publish a message, checks that the caller may publish to that
     /// channel.
     pub(crate) fn check_channel(&self, key: &Key) -> Result<(), ServiceError> {
-        let channel = Channel::from_key(key).filter(|_| self.has_change_feed());
-        channel.map_or(Ok(()), |channel| {
-            self.caller.check_key(Permission::Write, channel.permission_key())
-        })
+        if let Some(channel) = Channel::from_key(key)
+            && self.has_change_feed()
+        {
+            return self.caller.check_key(Permission::Write, channel.permission_key());
+        }
+        Ok(())
     }
 
     /// Removes the value from a write's resulting entry if the caller may not read the key.

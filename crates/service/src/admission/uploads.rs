@@ -61,12 +61,18 @@ impl UploadTicket {
     /// returns `false`.
     fn displace_newest(&self) -> bool {
         self.uploads.with(|queue| {
-            let is_first =
+            let is_oldest =
                 queue.in_progress.first_key_value().is_some_and(|(first, _)| *first == self.number);
-            if is_first && queue.in_progress.len() > 1 {
-                queue.in_progress.pop_last().inspect(|(_, last)| last.notify_one());
+            if !is_oldest {
+                return false;
             }
-            is_first
+
+            if queue.in_progress.len() > 1
+                && let Some((_, newest)) = queue.in_progress.pop_last()
+            {
+                newest.notify_one();
+            }
+            true
         })
     }
 }
@@ -103,9 +109,8 @@ impl<'a> Upload<'a> {
         let mut deadline = None;
         while !self.reservation.resize(bytes) {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_TIMEOUT);
-            if !self.ticket.as_ref().is_some_and(UploadTicket::displace_newest)
-                || Instant::now() > deadline
-            {
+            let is_oldest = self.ticket.as_ref().is_some_and(UploadTicket::displace_newest);
+            if !is_oldest || Instant::now() > deadline {
                 return Err(RejectionReason::MemoryFull.into());
             }
             tokio::time::sleep(MEMORY_POLL_INTERVAL).await;

@@ -43,6 +43,8 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long a read skips changes that its client must not see, before it returns an empty page.
 const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
+/// The factor by which a read reduces its limit if the assembled page would be too large.
+const LIMIT_REDUCTION_FACTOR: usize = 8;
 
 /// The parameters of a change feed request.
 #[derive(Debug, Clone)]
@@ -120,9 +122,8 @@ impl Session<'_> {
     pub async fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
         let range = KeyRange::prefix(&query.prefix);
         self.caller.check_range(Permission::Read, &range)?;
-        let permit =
-            waits.then(|| Arc::clone(&self.watcher_permits).try_acquire_owned()).transpose();
-        let permit = permit.map_err(|_| RejectionReason::TooManyListeners)?;
+
+        let permit = if waits { Some(self.acquire_watcher_permit()?) } else { None };
         self.store.check_change_feed()?;
 
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
@@ -161,6 +162,11 @@ impl Service {
     /// Fails if the store has no change feed.
     pub async fn watch_headers(&self) -> Result<Watcher, ServiceError> {
         self.watch_internally("", Projection::Header).await
+    }
+
+    fn acquire_watcher_permit(&self) -> Result<OwnedSemaphorePermit, RejectionReason> {
+        let permits = Arc::clone(&self.watcher_permits);
+        permits.try_acquire_owned().map_err(|_| RejectionReason::TooManyListeners)
     }
 
     async fn watch_internally(
@@ -268,20 +274,7 @@ impl Watcher {
         let mut page = ChangesPage::empty(cursor.clone());
         let is_listing = cursor.known != KnownKeys::All;
         if is_listing {
-            let after =
-                if let KnownKeys::UpTo(key) = &cursor.known { Some(key.clone()) } else { None };
-            let (limit, projection) = (self.query.limit, self.query.projection);
-            let scan =
-                RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
-            let consistency = Consistency::Linearizable;
-            let ReservedRead { value: mut listed, reservation } =
-                read_page(&*self.service.store, &scan, consistency).await?;
-            let last =
-                self.service.assemble_documents(&mut listed.entries, projection, consistency);
-            let last = last.await?;
-            page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
-            page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
-            page.reservations.push(reservation);
+            self.list_entries(&cursor.known, &mut page).await?;
         }
 
         self.service.store.check_change_feed()?;
@@ -290,20 +283,25 @@ impl Watcher {
         // cannot bring the client up to date.
         let may_be_current =
             page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
-        let end = if may_be_current { Some(self.service.store.changes_end().await) } else { None };
-        let end = match end.transpose().map_err(ServiceError::from) {
-            // A client that waits for changes also waits for the store to recover.
-            Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => None,
-            end => end?,
-        };
-        let ReservedRead { value: changes, reservation } = match self
-            .changes_after(cursor, if is_listing { Instant::now() } else { deadline })
-            .await
-        {
-            // Return the listed entries now. The next page will include the changes.
-            Err(error) if is_listing && error.is_retryable() => return Ok(page),
-            changes => changes?,
-        };
+        let mut end = None;
+        if may_be_current {
+            match self.service.store.changes_end().await.map_err(ServiceError::from) {
+                Ok(position) => end = Some(position),
+                // A client that waits for changes also waits for the store to recover.
+                Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => {}
+                Err(error) => return Err(error),
+            }
+        }
+
+        // A listing does not wait for new changes.
+        let deadline = if is_listing { Instant::now() } else { deadline };
+        let ReservedRead { value: changes, reservation } =
+            match self.changes_after(cursor, deadline).await {
+                // Return the listed entries now. The next page will include the changes.
+                Err(error) if is_listing && error.is_retryable() => return Ok(page),
+                changes => changes?,
+            };
+
         page.events.extend(
             changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
         );
@@ -311,6 +309,28 @@ impl Watcher {
         page.reservations.push(reservation);
         page.is_current = end.is_some_and(|end| changes.next.record >= end.record);
         Ok(page)
+    }
+
+    /// Adds the entries that follow the `known` keys to `page`, and advances its cursor past them.
+    async fn list_entries(
+        &self,
+        known: &KnownKeys,
+        page: &mut ChangesPage,
+    ) -> Result<(), ServiceError> {
+        let ChangesQuery { limit, projection, .. } = self.query;
+        let after = if let KnownKeys::UpTo(key) = known { Some(key.clone()) } else { None };
+        let scan = RangeQuery { after, limit, projection, ..RangeQuery::of(self.range.clone()) };
+
+        let consistency = Consistency::Linearizable;
+        let ReservedRead { value: mut listed, reservation } =
+            read_page(&*self.service.store, &scan, consistency).await?;
+        let last =
+            self.service.assemble_documents(&mut listed.entries, projection, consistency).await?;
+
+        page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
+        page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
+        page.reservations.push(reservation);
+        Ok(())
     }
 
     async fn changes_after(
@@ -342,13 +362,8 @@ impl Watcher {
                 page.value.events = events;
                 return Ok(page);
             }
-            let visible = events
-                .into_iter()
-                .filter(|event| {
-                    !event.key().is_of_access_document() && !is_part(event.key().as_str())
-                })
-                .filter_map(|event| messages::for_watcher(event, prefix));
-            match documents.assemble(&self.service, &query, visible.collect()).await {
+
+            match documents.assemble(&self.service, &query, visible_events(events, prefix)).await {
                 Ok(AssembledPage::Events(events)) => page.value.events = events,
                 Ok(AssembledPage::Outdated) => {
                     // A read that may wait does not necessarily reach the latest change.
@@ -356,7 +371,7 @@ impl Watcher {
                     continue;
                 }
                 Ok(AssembledPage::TooLarge) => {
-                    query.limit = (query.limit / 8).max(1);
+                    query.limit = (query.limit / LIMIT_REDUCTION_FACTOR).max(1);
                     continue;
                 }
                 Err(error) if error.is_retryable() && !wait.is_zero() => {
@@ -374,4 +389,13 @@ impl Watcher {
             query.after = page.value.next;
         }
     }
+}
+
+/// Returns the changes as a client that watches `prefix` may see them.
+fn visible_events(events: Vec<ChangeEvent>, prefix: &str) -> Vec<ChangeEvent> {
+    events
+        .into_iter()
+        .filter(|event| !event.key().is_of_access_document() && !is_part(event.key().as_str()))
+        .filter_map(|event| messages::for_watcher(event, prefix))
+        .collect()
 }

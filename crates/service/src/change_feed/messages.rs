@@ -17,7 +17,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use kvstore_types::{
-    ChangeEvent, Entry, Item, Key, Mutation, Ttl, Value, escape,
+    ChangeEvent, Entry, Item, Key, Mutation, Revision, Ttl, Value, escape,
     limits::{KEY_CHARS_MAX, REDIS_NAME_BYTES_MAX},
 };
 
@@ -67,20 +67,13 @@ impl Channel {
 
     /// Returns the messages among a page of changes, each with its channel.
     pub fn messages(events: &[ChangeEvent]) -> impl Iterator<Item = (Self, &Entry)> {
-        let puts = || {
-            events.iter().filter_map(|event| {
-                if let ChangeEvent::Put(entry) = event { Some(entry) } else { None }
-            })
-        };
         // These are the silence markers and the long names.
-        let notes: HashMap<_, _> = puts()
-            .filter(|entry| {
-                is_reserved(entry.key.as_str())
-                    && entry.key.as_str().rfind(':') < Some(PREFIX.len())
-            })
+        let notes: HashMap<_, _> = stored_entries(events)
+            .filter(|entry| is_note(entry.key.as_str()))
             .map(|entry| ((entry.header.revision, entry.key.as_str()), &entry.value))
             .collect();
-        puts().filter_map(move |entry| {
+
+        stored_entries(events).filter_map(move |entry| {
             let revision = entry.header.revision;
             if !is_reserved(entry.key.as_str()) && notes.contains_key(&(revision, SILENCE_MARKER)) {
                 return None;
@@ -126,8 +119,10 @@ impl Channel {
 
     fn name_key(&self) -> Option<Key> {
         let (_, hash) = self.stored_name().rsplit_once(HASH_MARKER)?;
-        (hash.len() == HASH_DIGITS)
-            .then(|| Key::new(&format!("{PREFIX}{hash}{RESERVED_SUFFIX}")).ok())?
+        if hash.len() != HASH_DIGITS {
+            return None;
+        }
+        Key::new(&format!("{PREFIX}{hash}{RESERVED_SUFFIX}")).ok()
     }
 
     fn with_stored_name(name: &str) -> Option<Self> {
@@ -135,6 +130,7 @@ impl Channel {
     }
 
     fn stored_name(&self) -> &str {
+        // Every channel's key comes from `with_stored_name`, so it has both affixes.
         let rest = self.key.as_str().strip_prefix(PREFIX);
         rest.and_then(|rest| rest.strip_suffix(':')).unwrap_or_default()
     }
@@ -148,20 +144,8 @@ pub(crate) fn is_reserved(key: &str) -> bool {
 /// Puts the messages of each batch into the order in which they were published. This is for stores
 /// that report the changes of a batch in key order.
 pub(crate) fn sort_within_batches(events: &mut [ChangeEvent]) {
-    let revision = |event: &ChangeEvent| match event {
-        ChangeEvent::Put(entry) => Some(entry.header.revision),
-        ChangeEvent::Deleted { revision, .. } => Some(*revision),
-        ChangeEvent::Expired { .. } => None,
-    };
-    let number = |event: &ChangeEvent| -> Option<usize> {
-        let name = event.key().as_str().strip_prefix(PREFIX)?.strip_suffix(RESERVED_SUFFIX)?;
-        name.rsplit_once(':')?.1.parse().ok()
-    };
-    let is_same_batch = |left: &ChangeEvent, right: &ChangeEvent| {
-        revision(left).is_some() && revision(left) == revision(right)
-    };
     for batch in events.chunk_by_mut(is_same_batch) {
-        batch.sort_by_key(number);
+        batch.sort_by_key(message_number);
     }
 }
 
@@ -188,11 +172,48 @@ pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<Change
     let (ChangeEvent::Put(Entry { key, .. })
     | ChangeEvent::Deleted { key, .. }
     | ChangeEvent::Expired { key, .. }) = &mut event;
-    if is_reserved(key.as_str()) {
-        Channel::from_key(key).filter(|channel| {
-            prefix.starts_with(PREFIX) && channel.key.as_str().starts_with(prefix)
-        })?;
-        *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;
+    if !is_reserved(key.as_str()) {
+        return Some(event);
     }
+
+    let channel = Channel::from_key(key)?;
+    let covers_channel = prefix.starts_with(PREFIX) && channel.key.as_str().starts_with(prefix);
+    if !covers_channel {
+        return None;
+    }
+
+    *key = Key::new(key.as_str().strip_suffix(RESERVED_SUFFIX)?).ok()?;
     Some(event)
+}
+
+fn stored_entries(events: &[ChangeEvent]) -> impl Iterator<Item = &Entry> {
+    events.iter().filter_map(|event| match event {
+        ChangeEvent::Put(entry) => Some(entry),
+        _ => None,
+    })
+}
+
+/// Returns whether `key` belongs to a long name or the silence marker. Unlike the key of a message,
+/// these keys have no colon after the prefix.
+fn is_note(key: &str) -> bool {
+    is_reserved(key) && key.rfind(':') < Some(PREFIX.len())
+}
+
+fn is_same_batch(left: &ChangeEvent, right: &ChangeEvent) -> bool {
+    batch_revision(left).is_some() && batch_revision(left) == batch_revision(right)
+}
+
+fn batch_revision(event: &ChangeEvent) -> Option<Revision> {
+    match event {
+        ChangeEvent::Put(entry) => Some(entry.header.revision),
+        ChangeEvent::Deleted { revision, .. } => Some(*revision),
+        ChangeEvent::Expired { .. } => None,
+    }
+}
+
+/// Returns a message's number within its batch, or `None` for any other change.
+fn message_number(event: &ChangeEvent) -> Option<usize> {
+    let name = event.key().as_str().strip_prefix(PREFIX)?.strip_suffix(RESERVED_SUFFIX)?;
+    let (_, number) = name.rsplit_once(':')?;
+    number.parse().ok()
 }

@@ -14,6 +14,7 @@ impl Session<'_> {
         tracing::info!(by = self.caller.name(), %change, "cluster membership change requested");
 
         let no_cluster = StoreError::NotSupported("this node is not part of a cluster");
-        Ok(self.store.cluster().ok_or(no_cluster)?.change_members(change).await?)
+        let cluster = self.store.cluster().ok_or(no_cluster)?;
+        Ok(cluster.change_members(change).await?)
     }
 }

@@ -66,30 +66,20 @@ impl Session<'_> {
         mut batch: WriteBatch,
         extras: BatchExtras,
     ) -> Result<BatchOutcome, ServiceError> {
-        for (index, item) in batch.items().iter().enumerate() {
-            self.check_item(index, item)?;
-            if !extras.is_undo && !matches!(item.mutation, Mutation::Delete | Mutation::Check) {
-                self.check_channel(&item.key)?;
-            }
-        }
-        let count = batch.items().len();
-        let mut hidden =
-            Vec::from_iter(extras.names.iter().filter_map(|name| name.to_item(&*self.store)));
-        if extras.is_undo && self.has_change_feed() {
-            hidden.extend(
-                batch.items().iter().find_map(|item| messages::silence_item_for(&item.key)),
-            );
-        }
+        self.check_batch(&batch, &extras)?;
+
+        let requested_count = batch.items().len();
+        let hidden = self.hidden_items(&batch, &extras);
         if !hidden.is_empty() {
-            let idempotency_key = batch.idempotency().map(|(key, _)| key.clone());
-            batch = WriteBatch::new([batch.items(), &hidden].concat(), idempotency_key)
-                .map_err(|_| ServiceError::unexpected_outcome())?;
+            batch = with_items_appended(&batch, &hidden)?;
         }
 
         let audit = extras.is_undo.then(|| DeletionAudit::of_undo(self.caller, self.client));
         let mut outcome = self.write_checked(batch, audit).await?;
+
+        // The client must not see the outcomes of the hidden items.
         if let BatchOutcome::Committed { items, .. } = &mut outcome {
-            items.truncate(count);
+            items.truncate(requested_count);
         }
         Ok(outcome)
     }
@@ -118,48 +108,102 @@ impl Session<'_> {
         audit: Option<DeletionAudit>,
     ) -> Result<BatchOutcome, ServiceError> {
         let batch = Arc::new(batch);
-        Ok(match self.write_with_patches(&batch).await? {
+        match self.write_with_patches(&batch).await? {
             BatchWriteOutcome::Applied(applied) => {
-                let deleted =
-                    applied.items.iter().filter(|item| item.kind == Kind::Deleted).count();
-                let deletion = (deleted >= AUDITED_DELETES_MIN)
-                    .then(|| DeletionAudit::new(self.caller, self.client, "batch", None));
-                for audit in deletion.iter().chain(&audit) {
-                    audit.log_commit(&batch, &applied);
-                }
-                let Applied { revision, items, values, replayed, .. } = applied;
-                let mut patched = values.into_iter().peekable();
-                let outcomes = batch.items().iter().zip(&items).enumerate();
-                let items = outcomes.map(|(index, (item, outcome))| {
-                    let value =
-                        patched.next_if(|(patched, _)| *patched == index).map(|(_, value)| value);
-                    match item_outcome(item, outcome, value) {
-                        BatchItemOutcome::Stored(entry) => {
-                            BatchItemOutcome::Stored(self.redact(entry))
-                        }
-                        other => other,
-                    }
-                });
-                let items = items.collect();
-                BatchOutcome::Committed { revision: Some(revision), items, replayed }
+                self.log_audits(&batch, &applied, audit.as_ref());
+                Ok(self.applied_outcome(&batch, applied))
             }
-            BatchWriteOutcome::Unchanged => {
-                let missing = ItemOutcome { kind: Kind::Missing, header: None };
-                let items =
-                    batch.items().iter().map(|item| item_outcome(item, &missing, None)).collect();
-                BatchOutcome::Committed { revision: None, items, replayed: false }
-            }
-            BatchWriteOutcome::ConditionFailed(failed) => BatchOutcome::ConditionFailed(failed),
+            BatchWriteOutcome::Unchanged => Ok(unchanged_outcome(&batch)),
+            BatchWriteOutcome::ConditionFailed(failed) => Ok(BatchOutcome::ConditionFailed(failed)),
             BatchWriteOutcome::PatchConflict(conflicts) => {
-                for FailedPatch { index, reason } in &conflicts {
-                    if let PatchError::TooLarge { bytes } = reason {
-                        self.check_value_size(*bytes, Some(*index))?;
-                    }
-                }
-                BatchOutcome::PatchConflict(conflicts)
+                self.check_patched_sizes(&conflicts)?;
+                Ok(BatchOutcome::PatchConflict(conflicts))
             }
-        })
+        }
     }
+
+    /// Checks each item, and the channel to which it would publish.
+    fn check_batch(&self, batch: &WriteBatch, extras: &BatchExtras) -> Result<(), ServiceError> {
+        for (index, item) in batch.items().iter().enumerate() {
+            self.check_item(index, item)?;
+
+            let stores_value = !matches!(item.mutation, Mutation::Delete | Mutation::Check);
+            if stores_value && !extras.is_undo {
+                self.check_channel(&item.key)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the items that the service adds to a batch: the name records, and the silence marker
+    /// if an undo would otherwise publish a message.
+    fn hidden_items(&self, batch: &WriteBatch, extras: &BatchExtras) -> Vec<Item> {
+        let mut hidden: Vec<_> =
+            extras.names.iter().filter_map(|name| name.to_item(&*self.store)).collect();
+
+        if extras.is_undo
+            && self.has_change_feed()
+            && let Some(marker) =
+                batch.items().iter().find_map(|item| messages::silence_item_for(&item.key))
+        {
+            hidden.push(marker);
+        }
+        hidden
+    }
+
+    /// Logs a commit as a bulk delete if it has deleted many keys, and then for the request's own
+    /// `audit`.
+    fn log_audits(&self, batch: &WriteBatch, applied: &Applied, audit: Option<&DeletionAudit>) {
+        let deleted = applied.items.iter().filter(|item| item.kind == Kind::Deleted).count();
+        if deleted >= AUDITED_DELETES_MIN {
+            DeletionAudit::new(self.caller, self.client, "batch", None).log_commit(batch, applied);
+        }
+
+        if let Some(audit) = audit {
+            audit.log_commit(batch, applied);
+        }
+    }
+
+    /// Returns the result of each item, without the values that the caller may not read.
+    fn applied_outcome(&self, batch: &WriteBatch, applied: Applied) -> BatchOutcome {
+        let Applied { revision, items: outcomes, values, replayed, .. } = applied;
+        let mut patched_values = values.into_iter().peekable();
+
+        let mut items = Vec::with_capacity(outcomes.len());
+        for (index, (item, outcome)) in batch.items().iter().zip(&outcomes).enumerate() {
+            let patched = patched_values.next_if(|(patched_index, _)| *patched_index == index);
+            let value = patched.map(|(_, value)| value);
+            items.push(match item_outcome(item, outcome, value) {
+                BatchItemOutcome::Stored(entry) => BatchItemOutcome::Stored(self.redact(entry)),
+                other => other,
+            });
+        }
+
+        BatchOutcome::Committed { revision: Some(revision), items, replayed }
+    }
+
+    /// Reports a patch whose result is too large with the same error as a put of that size.
+    fn check_patched_sizes(&self, conflicts: &[FailedPatch]) -> Result<(), ServiceError> {
+        for FailedPatch { index, reason } in conflicts {
+            if let PatchError::TooLarge { bytes } = reason {
+                self.check_value_size(*bytes, Some(*index))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn with_items_appended(batch: &WriteBatch, items: &[Item]) -> Result<WriteBatch, ServiceError> {
+    let idempotency_key = batch.idempotency().map(|(key, _)| key.clone());
+    WriteBatch::new([batch.items(), items].concat(), idempotency_key)
+        .map_err(|_| ServiceError::unexpected_outcome())
+}
+
+/// Returns the outcome of a batch that has only checks and deletes of missing keys.
+fn unchanged_outcome(batch: &WriteBatch) -> BatchOutcome {
+    let missing = ItemOutcome { kind: Kind::Missing, header: None };
+    let items = batch.items().iter().map(|item| item_outcome(item, &missing, None)).collect();
+    BatchOutcome::Committed { revision: None, items, replayed: false }
 }
 
 fn item_outcome(item: &Item, outcome: &ItemOutcome, patched: Option<Value>) -> BatchItemOutcome {

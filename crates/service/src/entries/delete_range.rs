@@ -89,7 +89,8 @@ impl Session<'_> {
             let Ok(batch) = WriteBatch::deleting(page) else { return Ok(0) };
             self.write_deletes(batch, audit).await
         };
-        Ok(DeletedRange { deleted: long_work::run(|| is_long, Box::pin(delete)).await?, next })
+        let deleted = long_work::run(|| is_long, Box::pin(delete)).await?;
+        Ok(DeletedRange { deleted, next })
     }
 
     async fn write_deletes(
@@ -102,10 +103,13 @@ impl Session<'_> {
         }
 
         let batch = Arc::new(batch);
-        let outcome = self.write(&batch, SpaceClass::Removal).await;
-        match outcome.inspect_err(|_| audit.log_without_keys())? {
-            BatchWriteOutcome::Applied(applied) => Ok(audit.log_commit(&batch, &applied)),
-            _ => Ok(0),
+        match self.write(&batch, SpaceClass::Removal).await {
+            Ok(BatchWriteOutcome::Applied(applied)) => Ok(audit.log_commit(&batch, &applied)),
+            Ok(_) => Ok(0),
+            Err(error) => {
+                audit.log_without_keys();
+                Err(error)
+            }
         }
     }
 }

@@ -48,13 +48,13 @@ impl Session<'_> {
         let batch = Arc::new(WriteBatch::one(item, delete.idempotency_key));
 
         Ok(match self.write(&batch, SpaceClass::Removal).await? {
-            BatchWriteOutcome::Applied(Applied { items, replayed, .. })
-                if items.iter().any(|item| item.kind == Kind::Deleted) =>
-            {
-                DeleteOutcome::Deleted { replayed }
-            }
-            BatchWriteOutcome::Applied(Applied { replayed, .. }) => {
-                DeleteOutcome::NotFound { replayed }
+            BatchWriteOutcome::Applied(Applied { items, replayed, .. }) => {
+                let existed = items.iter().any(|item| item.kind == Kind::Deleted);
+                if existed {
+                    DeleteOutcome::Deleted { replayed }
+                } else {
+                    DeleteOutcome::NotFound { replayed }
+                }
             }
             BatchWriteOutcome::Unchanged => DeleteOutcome::NotFound { replayed: false },
             BatchWriteOutcome::PatchConflict(_) => return Err(ServiceError::unexpected_outcome()),

@@ -9,8 +9,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    Permission, ServiceError, Session, entries::put_value::stored_header,
-    service::BatchWriteOutcome,
+    Permission, ServiceError, Session, entries::put_value::StoredItem, service::BatchWriteOutcome,
 };
 
 /// A request to patch one key.
@@ -54,23 +53,16 @@ impl Session<'_> {
     /// request, or the store fails.
     pub async fn patch_value(&self, patch: PatchValue) -> Result<PatchOutcome, ServiceError> {
         let PatchValue { key, edit, expiry, condition, idempotency } = patch;
-        self.caller.check_key(Permission::Write, &key)?;
-        self.check_channel(&key)?;
-        if edit.increment().is_some() {
-            // The result of an increment reveals the stored value.
-            self.caller.check_key(Permission::Read, &key)?;
-        }
-        let mutation =
-            Mutation::Patch(Patch { edit, expiry, value_bytes_max: self.limits().value_bytes_max });
-        let (idempotency_key, hash) = idempotency.unzip();
-        let mut batch =
-            WriteBatch::one(Item { key: key.clone(), mutation, condition }, idempotency_key);
-        if let Some(hash) = hash {
-            batch = batch.for_request(hash);
-        }
-        match self.write_with_patches(&Arc::new(batch)).await? {
+        self.check_patch(&key, &edit)?;
+
+        let value_bytes_max = self.limits().value_bytes_max;
+        let mutation = Mutation::Patch(Patch { edit, expiry, value_bytes_max });
+        let item = Item { key: key.clone(), mutation, condition };
+        let batch = Arc::new(single_item_batch(item, idempotency));
+
+        match self.write_with_patches(&batch).await? {
             BatchWriteOutcome::Applied(mut applied) => {
-                let (header, created) = stored_header(&applied)?;
+                let StoredItem { header, created } = StoredItem::of(&applied)?;
                 let value = applied.values.pop().map(|(_, value)| value);
                 let entry = self.redact(Entry::with_optional_value(key, header, value));
                 Ok(PatchOutcome::Stored { entry, created, replayed: applied.replayed })
@@ -78,16 +70,42 @@ impl Session<'_> {
             BatchWriteOutcome::ConditionFailed(failed) => {
                 Ok(PatchOutcome::ConditionFailed(failed.first().and_then(|failed| failed.current)))
             }
-            BatchWriteOutcome::PatchConflict(conflicts) => {
-                match conflicts.first().ok_or_else(ServiceError::unexpected_outcome)? {
-                    FailedPatch { reason: PatchError::Absent, .. } => Ok(PatchOutcome::NotFound),
-                    FailedPatch { reason: PatchError::TooLarge { bytes }, .. } => self
-                        .check_value_size(*bytes, None)
-                        .and(Err(ServiceError::unexpected_outcome())),
-                    FailedPatch { reason, .. } => Ok(PatchOutcome::PatchConflict(*reason)),
-                }
-            }
+            BatchWriteOutcome::PatchConflict(conflicts) => self.failed_patch_outcome(&conflicts),
             BatchWriteOutcome::Unchanged => Err(ServiceError::unexpected_outcome()),
         }
+    }
+
+    /// Checks the caller's permissions for a patch.
+    fn check_patch(&self, key: &Key, edit: &Edit) -> Result<(), ServiceError> {
+        self.caller.check_key(Permission::Write, key)?;
+        self.check_channel(key)?;
+        if edit.increment().is_some() {
+            // The result of an increment reveals the stored value.
+            self.caller.check_key(Permission::Read, key)?;
+        }
+        Ok(())
+    }
+
+    fn failed_patch_outcome(
+        &self,
+        conflicts: &[FailedPatch],
+    ) -> Result<PatchOutcome, ServiceError> {
+        let conflict = conflicts.first().ok_or_else(ServiceError::unexpected_outcome)?;
+        match conflict.reason {
+            PatchError::Absent => Ok(PatchOutcome::NotFound),
+            PatchError::TooLarge { bytes } => {
+                // Report the same error as for a put of that size.
+                self.check_value_size(bytes, None)?;
+                Err(ServiceError::unexpected_outcome())
+            }
+            reason => Ok(PatchOutcome::PatchConflict(reason)),
+        }
+    }
+}
+
+fn single_item_batch(item: Item, idempotency: Option<(IdempotencyKey, RequestHash)>) -> WriteBatch {
+    match idempotency {
+        Some((key, hash)) => WriteBatch::one(item, Some(key)).for_request(hash),
+        None => WriteBatch::one(item, None),
     }
 }

@@ -43,18 +43,16 @@ impl Session<'_> {
     /// Fails if the value exceeds the limit, the idempotency key was used for a different request,
     /// or the store fails.
     pub async fn put_value(&self, put: PutValue) -> Result<PutOutcome, ServiceError> {
-        self.caller.check_key(Permission::Write, &put.key)?;
-        self.check_channel(&put.key)?;
-        self.check_value(&put.value, None)?;
-        if let Expiry::Set(ttl) = put.expiry {
-            self.check_ttl(ttl, None)?;
-        }
+        self.check_put(&put)?;
+
         let mutation = Mutation::put(put.value.clone(), put.expiry);
         let item = Item { key: put.key.clone(), mutation, condition: put.condition };
         let batch = Arc::new(WriteBatch::one(item, put.idempotency_key));
-        match self.write(&batch, self.caller.space_class(&batch)).await? {
+        let class = self.caller.space_class(&batch);
+
+        match self.write(&batch, class).await? {
             BatchWriteOutcome::Applied(applied) => {
-                let (header, created) = stored_header(&applied)?;
+                let StoredItem { header, created } = StoredItem::of(&applied)?;
                 let entry = self.redact(Entry::new(put.key, header, put.value));
                 Ok(PutOutcome::Stored { entry, created, replayed: applied.replayed })
             }
@@ -66,10 +64,31 @@ impl Session<'_> {
             }
         }
     }
+
+    /// Checks the caller's permissions, the value and the TTL.
+    fn check_put(&self, put: &PutValue) -> Result<(), ServiceError> {
+        self.caller.check_key(Permission::Write, &put.key)?;
+        self.check_channel(&put.key)?;
+
+        self.check_value(&put.value, None)?;
+        if let Expiry::Set(ttl) = put.expiry {
+            self.check_ttl(ttl, None)?;
+        }
+        Ok(())
+    }
 }
 
-/// Returns the header that a write of one key stored, and whether it created the key.
-pub(crate) fn stored_header(applied: &Applied) -> Result<(Header, bool), ServiceError> {
-    let item = applied.items.first().ok_or_else(ServiceError::unexpected_outcome)?;
-    Ok((item.header.ok_or_else(ServiceError::unexpected_outcome)?, item.kind == Kind::Created))
+/// What a write of one key has stored.
+pub(super) struct StoredItem {
+    pub(super) header: Header,
+    /// Whether the write created the key.
+    pub(super) created: bool,
+}
+
+impl StoredItem {
+    pub(super) fn of(applied: &Applied) -> Result<Self, ServiceError> {
+        let item = applied.items.first().ok_or_else(ServiceError::unexpected_outcome)?;
+        let header = item.header.ok_or_else(ServiceError::unexpected_outcome)?;
+        Ok(Self { header, created: item.kind == Kind::Created })
+    }
 }

@@ -43,24 +43,18 @@ impl Session<'_> {
             attempts_left -= 1;
             let ReservedRead { value: mut entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
-            if entries.iter().flatten().any(is_hash_head) {
-                // The store's size check counted only the head of each paged hash, so repeat the
-                // check with the sizes of the full JSON objects. A read of a single key is exempt.
-                let size =
-                    |entry: &Entry| self.document_size(entry).unwrap_or(entry.header.value_len);
-                let limit = PAGE_BYTES_MAX as u64;
-                if keys.len() > 1 && entries.iter().flatten().map(size).sum::<u64>() > limit {
-                    return Err(StoreError::TooLarge { limit }.into());
-                }
-            }
+            self.check_document_sizes(&entries)?;
+
             for entry in &mut entries {
                 let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
-                // If a paged hash changes during the last attempt too, it is returned in a newer
-                // state than the other entries.
                 let revision = head.header.revision;
                 *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
-                if attempts_left > 0 && entry.as_ref().is_none_or(|e| e.header.revision != revision)
-                {
+
+                // If a paged hash changes during the last attempt too, it is returned in a newer
+                // state than the other entries.
+                let has_changed =
+                    entry.as_ref().is_none_or(|read| read.header.revision != revision);
+                if has_changed && attempts_left > 0 {
                     continue 'attempt;
                 }
             }
@@ -120,5 +114,22 @@ impl Session<'_> {
             return Err(ServiceError::TooManyKeys { keys: keys.len() });
         }
         keys.iter().try_for_each(|key| self.caller.check_key(Permission::Read, key))
+    }
+
+    /// The store's size check counts only the head of each paged hash, so this repeats the check
+    /// with the sizes of the full JSON objects. A read of a single key is exempt.
+    fn check_document_sizes(&self, entries: &[Option<Entry>]) -> Result<(), ServiceError> {
+        if entries.len() <= 1 || !entries.iter().flatten().any(is_hash_head) {
+            return Ok(());
+        }
+
+        let found = entries.iter().flatten();
+        let bytes: u64 =
+            found.map(|entry| self.document_size(entry).unwrap_or(entry.header.value_len)).sum();
+        let limit = PAGE_BYTES_MAX as u64;
+        if bytes > limit {
+            return Err(StoreError::TooLarge { limit }.into());
+        }
+        Ok(())
     }
 }

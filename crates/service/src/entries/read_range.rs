@@ -55,7 +55,7 @@ impl Session<'_> {
 
         while rest.len() > 0 {
             for name in self.original_names(rest.as_slice()).await? {
-                let Some((key, name)) = rest.next().zip(name) else { continue };
+                let (Some(key), Some(name)) = (rest.next(), name) else { continue };
                 bytes += name.len();
                 names.push((key.clone(), name));
 

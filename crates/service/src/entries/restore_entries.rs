@@ -28,7 +28,7 @@ impl Session<'_> {
         }
 
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");
-        let count = batch.items().len();
+        let requested_count = batch.items().len();
         if !names.is_empty() && self.store.supports_collections() {
             batch = self
                 .with_name_records(&batch, names)
@@ -36,9 +36,13 @@ impl Session<'_> {
         }
 
         let mut outcome = self.store.restore(Arc::new(batch)).await?;
+
+        // The client must not see the outcomes of the name records.
         match &mut outcome {
-            RestoreOutcome::Occupied(failed) => failed.retain(|failed| failed.index < count),
-            RestoreOutcome::Ahead(indexes) => indexes.retain(|index| *index < count),
+            RestoreOutcome::Occupied(failed) => {
+                failed.retain(|failed| failed.index < requested_count)
+            }
+            RestoreOutcome::Ahead(indexes) => indexes.retain(|index| *index < requested_count),
             _ => {}
         }
         Ok(outcome)

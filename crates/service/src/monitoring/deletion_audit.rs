@@ -34,16 +34,11 @@ impl DeletionAudit {
         command: &'static str,
         range: Option<&KeyRange>,
     ) -> Self {
-        let prefix = range.map(|range| {
-            let mut prefix = range.lower_text().to_owned();
-            while !range.lies_within(&prefix) && prefix.pop().is_some() {}
-            prefix
-        });
         Self {
             by: caller.name().into(),
             client,
             command,
-            prefix,
+            prefix: range.map(enclosing_prefix),
             database: None,
             replaces: false,
             keys: None,
@@ -72,12 +67,8 @@ impl DeletionAudit {
 
     /// Logs the keys that lost their values in a commit, if there are any, and returns their number.
     pub(crate) fn log_commit(&self, batch: &WriteBatch, applied: &Applied) -> usize {
-        let is_affected = |key: &Key, kind| match &self.keys {
-            Some(keys) => matches!(kind, Kind::Deleted | Kind::Updated) && keys.contains(key),
-            None => kind == if self.replaces { Kind::Updated } else { Kind::Deleted },
-        };
         let keys: Vec<&str> = (batch.items().iter().zip(&applied.items))
-            .filter(|(item, outcome)| is_affected(&item.key, outcome.kind))
+            .filter(|(item, outcome)| self.is_affected(&item.key, outcome.kind))
             .map(|(item, _)| item.key.as_str())
             .filter(|key| !is_part(key) && !messages::is_reserved(key))
             .collect();
@@ -86,6 +77,14 @@ impl DeletionAudit {
             self.log(&keys, Some(applied.revision));
         }
         keys.len()
+    }
+
+    fn is_affected(&self, key: &Key, kind: Kind) -> bool {
+        match &self.keys {
+            Some(keys) => matches!(kind, Kind::Deleted | Kind::Updated) && keys.contains(key),
+            None if self.replaces => kind == Kind::Updated,
+            None => kind == Kind::Deleted,
+        }
     }
 
     fn log(&self, keys: &[&str], revision: Option<Revision>) {
@@ -111,9 +110,18 @@ impl DeletionAudit {
             prefix,
             database,
             undo_at = revision.map(|revision| revision.saturating_sub(1)),
-            deleted_at = revision.filter(|_| !self.replaces),
+            deleted_at = if self.replaces { None } else { revision },
             "{} a range of keys",
             if self.replaces { "replaced" } else { "deleted" }
         );
     }
+}
+
+/// Returns the longest prefix that all keys of the range share.
+fn enclosing_prefix(range: &KeyRange) -> String {
+    let mut prefix = range.lower_text().to_owned();
+    while !range.lies_within(&prefix) && !prefix.is_empty() {
+        prefix.pop();
+    }
+    prefix
 }

@@ -27,7 +27,10 @@ pub fn log_limit_once(name: &'static str, detail: &dyn Display) {
 fn is_first(name: &'static str) -> bool {
     static LOGGED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_first = !logged.contains(&name);
-    logged.extend(is_first.then_some(name));
-    is_first
+    if logged.contains(&name) {
+        return false;
+    }
+
+    logged.push(name);
+    true
 }

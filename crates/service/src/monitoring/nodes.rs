@@ -88,7 +88,10 @@ impl OtherNodes {
         let Some(other) = self.0.get(index) else { return NodeProbeState::NotProbed };
         let state_index =
             NodeProbeState::ALL.iter().position(|known| *known == state).unwrap_or_default();
-        state_at(other.state.swap(u8::try_from(state_index).unwrap_or_default(), Ordering::Relaxed))
+        let state_index = u8::try_from(state_index).unwrap_or_default();
+
+        let previous = other.state.swap(state_index, Ordering::Relaxed);
+        state_at(previous)
     }
 
     /// Returns each node's URL and last known state, in the original order.

@@ -29,10 +29,12 @@ impl LongName {
     #[inline]
     pub fn new(key: &Key, name: &[u8]) -> Option<Self> {
         let text = key.as_str();
-        (is_shortened(text) && redis_names::is_original_name(text, name)).then(|| Self {
-            key: key.clone(),
-            record: [&[redis_names::split_database(text).0], name].concat().into(),
-        })
+        if !is_shortened(text) || !redis_names::is_original_name(text, name) {
+            return None;
+        }
+
+        let (database, _) = redis_names::split_database(text);
+        Some(Self { key: key.clone(), record: [&[database], name].concat().into() })
     }
 
     #[must_use]
@@ -41,15 +43,16 @@ impl LongName {
     }
 
     pub(crate) fn from_record(entry: &Entry) -> Result<Self, StoreError> {
-        let decode = || {
-            let record = entry.value.clone()?;
-            let (database, name) = record.split_first()?;
-            let key = Key::new(&redis_names::stored_key(*database, name)?).ok()?;
-            (name_record_key(&key) == entry.key).then_some(Self { key, record })
-        };
-        decode().ok_or_else(|| {
+        Self::decode(entry).ok_or_else(|| {
             StoreError::Corrupt(format!("the name record {:?} is invalid", entry.key))
         })
+    }
+
+    fn decode(entry: &Entry) -> Option<Self> {
+        let record = entry.value.clone()?;
+        let (database, name) = record.split_first()?;
+        let key = Key::new(&redis_names::stored_key(*database, name)?).ok()?;
+        (name_record_key(&key) == entry.key).then_some(Self { key, record })
     }
 
     pub(crate) fn record(&self) -> Value {
@@ -73,25 +76,21 @@ pub(crate) async fn read_names(
     keys: &[Key],
     consistency: Consistency,
 ) -> Result<Vec<Option<Bytes>>, StoreError> {
-    let mut count = NAMES_PER_READ_MAX;
-    let records = loop {
-        let shortened = keys.iter().filter(|key| is_shortened(key.as_str()));
-        let record_keys: Vec<Key> = shortened.take(count).map(name_record_key).collect();
-        if record_keys.is_empty() {
-            break Vec::new();
+    let mut records = read_first_records(store, keys, consistency).await?.into_iter();
+
+    let mut names = Vec::new();
+    for key in keys {
+        if !is_shortened(key.as_str()) {
+            names.push(None);
+            continue;
         }
-        match store.read_many(&record_keys, consistency).await {
-            Err(error) if count > 1 && needs_too_much_memory(&error) => {
-                count = record_keys.len().div_ceil(4)
-            }
-            read => break read?.value,
-        }
-    };
-    let mut records = records.into_iter();
-    keys.iter()
-        .map_while(|key| if is_shortened(key.as_str()) { records.next() } else { Some(None) })
-        .map(|record| record.map(|record| Ok(LongName::from_record(&record)?.name())).transpose())
-        .collect()
+
+        // The result ends before the first shortened key that the read did not cover.
+        let Some(record) = records.next() else { break };
+        let name = record.as_ref().map(LongName::from_record).transpose()?;
+        names.push(name.as_ref().map(LongName::name));
+    }
+    Ok(names)
 }
 
 /// Returns the size of each key's name record, or 0 if it has none, without reading the names.
@@ -115,6 +114,29 @@ pub(crate) async fn record_sizes(
         sizes.extend(try_join_all(reads).await?);
     }
     Ok(sizes)
+}
+
+/// Reads the records of the first shortened keys. If they need too much memory, it reads fewer.
+async fn read_first_records(
+    store: &dyn Store,
+    keys: &[Key],
+    consistency: Consistency,
+) -> Result<Vec<Option<Entry>>, StoreError> {
+    let mut count = NAMES_PER_READ_MAX;
+    loop {
+        let shortened = keys.iter().filter(|key| is_shortened(key.as_str()));
+        let record_keys: Vec<Key> = shortened.take(count).map(name_record_key).collect();
+        if record_keys.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        match store.read_many(&record_keys, consistency).await {
+            Err(error) if count > 1 && needs_too_much_memory(&error) => {
+                count = record_keys.len().div_ceil(4)
+            }
+            read => return Ok(read?.value),
+        }
+    }
 }
 
 fn needs_too_much_memory(error: &StoreError) -> bool {

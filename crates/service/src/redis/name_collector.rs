@@ -49,10 +49,12 @@ impl Service {
                 .buffer_unordered(COLLECTED_NAMES_MAX);
             let mut rest_factor = NAME_COLLECTOR_REST_FACTOR;
             while let Some(update) = updates.next().await {
-                if matches!(update, Ok(true)) {
-                    rest_factor = 1;
+                match update {
+                    Ok(true) => rest_factor = 1,
+                    Ok(false) => {}
+                    // Only the first error of the round is reported.
+                    Err(error) => result = result.and(Err(error)),
                 }
-                result = result.and(update.map(drop));
             }
             drop(read.reservation);
 
@@ -87,6 +89,8 @@ impl Service {
         let guard = Item { key: name.key, mutation: Mutation::Check, condition: Some(condition) };
         let batch = WriteBatch::new(vec![update, guard], None)
             .map_err(|_| ServiceError::unexpected_outcome())?;
-        self.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal.into()).await.map(|_| true)
+
+        self.write_ignoring_locks(&Arc::new(batch), SpaceClass::Removal.into()).await?;
+        Ok(true)
     }
 }

@@ -33,16 +33,17 @@ pub(super) fn recognize(
     changes: &[KeyChange],
     now: Timestamp,
 ) -> Option<LibraryWrite> {
-    let are_collections = changes.iter().all(|change| change.after.kind.is_some());
     if changes.is_empty() || batch.weight() > LIBRARY_WRITE_BYTES_MAX {
-        None
-    } else if changes.iter().any(is_needed_by_celery)
-        || are_collections && puts_job_back(batch, now)
-    {
+        return None;
+    }
+
+    let are_collections = changes.iter().all(|change| change.after.kind.is_some());
+    if changes.iter().any(is_needed_by_celery) || (are_collections && puts_job_back(batch, now)) {
         Some(LibraryWrite::KeepsJob)
+    } else if is_worker_record(changes) || is_progress_report(batch, changes) {
+        Some(LibraryWrite::Record)
     } else {
-        (is_worker_record(changes) || is_progress_report(batch, changes))
-            .then_some(LibraryWrite::Record)
+        None
     }
 }
 
@@ -58,31 +59,40 @@ fn is_needed_by_celery(change: &KeyChange) -> bool {
 
 /// Returns whether the changes look like something that a worker stores apart from taking a job.
 fn is_worker_record(changes: &[KeyChange]) -> bool {
-    let all = |test: fn(&KeyChange) -> bool| changes.iter().all(test);
-    let is_sorted_set = |change: &KeyChange| change.after.kind == Some(CollectionKind::SortedSet);
     let is_job_in_progress = matches!(changes, [a, b]
-        if is_sorted_set(a) && b.after.is_hash || a.after.is_hash && is_sorted_set(b));
+        if (is_sorted_set(a) && b.after.is_hash) || (a.after.is_hash && is_sorted_set(b)));
     // BullMQ takes a lease in the same script that registers its active jobs.
-    let is_registration = all(|change| change.after.is_small_set || change.is_lease);
-    let is_published_result =
-        all(|change| change.expires) && changes.iter().any(|change| change.is_message);
+    let is_registration = changes.iter().all(|change| change.after.is_small_set || change.is_lease);
+    let is_published_result = changes.iter().all(|change| change.expires)
+        && changes.iter().any(|change| change.is_message);
+
     is_job_in_progress || is_registration || is_published_result
+}
+
+fn is_sorted_set(change: &KeyChange) -> bool {
+    change.after.kind == Some(CollectionKind::SortedSet)
 }
 
 /// Returns whether a BullMQ job adds a line to its log, or reports its progress. A report adds an
 /// event, and it updates the job's hash unless the progress is the same as before.
 fn is_progress_report(batch: &WriteBatch, changes: &[KeyChange]) -> bool {
-    let is_appended = |change: &KeyChange| match change.after.kind {
+    let uses_job = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count() > 1;
+    uses_job
+        && changes.iter().any(is_event_or_log)
+        && changes.iter().all(|change| is_event_or_log(change) || updates_hash(change))
+}
+
+/// Returns whether the key is BullMQ's stream of events or the log of a job.
+fn is_event_or_log(change: &KeyChange) -> bool {
+    match change.after.kind {
         Some(CollectionKind::Stream) => change.key.as_str().ends_with(":events"),
         Some(CollectionKind::List) => change.key.as_str().ends_with(":logs"),
         _ => false,
-    };
-    let uses_job = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count() > 1;
-    uses_job
-        && changes.iter().any(is_appended)
-        && changes
-            .iter()
-            .all(|change| is_appended(change) || change.after.is_hash && change.before.length > 0)
+    }
+}
+
+fn updates_hash(change: &KeyChange) -> bool {
+    change.after.is_hash && change.before.length > 0
 }
 
 /// Returns whether the batch writes a Celery retry, or Sidekiq jobs of which none is new. Its values
@@ -113,9 +123,14 @@ fn has_celery_retry(text: &str) -> bool {
 }
 
 fn newest_sidekiq_job(text: &str) -> Option<Timestamp> {
-    let micros = numbers(text, "\"created_at")
-        .map(|time| (time * if time < MILLISECOND_TIMES_START { 1e6 } else { 1e3 }) as i64);
-    micros.max().filter(|_| text.contains("\"jid")).map(Timestamp::from_micros)
+    let newest_micros = numbers(text, "\"created_at").map(sidekiq_time_to_micros).max()?;
+    let has_job_id = text.contains("\"jid");
+    has_job_id.then(|| Timestamp::from_micros(newest_micros))
+}
+
+fn sidekiq_time_to_micros(time: f64) -> i64 {
+    let micros_per_unit = if time < MILLISECOND_TIMES_START { 1e6 } else { 1e3 };
+    (time * micros_per_unit) as i64
 }
 
 /// Returns the numeric values of a JSON field. `name` includes only the opening quote.

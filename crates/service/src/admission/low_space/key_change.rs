@@ -2,8 +2,8 @@
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{
-    CollectionKind, Condition, Consistency, Edit, Item, Key, MediaType, Mutation, Projection,
-    Timestamp, WriteBatch,
+    CollectionKind, Condition, Consistency, Edit, Entry, Item, Key, MediaType, Mutation,
+    Projection, Timestamp, Value, WriteBatch,
 };
 
 use crate::{
@@ -31,9 +31,13 @@ impl BatchChanges {
     ) -> Result<Option<Self>, StoreError> {
         let mut changes = Self::default();
         let mut consistency = Consistency::Linearizable;
-        // The head of a collection accounts for its parts.
-        let is_counted = |key: &str| !is_part(key) || is_staged_head(key);
-        for item in batch.items().iter().filter(|item| is_counted(item.key.as_str())) {
+        for item in batch.items() {
+            // The head of a collection accounts for its parts.
+            let key = item.key.as_str();
+            if is_part(key) && !is_staged_head(key) {
+                continue;
+            }
+
             match KeyChange::read(store, item, consistency, now).await? {
                 Comparison::Changed(change) => changes.keys.push(change),
                 Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,
@@ -85,6 +89,12 @@ pub(super) struct KeyContents {
 }
 
 impl KeyContents {
+    fn of_stored(item: &Item, entry: &Entry) -> Self {
+        // The value is absent if only the header was read.
+        let value = entry.value.as_deref().unwrap_or_default();
+        Self::new(item, entry.media_type.as_ref(), entry.header.value_len, value)
+    }
+
     /// `value` is needed only for a collection.
     fn new(item: &Item, media_type: Option<&MediaType>, value_len: u64, value: &[u8]) -> Self {
         let kind = CollectionKind::of(media_type);
@@ -121,49 +131,41 @@ impl KeyChange {
         now: Timestamp,
     ) -> Result<Comparison, StoreError> {
         let mut stored = store.read(&item.key, Projection::Header, consistency).await?;
-        let (value, expires_at) = match &item.mutation {
-            Mutation::Put { value, ttl } => (Some(value), ttl.map(|ttl| ttl.expires_at(now))),
-            Mutation::Update { value } => {
-                (Some(value), stored.as_ref().and_then(|entry| entry.header.expires_at))
-            }
-            _ => (None, None),
-        };
-        // A transaction changes an expiry by writing the same value again.
-        let may_be_same = |length| {
-            item.condition.is_some() && value.is_some_and(|value| value.len() as u64 == length)
-        };
-        if stored.as_ref().is_some_and(|entry| {
-            CollectionKind::of(entry.media_type.as_ref()).is_some()
-                || may_be_same(entry.header.value_len)
-        }) {
+        let expires_at = expiry_after(item, stored.as_ref(), now);
+        if stored.as_ref().is_some_and(|entry| needs_stored_value(item, entry)) {
             stored = store.read(&item.key, Projection::Full, Consistency::Stale).await?;
         }
-        // A client could name a future revision, so only an earlier one proves a conflict.
-        if let Some(Condition::Revision(revision)) = item.condition
-            && revision <= store.applied_revision()
-            && stored.as_ref().is_none_or(|entry| entry.header.revision > revision)
-        {
+
+        if is_outdated(store, item, stored.as_ref()) {
             return Ok(Comparison::Outdated);
         }
-        let old_value = stored.as_ref().and_then(|entry| entry.value.as_deref());
-        let before = stored.as_ref().map_or_else(KeyContents::default, |entry| {
-            let (media_type, length) = (entry.media_type.as_ref(), entry.header.value_len);
-            KeyContents::new(item, media_type, length, old_value.unwrap_or_default())
-        });
-        let rewritten =
-            Comparison::Rewritten(stored.as_ref().map_or(0, |entry| entry.header.value_len));
+        Ok(Self::compare(item, stored.as_ref(), expires_at, now))
+    }
+
+    /// Compares an item with the stored entry. `expires_at` is the key's expiry after the write.
+    fn compare(
+        item: &Item,
+        stored: Option<&Entry>,
+        expires_at: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Comparison {
+        let before =
+            stored.map_or_else(KeyContents::default, |entry| KeyContents::of_stored(item, entry));
+        let old_value = stored.and_then(|entry| entry.value.as_deref());
+        let old_length = stored.map_or(0, |entry| entry.header.value_len);
+
         let after = match &item.mutation {
-            Mutation::Check => return Ok(Comparison::Unchanged),
-            Mutation::Delete if stored.is_none() => return Ok(Comparison::Unchanged),
+            Mutation::Check => return Comparison::Unchanged,
+            Mutation::Delete if stored.is_none() => return Comparison::Unchanged,
             Mutation::Delete => KeyContents::default(),
             Mutation::Put { value, .. } | Mutation::Update { value } => {
                 if old_value == Some(&*value.bytes) {
-                    return Ok(rewritten);
+                    return Comparison::Rewritten(old_length);
                 }
                 KeyContents::new(item, value.media_type.as_ref(), value.len() as u64, &value.bytes)
             }
             Mutation::Patch(patch) => match &patch.edit {
-                Edit::Keep => return Ok(rewritten),
+                Edit::Keep => return Comparison::Rewritten(old_length),
                 Edit::Merge(text) => {
                     KeyContents::new(item, None, before.bytes + text.len() as u64, &[])
                 }
@@ -173,21 +175,24 @@ impl KeyChange {
 
         // Deliveries and acknowledgments change only the groups of a stream.
         if after.grouped_last_id.is_some()
-            && (after.grouped_last_id, after.bytes) == (before.grouped_last_id, before.bytes)
+            && after.grouped_last_id == before.grouped_last_id
+            && after.bytes == before.bytes
         {
-            return Ok(Comparison::Unchanged);
+            return Comparison::Unchanged;
         }
-        Ok(Comparison::Changed(Self {
+
+        let is_lease = item.condition.is_some()
+            && after.kind.is_none()
+            && written_value(item).is_some_and(|value| value.len() <= LEASE_BYTES_MAX)
+            && expires_at.is_some_and(|at| at <= now.plus_seconds(LEASE_SECONDS_MAX));
+        Comparison::Changed(Self {
             key: item.key.clone(),
             before,
             after,
             expires: expires_at.is_some(),
-            is_lease: item.condition.is_some()
-                && after.kind.is_none()
-                && value.is_some_and(|value| value.len() <= LEASE_BYTES_MAX)
-                && expires_at.is_some_and(|at| at <= now.plus_seconds(LEASE_SECONDS_MAX)),
+            is_lease,
             is_message: messages::is_reserved(item.key.as_str()),
-        }))
+        })
     }
 
     const fn growth(&self) -> i64 {
@@ -199,4 +204,38 @@ impl KeyChange {
     pub(super) fn takes_job(&self) -> bool {
         self.after.length < self.before.length && self.before.kind != Some(CollectionKind::Stream)
     }
+}
+
+/// Returns the value of a put or an update.
+pub(super) const fn written_value(item: &Item) -> Option<&Value> {
+    match &item.mutation {
+        Mutation::Put { value, .. } | Mutation::Update { value } => Some(value),
+        _ => None,
+    }
+}
+
+/// Returns the expiry that a put sets or that an update keeps.
+fn expiry_after(item: &Item, stored: Option<&Entry>, now: Timestamp) -> Option<Timestamp> {
+    match &item.mutation {
+        Mutation::Put { ttl, .. } => ttl.map(|ttl| ttl.expires_at(now)),
+        Mutation::Update { .. } => stored.and_then(|entry| entry.header.expires_at),
+        _ => None,
+    }
+}
+
+/// Returns whether the comparison needs the stored value in addition to its header.
+fn needs_stored_value(item: &Item, stored: &Entry) -> bool {
+    let is_collection = CollectionKind::of(stored.media_type.as_ref()).is_some();
+    // A transaction changes an expiry by writing the same value again.
+    let may_be_same = item.condition.is_some()
+        && written_value(item).is_some_and(|value| value.len() as u64 == stored.header.value_len);
+    is_collection || may_be_same
+}
+
+/// Returns whether the item is certain to fail its condition on the revision.
+fn is_outdated(store: &dyn Store, item: &Item, stored: Option<&Entry>) -> bool {
+    let Some(Condition::Revision(revision)) = item.condition else { return false };
+    // A client could name a future revision, so only an earlier one proves a conflict.
+    revision <= store.applied_revision()
+        && stored.is_none_or(|entry| entry.header.revision > revision)
 }

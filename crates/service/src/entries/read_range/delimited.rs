@@ -39,6 +39,13 @@ pub struct DelimitedPage {
     pub reservations: Vec<Reservation>,
 }
 
+impl DelimitedPage {
+    /// Returns the number of results that count toward the limit.
+    fn result_count(&self) -> usize {
+        self.entries.len() + self.prefixes.len()
+    }
+}
+
 impl Session<'_> {
     /// Reads one page of a listing with a delimiter.
     ///
@@ -56,15 +63,17 @@ impl Session<'_> {
         }
 
         let mut listing = DelimitedPage::default();
-        let (limit, started) = (query.limit, Instant::now());
+        let limit = query.limit;
+        let started = Instant::now();
+
         // Read only one key at first, because a common prefix is often followed by another, and any
         // keys read after a common prefix are discarded. The number of keys doubles after each read
         // that finds no common prefix.
         let mut step = 1;
-        loop {
+        let next = loop {
             query.after =
                 query.after.map(|after| expand_cursor(after, prefix, delimiter, query.reverse));
-            let remaining = limit - listing.entries.len() - listing.prefixes.len();
+            let remaining = limit - listing.result_count();
             query.limit = step.min(remaining);
             let ReservedRead { value: page, reservation } =
                 read_page(&*self.store, &query, Consistency::Linearizable).await?;
@@ -85,23 +94,35 @@ impl Session<'_> {
                     }
                 }
             }
-            let is_full = listing.entries.len() + listing.prefixes.len() >= limit
-                || started.elapsed() > self.limits().time.scan;
+
+            let is_full =
+                listing.result_count() >= limit || started.elapsed() > self.limits().time.scan;
             if next.is_none() || is_full {
-                let consistency = Consistency::Linearizable;
-                let last = self
-                    .assemble_documents(&mut listing.entries, query.projection, consistency)
-                    .await?;
-                if let Some(last) = &last {
-                    listing
-                        .prefixes
-                        .retain(|prefix| (prefix.as_str() < last.as_str()) != query.reverse);
-                }
-                listing.next = last.or(next);
-                return Ok(listing);
+                break next;
             }
             query.after = next;
+        };
+
+        self.finish_listing(listing, next, &query).await
+    }
+
+    /// Assembles the paged hashes of a listing and sets its cursor. If that shortens the page, the
+    /// common prefixes after its new end are removed too.
+    async fn finish_listing(
+        &self,
+        mut listing: DelimitedPage,
+        next: Option<Key>,
+        query: &RangeQuery,
+    ) -> Result<DelimitedPage, ServiceError> {
+        let consistency = Consistency::Linearizable;
+        let last =
+            self.assemble_documents(&mut listing.entries, query.projection, consistency).await?;
+
+        if let Some(last) = &last {
+            listing.prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != query.reverse);
         }
+        listing.next = last.or(next);
+        Ok(listing)
     }
 }
 
@@ -116,8 +137,8 @@ fn common_prefix<'a>(key: &'a Key, prefix: &str, delimiter: &str) -> Option<&'a 
 /// Returns the cursor that marks a common prefix as listed. A key that equals the common prefix is
 /// an ordinary entry, and it sorts before all keys under that prefix.
 fn cursor_after(common_prefix: &str, reverse: bool) -> Result<Key, ServiceError> {
-    Key::new(&format!("{common_prefix}{}", if reverse { '\u{1}' } else { char::MAX }))
-        .map_err(|_| ServiceError::unexpected_outcome())
+    let suffix = if reverse { '\u{1}' } else { char::MAX };
+    Key::new(&format!("{common_prefix}{suffix}")).map_err(|_| ServiceError::unexpected_outcome())
 }
 
 /// If `after` marks a listed common prefix, returns the last possible key under that prefix in scan
@@ -129,8 +150,10 @@ fn expand_cursor(after: Key, prefix: &str, delimiter: &str, reverse: bool) -> Ke
     if reverse || !is_prefix_cursor {
         return after;
     }
-    let rest = std::iter::repeat_n(char::MAX, KEY_CHARS_MAX - after.as_str().chars().count());
-    Key::new(&after.as_str().chars().chain(rest).collect::<String>()).unwrap_or(after)
+
+    let padding = std::iter::repeat_n(char::MAX, KEY_CHARS_MAX - after.as_str().chars().count());
+    let last_key: String = after.as_str().chars().chain(padding).collect();
+    Key::new(&last_key).unwrap_or(after)
 }
 
 #[cfg(test)]

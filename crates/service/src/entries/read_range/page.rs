@@ -19,25 +19,13 @@ pub(crate) async fn read_page(
     query: &RangeQuery,
     consistency: Consistency,
 ) -> Result<ReservedRead<Page>, StoreError> {
-    let (before, after) = (&*BEFORE_PARTS, &*AFTER_PARTS);
-    let (lower, upper) = (query.range.up_to(before), query.range.starting_at(after));
-    let (first, second) = if query.reverse { (upper, lower) } else { (lower, upper) };
-    let has_left_first =
-        |cursor: &Key| if query.reverse { cursor <= after } else { cursor >= before };
-    let first =
-        first.filter(|_| second.is_none() || !query.after.as_ref().is_some_and(has_left_first));
-    let side = |range| RangeQuery { range, ..query.clone() };
-    let (first, second) = match (first, second) {
-        (Some(first), Some(second)) => (side(first), side(second)),
+    let (first, second) = match remaining_sides(query) {
+        (Some(first), Some(second)) => (with_range(query, first), with_range(query, second)),
         (Some(range), None) | (None, Some(range)) => {
-            return read_without_messages(store, &side(range), consistency).await;
+            return read_without_messages(store, &with_range(query, range), consistency).await;
         }
         // The range contains only parts, which are hidden, so read an empty range instead.
-        (None, None) => {
-            let nothing = KeyRange::new(Some(before.clone()), Some(before.clone()), None);
-            let query = RangeQuery::of(nothing.map_err(|e| StoreError::Read(e.to_string()))?);
-            return store.read_range(&query, consistency).await;
-        }
+        (None, None) => return store.read_range(&empty_query()?, consistency).await,
     };
 
     let mut read = read_without_messages(store, &first, consistency).await?;
@@ -65,15 +53,47 @@ pub(crate) async fn read_page(
     if limit > 0 {
         let more =
             read_without_messages(store, &RangeQuery { limit, ..second }, consistency).await?;
-        let (ReservedRead { value: more, reservation }, page) = (more, &mut read.value);
-        let bytes = reservation.bytes();
-        drop(reservation);
-        if read.reservation.grow(bytes) {
-            page.entries.extend(more.entries);
-            page.next = more.next;
-        }
+        append_if_memory_allows(&mut read, more);
     }
     Ok(read)
+}
+
+/// Returns the ranges on the two sides of the parts, in scan order. A side is `None` if the query
+/// has no keys there, or if its cursor has already moved on to the second side.
+fn remaining_sides(query: &RangeQuery) -> (Option<KeyRange>, Option<KeyRange>) {
+    let lower = query.range.up_to(&BEFORE_PARTS);
+    let upper = query.range.starting_at(&AFTER_PARTS);
+    let (first, second) = if query.reverse { (upper, lower) } else { (lower, upper) };
+
+    if second.is_some() && has_left_first_side(query) { (None, second) } else { (first, second) }
+}
+
+fn has_left_first_side(query: &RangeQuery) -> bool {
+    let Some(cursor) = &query.after else { return false };
+    if query.reverse { *cursor <= *AFTER_PARTS } else { *cursor >= *BEFORE_PARTS }
+}
+
+fn with_range(query: &RangeQuery, range: KeyRange) -> RangeQuery {
+    RangeQuery { range, ..query.clone() }
+}
+
+fn empty_query() -> Result<RangeQuery, StoreError> {
+    let bound: &Key = &BEFORE_PARTS;
+    let range = KeyRange::new(Some(bound.clone()), Some(bound.clone()), None);
+    range.map(RangeQuery::of).map_err(|error| StoreError::Read(error.to_string()))
+}
+
+/// Moves the entries of `more` and their memory to `read`. If another request takes that memory in
+/// between, `read` stays unchanged.
+fn append_if_memory_allows(read: &mut ReservedRead<Page>, more: ReservedRead<Page>) {
+    let ReservedRead { value: more, reservation } = more;
+    let bytes = reservation.bytes();
+    drop(reservation);
+
+    if read.reservation.grow(bytes) {
+        read.value.entries.extend(more.entries);
+        read.value.next = more.next;
+    }
 }
 
 async fn read_without_messages(
@@ -81,16 +101,9 @@ async fn read_without_messages(
     query: &RangeQuery,
     consistency: Consistency,
 ) -> Result<ReservedRead<Page>, StoreError> {
-    let remove_messages = |page: &mut Page| {
-        let before = page.entries.len();
-        page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));
-        before - page.entries.len()
-    };
     let mut reserved_page = store.read_range(query, consistency).await?;
-    if remove_messages(&mut reserved_page.value) == 0
-        || reserved_page.value.next.is_none()
-        || query.limit >= PAGE_ENTRIES_MAX
-    {
+    let removed = remove_messages(&mut reserved_page.value);
+    if removed == 0 || reserved_page.value.next.is_none() || query.limit >= PAGE_ENTRIES_MAX {
         return Ok(reserved_page);
     }
 
@@ -103,9 +116,17 @@ async fn read_without_messages(
 
     let page = &mut reserved_page.value;
     remove_messages(page);
-    if page.entries.len() > query.limit.max(1) {
-        page.entries.truncate(query.limit.max(1));
+    let limit = query.limit.max(1);
+    if page.entries.len() > limit {
+        page.entries.truncate(limit);
         page.next = page.entries.last().map(|entry| entry.key.clone());
     }
     Ok(reserved_page)
+}
+
+/// Returns the number of entries that were removed.
+fn remove_messages(page: &mut Page) -> usize {
+    let before = page.entries.len();
+    page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));
+    before - page.entries.len()
 }

@@ -41,17 +41,16 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<PreviewPage, ServiceError> {
         entries.iter().try_for_each(|entry| self.caller.check_key(Permission::Read, &entry.key))?;
+
+        let mut truncated_after = None;
         let fitting = count_within_limit(entries.iter(), PAGE_BYTES_MAX as u64);
-        let is_truncated = fitting < entries.len();
-        entries.truncate(fitting);
-        let truncated_after =
-            entries.last().filter(|_| is_truncated).map(|entry| entry.key.clone());
+        if fitting < entries.len() {
+            entries.truncate(fitting);
+            truncated_after = entries.last().map(|entry| entry.key.clone());
+        }
 
         let mut reservations = Vec::new();
-        let mut small: Vec<_> = entries
-            .iter_mut()
-            .filter(|entry| entry.header.value_len < PREVIEWED_VALUE_BYTES_LIMIT)
-            .collect();
+        let mut small: Vec<_> = entries.iter_mut().filter(|entry| is_previewable(entry)).collect();
         let mut rest = small.as_mut_slice();
         while !rest.is_empty() {
             let candidates = rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry);
@@ -82,8 +81,10 @@ impl Session<'_> {
                 }
                 found => found,
             };
-            if let Some(size) =
-                found.as_ref().and_then(CollectionSize::of_entry).filter(|size| size.is_paged)
+
+            let size = found.as_ref().and_then(CollectionSize::of_entry);
+            if let Some(size) = size
+                && size.is_paged
             {
                 entry.header.value_len = entry.header.value_len.max(size.bytes);
             }
@@ -106,12 +107,19 @@ impl Session<'_> {
 /// `limit` bytes in total. The result is at least 1 unless `entries` is empty.
 fn count_within_limit<'a>(entries: impl Iterator<Item = &'a Entry>, limit: u64) -> usize {
     let mut total = 0;
-    let within = |entry: &&Entry| {
-        let is_below_limit = total < limit;
-        total += Some(entry.header.value_len)
-            .filter(|length| *length < PREVIEWED_VALUE_BYTES_LIMIT)
-            .unwrap_or(0);
-        is_below_limit
-    };
-    entries.take_while(within).count()
+    let mut count = 0;
+    for entry in entries {
+        if total >= limit {
+            break;
+        }
+        if is_previewable(entry) {
+            total += entry.header.value_len;
+        }
+        count += 1;
+    }
+    count
+}
+
+const fn is_previewable(entry: &Entry) -> bool {
+    entry.header.value_len < PREVIEWED_VALUE_BYTES_LIMIT
 }
