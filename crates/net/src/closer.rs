@@ -89,17 +89,20 @@ impl ConnectionCloser {
         let (mut drain, mut abort) = (pin!(self.drain.token.cancelled()), None);
         let mut close_requested = pin!(state.notify_close.notified());
         let mut is_waker_registered = false;
+
         let reason = poll_fn(|cx| {
             // Poll the protocol first, so that a connection with a pending request is not evicted
             // as idle.
             if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
+
             if is_waker_registered && !self.drain.is_set() && !state.is_close_requested() {
                 return Poll::Pending;
             }
             is_waker_registered = true;
             state.task.get_or_init(|| cx.waker().clone());
+
             while close_requested.as_mut().poll(cx).is_ready() {
                 if permit.confirm_eviction() {
                     state.report_drop(DropReason::ConnectionLimit);
@@ -107,6 +110,7 @@ impl ConnectionCloser {
                 }
                 close_requested.set(state.notify_close.notified());
             }
+
             if abort.is_none() && drain.as_mut().poll(cx).is_ready() {
                 abort = Some(Box::pin(self.abort.token.cancelled()));
                 finish(protocol);
@@ -114,6 +118,7 @@ impl ConnectionCloser {
                     return Poll::Ready(CloseReason::Protocol(result));
                 }
             }
+
             let Some(abort) = &mut abort else { return Poll::Pending };
             if abort.as_mut().poll(cx).is_ready() {
                 Poll::Ready(CloseReason::Aborted)
@@ -124,6 +129,7 @@ impl ConnectionCloser {
             }
         })
         .await;
+
         if matches!(reason, CloseReason::Aborted) {
             self.aborted_count.fetch_add(1, Ordering::Relaxed);
         }

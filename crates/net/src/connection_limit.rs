@@ -262,12 +262,14 @@ impl ConnectionSlots {
         if caused_eviction && (!table.evict() || table.by_id.len() >= self.max + OVERFLOW_MAX) {
             return None;
         }
+
         if table.by_id.len() >= self.max {
             // The pool is still at or over its limit, because some earlier victims became busy
             // before they could close and therefore kept their slots. Evict a second connection to
             // make up for them.
             table.evict();
         }
+
         table.last_id += 1;
         let id = table.last_id;
         let state = Arc::new(ConnectionState::new(self.epoch));
@@ -283,6 +285,7 @@ impl ConnectionSlots {
         if table.swept_at.is_some_and(|at| at.elapsed() < SWEEP_INTERVAL * 3 / 4) {
             return;
         }
+
         table.swept_at = Some(Instant::now());
         for state in table
             .by_id
@@ -306,6 +309,7 @@ impl SlotTable {
         if self.closing >= OVERFLOW_MAX {
             return false;
         }
+
         let is_scan_recent = self.scanned_at.is_some_and(|at| at.elapsed() < SCAN_INTERVAL);
         if self.evict_next(is_scan_recent) {
             return true;
@@ -318,6 +322,7 @@ impl SlotTable {
             state.evictable_since().map(|(reason, since)| (reason, since, *id))
         }));
         self.candidates.sort_unstable_by(|a, b| b.cmp(a));
+
         self.last_scan_was_empty = self.candidates.is_empty();
         self.scanned_at = Some(Instant::now());
         self.evict_next(true)
@@ -363,6 +368,7 @@ impl ConnectionPermit {
         if self.state.evictable_since().is_some() {
             return true;
         }
+
         let mut table = self.slots.lock();
         self.state.is_close_requested.store(false, Ordering::Release);
         table.by_id.insert(self.id, Arc::clone(&self.state));

@@ -195,6 +195,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             self.read_waker = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         let is_body = self.tracker.handling_request.load(Ordering::Relaxed);
         let header_bytes =
             if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
@@ -221,6 +222,7 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             self.tracker.handoff_pending.store(true, Ordering::Relaxed);
             return Poll::Pending;
         }
+
         let count = buffer.filled().len() - before;
         if count == 0 && buffer.remaining() > 0 {
             self.tracker.read_closed.store(true, Ordering::Relaxed);
@@ -270,6 +272,7 @@ impl<S: AsyncWrite + SendQueue + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrit
         if self.tracker.keep_open.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }
+
         let shut = Pin::new(&mut self.stream).poll_shutdown(cx);
         self.apply_write_timeout(cx, shut)
     }

@@ -106,6 +106,7 @@ pub async fn accept<P: ListenerProtocol>(
     let (slots, probe_slots) = (options.connections.0, ConnectionSlots::new(PROBES_MAX));
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     let tracker = TaskTracker::new();
+
     loop {
         let accepted = tokio::select! {
             biased;
@@ -126,6 +127,7 @@ pub async fn accept<P: ListenerProtocol>(
                 continue;
             }
         };
+
         slots.wait_for_evictions().await;
         let admitted = slots
             .acquire()
@@ -148,6 +150,7 @@ pub async fn accept<P: ListenerProtocol>(
             }
         };
     }
+
     drop(listener);
     tracker.close();
     OpenConnections { shared, tracker, drain: options.drain }
@@ -167,6 +170,7 @@ impl<P: ListenerProtocol> OpenConnections<P> {
         let Self { shared, tracker, drain } = self;
         shared.protocol.stop_waiting();
         shared.closer.drain.trigger();
+
         if tokio::time::timeout(drain, tracker.wait()).await.is_err() {
             shared.closer.abort.trigger();
             tracker.wait().await;
@@ -203,10 +207,12 @@ fn serve_connection<P: ListenerProtocol>(
         if allowed == AllowedRequests::Probes {
             shared.metrics.rejected.increment(1);
         }
+
         // Without this, Nagle's algorithm delays small responses until the peer acknowledges
         // earlier data.
         let _ = stream.set_nodelay(true);
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+
         'served: {
             let (stream, permit) = match &shared.tls {
                 // The future is boxed, because otherwise every connection would keep the memory of
@@ -219,6 +225,7 @@ fn serve_connection<P: ListenerProtocol>(
             };
             start_protocol(&shared, stream, permit, allowed).await;
         }
+
         shared.metrics.open.decrement(1.0);
     }
 }

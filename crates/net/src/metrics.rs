@@ -17,6 +17,7 @@ pub(crate) struct ConnectionMetrics {
 impl ConnectionMetrics {
     pub(crate) fn new() -> Self {
         DropReason::register_metrics();
+
         describe_gauge!("kvstore_connections", "Open client connections.");
         describe_counter!(
             "kvstore_connections_evicted_total",
@@ -33,6 +34,7 @@ impl ConnectionMetrics {
             "kvstore_tls_handshakes_failed_total",
             "TLS handshakes that failed or timed out."
         );
+
         Self {
             open: gauge!("kvstore_connections"),
             evicted: counter!("kvstore_connections_evicted_total"),

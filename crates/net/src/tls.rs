@@ -71,6 +71,7 @@ impl ListenerTls {
         if first != [HANDSHAKE_RECORD] {
             return Ok(HandshakeOutcome::Plain(stream));
         }
+
         let stream = TlsAcceptor::from((self.config)()).accept(stream).await?;
         Ok(HandshakeOutcome::Done(ClientStream::Tls(Box::new(stream))))
     }

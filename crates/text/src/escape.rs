@@ -47,6 +47,7 @@ pub fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
                 character => text.push(character),
             }
         }
+
         for byte in chunk.invalid() {
             // Writing to a `String` cannot fail.
             let _ = write!(text, "\\x{byte:02x}");

@@ -59,6 +59,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
     ) -> Result<HandshakeSignatureValid, Error> {
         let key = public_key(certificate)?;
         let key_algorithm = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
+
         let known = self
             .0
             .signature_verification_algorithms
@@ -69,6 +70,7 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         let matching = known.flat_map(|(_, algorithms)| *algorithms).find(|algorithm| {
             key_algorithm.get(2..) == Some(algorithm.public_key_alg_id().as_ref())
         });
+
         let is_valid = matching.is_some_and(|algorithm| {
             algorithm
                 .verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())

@@ -69,6 +69,7 @@ fn build_root_store(
     for certificate in certificates {
         roots.add(certificate.clone()).map_err(|error| load_error(path, &error))?;
     }
+
     if roots.is_empty() {
         Err(load_error(path, &"the file contains no certificates"))
     } else {
@@ -89,6 +90,7 @@ pub fn load_system_roots() -> Result<RootCertStore, String> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
+
     if roots.is_empty() {
         let reason = found
             .errors
@@ -110,15 +112,18 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
         if let Some(fault) = error.downcast_ref::<rustls::Error>() {
             return Some(fault);
         }
+
         // The redis crate wraps its error sources in an `Arc`.
         if let Some(shared) = error.downcast_ref::<Arc<dyn Error + Send + Sync>>() {
             return tls_error(&**shared);
         }
+
         // `io::Error::source` skips the wrapped error, so it must be unwrapped explicitly. It may
         // be another I/O error.
         if let Some(inner) = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
             return tls_error(inner);
         }
+
         cause = error.source();
     }
     None

@@ -21,6 +21,7 @@ pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, Strin
     let pem = read_pem(path).map_err(|error| error.to_string());
     let certificate =
         pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).map_err(|error| error.to_string()));
+
     match (certificate, ca_file.map(TrustSource::File)) {
         (Ok(certificate), trust) => config_accepting(AcceptedCertificates::Pinned(
             certificate,

@@ -14,6 +14,7 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let mut parsed = RootCertStore::empty();
     parsed.add(certificate.clone()).ok()?;
     let subject = parsed.roots.first()?.subject.as_ref();
+
     let mut found = None;
     let mut names = subject;
     while let Some((SET, attributes, rest)) = split_der_element(names) {

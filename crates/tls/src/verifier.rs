@@ -76,6 +76,7 @@ pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, S
             (trusted, roots)
         }
     };
+
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     let webpki = webpki.map_err(|error| format!("cannot use the trusted certificates: {error}"))?;
     Ok(with_policy(CertificateVerifier { webpki, trusted }))
@@ -100,6 +101,7 @@ impl CertificatePolicy for CertificateVerifier {
             Err(Error::InvalidCertificate(rejection)) => rejection,
             verified => return verified,
         };
+
         // WebPKI checks the validity period first and the name last, so these errors imply that the
         // certificate has not expired.
         match rejection {
