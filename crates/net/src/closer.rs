@@ -27,6 +27,8 @@ const LINGER: Duration = Duration::from_secs(2);
 /// The maximum number of lingering connections. They do not count toward the connection limit.
 /// Further connections are closed immediately.
 const LINGERING_MAX: usize = 128;
+/// The size of the buffer into which a closing connection reads the bytes that it discards.
+const SCRATCH_BYTES: usize = 4 << 10;
 
 /// Coordinates the closing of a listener's connections.
 #[derive(Debug)]
@@ -85,8 +87,9 @@ impl ConnectionCloser {
         finish: impl Fn(&mut P),
     ) -> CloseReason<P::Output> {
         let state = &permit.state;
+        let mut drain = pin!(self.drain.token.cancelled());
         // An abort always follows a drain, so an idle connection needs no memory to wait for one.
-        let (mut drain, mut abort) = (pin!(self.drain.token.cancelled()), None);
+        let mut abort = None;
         let mut close_requested = pin!(state.notify_close.notified());
         let mut is_waker_registered = false;
 
@@ -140,7 +143,8 @@ impl ConnectionCloser {
     /// reset the connection and could discard the response.
     pub async fn linger(&self, mut io: impl AsyncRead + Unpin) {
         let Ok(_permit) = self.lingering.try_acquire() else { return };
-        let mut scratch = vec![0; 4 << 10];
+
+        let mut scratch = vec![0; SCRATCH_BYTES];
         let reading = async { while matches!(io.read(&mut scratch).await, Ok(1..)) {} };
         tokio::select! {
             () = reading => {}
@@ -161,7 +165,8 @@ impl ConnectionCloser {
 /// this also lingers during a shutdown, but only until the client has been silent for `pause`.
 pub async fn close_when_silent(mut io: impl AsyncRead + AsyncWrite + Unpin, pause: Duration) {
     let _ = io.shutdown().await;
-    let mut scratch = vec![0; 4 << 10];
+
+    let mut scratch = vec![0; SCRATCH_BYTES];
     let reading = async {
         while matches!(tokio::time::timeout(pause, io.read(&mut scratch)).await, Ok(Ok(1..))) {}
     };

@@ -91,18 +91,30 @@ enum EvictionReason {
     RecentlyActive,
 }
 
+/// Why and since when a connection can be evicted. The fields are compared in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Evictability {
+    reason: EvictionReason,
+    since: u64,
+}
+
+/// A connection that a scan found to be evictable. The smallest candidate is evicted first.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct EvictionCandidate {
+    evictability: Evictability,
+    id: u64,
+}
+
 impl ConnectionState {
     fn new(epoch: Instant) -> Self {
-        let never = || AtomicU64::new(NEVER);
-        let (is_close_requested, notify_close, sweeps, task) = Default::default();
         let new = Self {
             epoch,
-            idle_since: never(),
-            stalled_since: never(),
-            is_close_requested,
-            notify_close,
-            sweeps,
-            task,
+            idle_since: AtomicU64::new(NEVER),
+            stalled_since: AtomicU64::new(NEVER),
+            is_close_requested: AtomicBool::new(false),
+            notify_close: Notify::new(),
+            sweeps: AtomicU8::new(0),
+            task: OnceLock::new(),
             peer: OnceLock::new(),
             is_drop_reported: AtomicBool::new(false),
         };
@@ -189,24 +201,36 @@ impl ConnectionState {
 
     /// Returns why and since when the connection can be evicted, or `None` if closing it would
     /// interrupt a request.
-    fn evictable_since(&self) -> Option<(EvictionReason, u64)> {
-        let (idle, stalled) =
-            (self.idle_since.load(Ordering::Relaxed), self.stalled_since.load(Ordering::Relaxed));
-        let is_past_grace_period =
-            |since| self.epoch.elapsed() >= Duration::from_nanos(since) + GRACE_PERIOD;
-        match (idle, stalled) {
-            (NEVER, NEVER) => None,
-            (idle, NEVER) => Some((
-                if is_past_grace_period(idle) {
-                    EvictionReason::Idle
-                } else {
-                    EvictionReason::RecentlyActive
-                },
-                idle,
-            )),
-            (_, stalled) => {
-                is_past_grace_period(stalled).then_some((EvictionReason::Stalled, stalled))
-            }
+    fn evictability(&self) -> Option<Evictability> {
+        let idle_since = self.idle_since.load(Ordering::Relaxed);
+        let stalled_since = self.stalled_since.load(Ordering::Relaxed);
+
+        let (reason, since) = match (idle_since, stalled_since) {
+            (NEVER, NEVER) => return None,
+            (since, NEVER) if self.is_past_grace_period(since) => (EvictionReason::Idle, since),
+            (since, NEVER) => (EvictionReason::RecentlyActive, since),
+            (_, since) if self.is_past_grace_period(since) => (EvictionReason::Stalled, since),
+            _ => return None,
+        };
+        Some(Evictability { reason, since })
+    }
+
+    fn is_past_grace_period(&self, since: u64) -> bool {
+        self.epoch.elapsed() >= Duration::from_nanos(since) + GRACE_PERIOD
+    }
+
+    /// Counts a sweep against the request in flight, and wakes its task when it becomes slow.
+    fn record_sweep(&self) {
+        let is_busy = self.idle_since.load(Ordering::Relaxed) == NEVER;
+        if !is_busy || self.is_slow() {
+            return;
+        }
+
+        let sweeps = self.sweeps.fetch_add(1, Ordering::Relaxed) + 1;
+        if sweeps == SWEEPS_UNTIL_SLOW
+            && let Some(task) = self.task.get()
+        {
+            task.wake_by_ref();
         }
     }
 }
@@ -226,9 +250,8 @@ struct SlotTable {
     last_id: u64,
     /// The number of connections that were asked to close and have been removed from `by_id`.
     closing: usize,
-    /// The eviction candidates from the last scan as (reason, since, ID), with the next victim
-    /// last.
-    candidates: Vec<(EvictionReason, u64, u64)>,
+    /// The eviction candidates from the last scan, with the next victim last.
+    candidates: Vec<EvictionCandidate>,
     scanned_at: Option<Instant>,
     last_scan_was_empty: bool,
     swept_at: Option<Instant>,
@@ -259,8 +282,11 @@ impl ConnectionSlots {
     pub(crate) fn acquire(self: &Arc<Self>) -> Option<ConnectionPermit> {
         let mut table = self.lock();
         let caused_eviction = table.by_id.len() >= self.max;
-        if caused_eviction && (!table.evict() || table.by_id.len() >= self.max + OVERFLOW_MAX) {
-            return None;
+        if caused_eviction {
+            let has_evicted = table.evict();
+            if !has_evicted || table.by_id.len() >= self.max + OVERFLOW_MAX {
+                return None;
+            }
         }
 
         if table.by_id.len() >= self.max {
@@ -287,14 +313,8 @@ impl ConnectionSlots {
         }
 
         table.swept_at = Some(Instant::now());
-        for state in table
-            .by_id
-            .values()
-            .filter(|state| state.idle_since.load(Ordering::Relaxed) == NEVER && !state.is_slow())
-        {
-            if state.sweeps.fetch_add(1, Ordering::Relaxed) + 1 == SWEEPS_UNTIL_SLOW {
-                state.task.get().into_iter().for_each(Waker::wake_by_ref);
-            }
+        for state in table.by_id.values() {
+            state.record_sweep();
         }
     }
 
@@ -317,31 +337,37 @@ impl SlotTable {
         if is_scan_recent && self.last_scan_was_empty {
             return false;
         }
+
+        self.scan();
+        self.evict_next(true)
+    }
+
+    /// Replaces the candidates with the connections that can be evicted now.
+    fn scan(&mut self) {
         self.candidates.clear();
-        self.candidates.extend(self.by_id.iter().filter_map(|(id, state)| {
-            state.evictable_since().map(|(reason, since)| (reason, since, *id))
-        }));
+        for (&id, state) in &self.by_id {
+            if let Some(evictability) = state.evictability() {
+                self.candidates.push(EvictionCandidate { evictability, id });
+            }
+        }
         self.candidates.sort_unstable_by(|a, b| b.cmp(a));
 
         self.last_scan_was_empty = self.candidates.is_empty();
         self.scanned_at = Some(Instant::now());
-        self.evict_next(true)
     }
 
     /// Evicts the next candidate from the last scan that has not been active since. `Idle`
     /// candidates stay valid indefinitely, because no other connection can have been idle for
     /// longer. The other candidates are only used while the scan is recent.
     fn evict_next(&mut self, is_scan_recent: bool) -> bool {
-        while let Some((_, since, id)) =
-            self.candidates.pop_if(|(reason, ..)| is_scan_recent || *reason == EvictionReason::Idle)
+        while let Some(EvictionCandidate { evictability, id }) = self
+            .candidates
+            .pop_if(|next| is_scan_recent || next.evictability.reason == EvictionReason::Idle)
         {
-            if self
-                .by_id
-                .get(&id)
-                .and_then(|state| state.evictable_since())
-                .is_some_and(|(_, current_since)| current_since == since)
-                && let Some(state) = self.by_id.remove(&id)
-            {
+            let current = self.by_id.get(&id).and_then(|state| state.evictability());
+            let is_still_inactive =
+                current.is_some_and(|current| current.since == evictability.since);
+            if is_still_inactive && let Some(state) = self.by_id.remove(&id) {
                 self.closing += 1;
                 state.notify_close();
                 return true;
@@ -365,7 +391,7 @@ impl ConnectionPermit {
     /// Returns whether a connection that was asked to close must do so. If it has become busy since
     /// then, it keeps its slot.
     pub(crate) fn confirm_eviction(&self) -> bool {
-        if self.state.evictable_since().is_some() {
+        if self.state.evictability().is_some() {
             return true;
         }
 

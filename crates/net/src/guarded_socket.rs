@@ -145,6 +145,28 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         }
         is_reserved
     }
+
+    /// Checks that the buffers have space for more header bytes, and grows them if necessary.
+    fn ensure_capacity(&mut self, header_bytes: usize) -> io::Result<()> {
+        if header_bytes < self.buffer_limit {
+            return Ok(());
+        }
+
+        let has_grown = self.grow();
+        if !has_grown {
+            self.tracker.out_of_memory.store(true, Ordering::Relaxed);
+            self.tracker.state.report_drop(DropReason::MemoryFull);
+            return Err(io::Error::other("not enough memory for the request headers"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the bytes start a request that belongs to the other protocol handler.
+    fn starts_handoff(&self, read: &[u8]) -> bool {
+        self.tracker.between_requests.load(Ordering::Relaxed)
+            && self.tracker.state.is_idle()
+            && (self.should_hand_off)(read)
+    }
 }
 
 impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
@@ -181,6 +203,24 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
         }
         false
     }
+
+    /// Reads up to `limit` bytes. Bytes that were pushed back or read ahead come first.
+    #[inline]
+    fn poll_read_at_most(
+        &mut self,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+        limit: usize,
+    ) -> Poll<io::Result<()>> {
+        if self.unread.is_empty() {
+            let mut limited = (&mut self.stream).take(limit as u64);
+            return Pin::new(&mut limited).poll_read(cx, buffer);
+        }
+
+        let replayed = self.unread.len().min(limit).min(buffer.remaining());
+        buffer.put_slice(&self.unread.split_to(replayed));
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedIo<S, R> {
@@ -199,23 +239,15 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
         let is_body = self.tracker.handling_request.load(Ordering::Relaxed);
         let header_bytes =
             if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
-        if header_bytes >= self.buffer_limit && !self.grow() {
-            self.tracker.out_of_memory.store(true, Ordering::Relaxed);
-            self.tracker.state.report_drop(DropReason::MemoryFull);
-            return Poll::Ready(Err(io::Error::other("not enough memory for the request headers")));
-        }
-        let (before, capacity) = (buffer.filled().len(), self.buffer_limit - header_bytes);
-        if self.unread.is_empty() {
-            ready!(Pin::new(&mut (&mut self.stream).take(capacity as u64)).poll_read(cx, buffer))?;
-        } else {
-            let replayed = self.unread.len().min(capacity).min(buffer.remaining());
-            buffer.put_slice(&self.unread.split_to(replayed));
-        }
+        self.ensure_capacity(header_bytes)?;
+
+        let before = buffer.filled().len();
+        let capacity = self.buffer_limit - header_bytes;
+        ready!(self.poll_read_at_most(cx, buffer, capacity))?;
+
+        // A read only appends to the buffer, so this range always exists.
         let read = buffer.filled().get(before..).unwrap_or_default();
-        if self.tracker.between_requests.load(Ordering::Relaxed)
-            && self.tracker.state.is_idle()
-            && (self.should_hand_off)(read)
-        {
+        if self.starts_handoff(read) {
             let read = Bytes::copy_from_slice(read);
             buffer.set_filled(before);
             self.unread(read);

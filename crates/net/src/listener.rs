@@ -103,7 +103,8 @@ pub async fn accept<P: ListenerProtocol>(
         closer: ConnectionCloser::default(),
         metrics: ConnectionMetrics::new(),
     });
-    let (slots, probe_slots) = (options.connections.0, ConnectionSlots::new(PROBES_MAX));
+    let slots = options.connections.0;
+    let probe_slots = ConnectionSlots::new(PROBES_MAX);
     let mut sweeps = tokio::time::interval(SWEEP_INTERVAL);
     let tracker = TaskTracker::new();
 
@@ -129,26 +130,14 @@ pub async fn accept<P: ListenerProtocol>(
         };
 
         slots.wait_for_evictions().await;
-        let admitted = slots
-            .acquire()
-            .map(|permit| (permit, AllowedRequests::All))
-            .or_else(|| Some((probe_slots.acquire()?, AllowedRequests::Probes)));
         let shared = Arc::clone(&shared);
-        match admitted {
-            Some((permit, allowed)) => {
-                permit.state.peer.get_or_init(|| peer);
-                tracker.spawn(serve_connection(shared, stream, permit, allowed))
-            }
-            None => {
-                shared.metrics.rejected.increment(1);
-                tracker.spawn(async move {
-                    // A TLS handshake is too expensive for a client that is being rejected.
-                    if shared.tls.is_none() {
-                        shared.closer.reject(stream, &shared.protocol.overload_response()).await;
-                    }
-                })
-            }
-        };
+        if let Some((permit, allowed)) = acquire_slot(&slots, &probe_slots) {
+            permit.state.peer.get_or_init(|| peer);
+            tracker.spawn(serve_connection(shared, stream, permit, allowed));
+        } else {
+            shared.metrics.rejected.increment(1);
+            tracker.spawn(reject_connection(shared, stream));
+        }
     }
 
     drop(listener);
@@ -186,6 +175,25 @@ fn is_per_connection_error(error: &io::Error) -> bool {
             | io::ErrorKind::ConnectionReset
             | io::ErrorKind::ConnectionRefused
     )
+}
+
+/// Acquires an ordinary slot, or a slot for a health probe if there is none.
+fn acquire_slot(
+    slots: &Arc<ConnectionSlots>,
+    probe_slots: &Arc<ConnectionSlots>,
+) -> Option<(ConnectionPermit, AllowedRequests)> {
+    match slots.acquire() {
+        Some(permit) => Some((permit, AllowedRequests::All)),
+        None => Some((probe_slots.acquire()?, AllowedRequests::Probes)),
+    }
+}
+
+/// Closes a connection for which there is no slot.
+async fn reject_connection<P: ListenerProtocol>(shared: Arc<ListenerState<P>>, stream: TcpStream) {
+    // A TLS handshake is too expensive for a client that is being rejected.
+    if shared.tls.is_none() {
+        shared.closer.reject(stream, &shared.protocol.overload_response()).await;
+    }
 }
 
 /// Serves one connection until it ends, and updates the connection metrics.

@@ -40,30 +40,17 @@ impl RequestTracker {
     /// Creates a tracker for the connection that holds `permit`.
     #[must_use]
     pub fn new(permit: &ConnectionPermit) -> Self {
-        let (
-            header_bytes,
-            [
-                handling_request,
-                body_unread,
-                read_closed,
-                out_of_memory,
-                streaming,
-                between_requests,
-                handoff_pending,
-                keep_open,
-            ],
-        ) = Default::default();
         Self {
             state: Arc::clone(&permit.state),
-            header_bytes,
-            handling_request,
-            body_unread,
-            read_closed,
-            out_of_memory,
-            streaming,
-            between_requests,
-            handoff_pending,
-            keep_open,
+            header_bytes: AtomicUsize::new(0),
+            handling_request: AtomicBool::new(false),
+            body_unread: AtomicBool::new(false),
+            read_closed: AtomicBool::new(false),
+            out_of_memory: AtomicBool::new(false),
+            streaming: AtomicBool::new(false),
+            between_requests: AtomicBool::new(false),
+            handoff_pending: AtomicBool::new(false),
+            keep_open: AtomicBool::new(false),
         }
     }
 

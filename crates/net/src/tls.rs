@@ -57,7 +57,9 @@ impl ListenerTls {
                 () = closer.drain.token.cancelled() => HandshakeOutcome::Closed,
             }
         });
-        match closer.drive(permit, &RequestTracker::new(permit), &mut handshake, |_| ()).await {
+
+        let tracker = RequestTracker::new(permit);
+        match closer.drive(permit, &tracker, &mut handshake, |_| ()).await {
             CloseReason::Protocol(outcome) => outcome,
             CloseReason::Evicted | CloseReason::Aborted => HandshakeOutcome::Closed,
         }

@@ -15,20 +15,10 @@ pub type UnitDecoder = fn([u8; 2]) -> u16;
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match detect_utf_16(bytes) {
         Some((decode_unit, bom_len)) => {
-            let (pairs, rest) = bytes.get(bom_len..).unwrap_or_default().as_chunks();
-            let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
-            let text = String::from_utf16(&units).ok().filter(|_| rest.is_empty());
-            text.ok_or_else(invalid_utf_16)?
+            // `detect_utf_16` has matched the BOM, so the range always exists.
+            decode_utf_16(bytes.get(bom_len..).unwrap_or_default(), decode_unit)?
         }
-        None => String::from_utf8(bytes.to_vec()).map_err(|error| {
-            let before = bytes.iter().take(error.utf8_error().valid_up_to());
-            let line = 1 + before.filter(|byte| **byte == b'\n').count();
-            let message = format!(
-                "line {line} is not UTF-8; save the file as UTF-8, or convert it: iconv -f \
-                 WINDOWS-1252 -t UTF-8"
-            );
-            io::Error::new(io::ErrorKind::InvalidData, message)
-        })?,
+        None => decode_utf_8(bytes)?,
     };
     Ok(text.strip_prefix(BOM).map(str::to_owned).unwrap_or(text))
 }
@@ -57,4 +47,27 @@ pub fn detect_utf_16(beginning: &[u8]) -> Option<(UnitDecoder, usize)> {
 #[must_use]
 pub fn invalid_utf_16() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the file contains invalid UTF-16; save it as UTF-8")
+}
+
+fn decode_utf_16(bytes: &[u8], decode_unit: UnitDecoder) -> io::Result<String> {
+    let (pairs, odd_byte) = bytes.as_chunks();
+    if !odd_byte.is_empty() {
+        return Err(invalid_utf_16());
+    }
+
+    let units: Vec<u16> = pairs.iter().copied().map(decode_unit).collect();
+    String::from_utf16(&units).map_err(|_| invalid_utf_16())
+}
+
+fn decode_utf_8(bytes: &[u8]) -> io::Result<String> {
+    String::from_utf8(bytes.to_vec()).map_err(|error| {
+        let before = bytes.iter().take(error.utf8_error().valid_up_to());
+        let line = 1 + before.filter(|byte| **byte == b'\n').count();
+
+        let message = format!(
+            "line {line} is not UTF-8; save the file as UTF-8, or convert it: iconv -f \
+             WINDOWS-1252 -t UTF-8"
+        );
+        io::Error::new(io::ErrorKind::InvalidData, message)
+    })
 }

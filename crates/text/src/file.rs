@@ -28,7 +28,8 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 /// Fails if the file cannot be read or is too large.
 pub fn read_text_lossy(path: &Path) -> io::Result<String> {
     let bytes = read_bytes(path)?;
-    Ok(normalize(&decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned())))
+    let text = decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    Ok(normalize(&text))
 }
 
 fn normalize(text: &str) -> String {
@@ -36,18 +37,26 @@ fn normalize(text: &str) -> String {
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
-    let file = File::open(path).map_err(|error| match ShellSyntax::find_in_path(path) {
-        Some(syntax) if error.kind() == io::ErrorKind::NotFound => {
-            let message = format!("{error}, and the path {syntax}; {}", syntax.advice());
-            io::Error::new(error.kind(), message)
-        }
-        _ => error,
-    })?;
+    let file = File::open(path).map_err(|error| explain_open_error(error, path))?;
+
+    // One byte beyond the limit shows that the file is too large.
     let mut bytes = Vec::new();
-    if file.take(TEXT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > TEXT_FILE_BYTES_MAX {
+    file.take(TEXT_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > TEXT_FILE_BYTES_MAX {
         let message =
             format!("the file is larger than {} MiB; check the path", TEXT_FILE_BYTES_MAX >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
     }
     Ok(bytes)
+}
+
+/// Adds advice to the error for a missing file whose path contains unexpanded shell syntax.
+fn explain_open_error(error: io::Error, path: &Path) -> io::Error {
+    match ShellSyntax::find_in_path(path) {
+        Some(syntax) if error.kind() == io::ErrorKind::NotFound => {
+            let message = format!("{error}, and the path {syntax}; {}", syntax.advice());
+            io::Error::new(error.kind(), message)
+        }
+        _ => error,
+    }
 }

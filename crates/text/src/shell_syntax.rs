@@ -28,14 +28,11 @@ impl ShellSyntax {
     /// Finds quotes, variables and command substitutions in a value.
     #[must_use]
     pub fn find(text: &str) -> Option<Self> {
-        let has_pair = |open: &str, close: char| {
-            text.split_once(open).is_some_and(|(_, rest)| rest.contains(close))
-        };
         if is_quoted(text.trim()) {
             Some(Self::Quotes)
-        } else if has_pair("$(", ')') || has_pair("`", '`') {
+        } else if has_pair(text, "$(", ')') || has_pair(text, "`", '`') {
             Some(Self::Substitution)
-        } else if has_pair("${", '}') || has_variable(text) {
+        } else if has_pair(text, "${", '}') || has_variable(text) {
             Some(Self::Variable)
         } else {
             has_windows_variable(text).then_some(Self::WindowsVariable)
@@ -52,7 +49,6 @@ impl ShellSyntax {
     #[must_use]
     pub fn find_in_path(path: &Path) -> Option<Self> {
         let text = path.to_string_lossy();
-        let is_user_name = |name: &str| name.chars().all(|c| is_name_char(c) || c == '-');
         match text.strip_prefix('~').and_then(|rest| rest.split('/').next()) {
             Some("") => Some(Self::Home),
             Some(name) if is_user_name(name) => Some(Self::UserHome),
@@ -97,6 +93,10 @@ impl fmt::Display for ShellSyntax {
     }
 }
 
+fn has_pair(text: &str, open: &str, close: char) -> bool {
+    text.split_once(open).is_some_and(|(_, rest)| rest.contains(close))
+}
+
 fn is_enclosed(text: &str, open: &str, close: &str) -> bool {
     text.strip_prefix(open).is_some_and(|rest| rest.ends_with(close))
 }
@@ -115,6 +115,10 @@ fn is_name(text: &str) -> bool {
         && text.chars().all(is_name_char)
 }
 
+fn is_user_name(text: &str) -> bool {
+    text.chars().all(|character| is_name_char(character) || character == '-')
+}
+
 fn is_upper_case_name(text: &str) -> bool {
     is_name(text) && !text.chars().any(|character| character.is_ascii_lowercase())
 }
@@ -124,14 +128,16 @@ fn is_upper_case_name(text: &str) -> bool {
 fn has_variable(text: &str) -> bool {
     text.split('$').zip(text.split('$').skip(1)).any(|(before, after)| {
         let name = after.split(|character| !is_name_char(character)).next().unwrap_or_default();
-        is_upper_case_name(name) || (is_name(name) && (before.is_empty() || before.ends_with('/')))
+        let starts_path_segment = before.is_empty() || before.ends_with('/');
+        is_upper_case_name(name) || (is_name(name) && starts_path_segment)
     })
 }
 
 /// Finds `%NAME%`, but not the percent-encoding in `caf%C3%A9`.
 fn has_windows_variable(text: &str) -> bool {
     text.split('%').skip(1).zip(text.split('%').skip(2)).any(|(name, after)| {
-        is_name(name) && after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() < 2
+        let is_percent_encoding = after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+        is_name(name) && !is_percent_encoding
     })
 }
 

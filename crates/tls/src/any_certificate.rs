@@ -89,9 +89,9 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = SubjectPublicKeyInfoDer::from(
-            public_key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?,
-        );
+        let der = public_key(certificate)?.to_der().map_err(|_| CertificateError::BadEncoding)?;
+        let key = SubjectPublicKeyInfoDer::from(der);
+
         verify_tls13_signature_with_raw_key(
             message,
             &key,

@@ -134,54 +134,53 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
 #[must_use]
 pub fn explain_error(tls_error: &rustls::Error, server: &str, ca_setting: &str) -> String {
     match tls_error {
-        rustls::Error::InvalidCertificate(
-            CertificateError::UnknownIssuer | CertificateError::BadSignature,
-        ) => {
-            format!(
-                "the certificate of {server} is not signed by a trusted CA; provide the CA \
-                 certificate as {ca_setting}"
-            )
-        }
-        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext {
-            presented,
-            ..
-        }) if presented.is_empty() => {
-            format!(
-                "the certificate of {server} has no subjectAltName, which is required for host \
-                 name verification; issue a certificate that has one"
-            )
-        }
-        rustls::Error::InvalidCertificate(
-            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        ) => {
-            format!(
-                "the certificate of {server} does not match the host name that was used to \
-                 connect"
-            )
-        }
-        rustls::Error::InvalidCertificate(
-            CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        ) => {
-            format!("the certificate of {server} has expired")
-        }
-        rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(cause))) => {
-            match &*cause.to_string() {
-                // These are the names of webpki errors, which rustls passes through.
-                "UnsupportedCertVersion" => format!(
-                    "the certificate of {server} uses X.509 version 1, which cannot be verified; \
-                     issue a version 3 certificate, for example with `openssl req -x509 -addext \
-                     subjectAltName=DNS:name`"
-                ),
-                "CaUsedAsEndEntity" => format!(
-                    "the certificate of {server} is marked as a CA certificate (CA:TRUE); issue \
-                     it with `-addext basicConstraints=critical,CA:FALSE`"
-                ),
-                other => format!("the certificate of {server} was rejected: {other}"),
+        rustls::Error::InvalidCertificate(error) => {
+            match describe_certificate_error(error, ca_setting) {
+                Some(problem) => format!("the certificate of {server} {problem}"),
+                None => format!("the TLS connection to {server} failed: {tls_error}"),
             }
         }
         rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
             format!("{server} does not use TLS on this port")
         }
-        tls_error => format!("the TLS connection to {server} failed: {tls_error}"),
+        _ => format!("the TLS connection to {server} failed: {tls_error}"),
+    }
+}
+
+/// Completes a sentence about a certificate. Returns `None` for an error without an explanation.
+fn describe_certificate_error(error: &CertificateError, ca_setting: &str) -> Option<String> {
+    Some(match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            format!("is not signed by a trusted CA; provide the CA certificate as {ca_setting}")
+        }
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            "has no subjectAltName, which is required for host name verification; issue a \
+             certificate that has one"
+                .to_owned()
+        }
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            "does not match the host name that was used to connect".to_owned()
+        }
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            "has expired".to_owned()
+        }
+        CertificateError::Other(OtherError(cause)) => describe_webpki_error(&cause.to_string()),
+        _ => return None,
+    })
+}
+
+/// Completes a sentence about a certificate. `name` is the name of a webpki error, which rustls
+/// passes through.
+fn describe_webpki_error(name: &str) -> String {
+    match name {
+        "UnsupportedCertVersion" => {
+            "uses X.509 version 1, which cannot be verified; issue a version 3 certificate, for \
+             example with `openssl req -x509 -addext subjectAltName=DNS:name`"
+                .to_owned()
+        }
+        "CaUsedAsEndEntity" => "is marked as a CA certificate (CA:TRUE); issue it with `-addext \
+             basicConstraints=critical,CA:FALSE`"
+            .to_owned(),
+        other => format!("was rejected: {other}"),
     }
 }

@@ -23,10 +23,10 @@ pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, Strin
         pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).map_err(|error| error.to_string()));
 
     match (certificate, ca_file.map(TrustSource::File)) {
-        (Ok(certificate), trust) => config_accepting(AcceptedCertificates::Pinned(
-            certificate,
-            trust.map(verifier).transpose()?,
-        )),
+        (Ok(pinned), trust) => {
+            let ca_verifier = trust.map(verifier).transpose()?;
+            config_accepting(AcceptedCertificates::Pinned { pinned, ca_verifier })
+        }
         (Err(_), Some(trust)) => client_config(trust),
         (Err(error), None) => {
             Err(format!("cannot use the certificate {}: {error}", path.display()))
@@ -52,7 +52,11 @@ fn config_accepting(accepted: AcceptedCertificates) -> Result<ClientConfig, Stri
 
 #[derive(Debug)]
 enum AcceptedCertificates {
-    Pinned(CertificateDer<'static>, Option<Arc<dyn ServerCertVerifier>>),
+    Pinned {
+        pinned: CertificateDer<'static>,
+        /// Verifies any certificate other than the pinned one.
+        ca_verifier: Option<Arc<dyn ServerCertVerifier>>,
+    },
     Any,
 }
 
@@ -72,13 +76,15 @@ impl CertificatePolicy for LocalServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match &self.accepted {
             AcceptedCertificates::Any => Ok(ServerCertVerified::assertion()),
-            AcceptedCertificates::Pinned(pinned, _) if certificate == pinned => {
+            AcceptedCertificates::Pinned { pinned, .. } if certificate == pinned => {
                 Ok(ServerCertVerified::assertion())
             }
-            AcceptedCertificates::Pinned(_, Some(ca_verifier)) => {
+            AcceptedCertificates::Pinned { ca_verifier: Some(ca_verifier), .. } => {
                 ca_verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
             }
-            AcceptedCertificates::Pinned(_, None) => Err(CertificateError::UnknownIssuer.into()),
+            AcceptedCertificates::Pinned { ca_verifier: None, .. } => {
+                Err(CertificateError::UnknownIssuer.into())
+            }
         }
     }
 }

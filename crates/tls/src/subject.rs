@@ -6,6 +6,8 @@ use rustls::{RootCertStore, pki_types::CertificateDer};
 const SET: u8 = 0x31;
 const SEQUENCE: u8 = 0x30;
 const OBJECT_ID: u8 = 0x06;
+const SHORT_LENGTH_MAX: u8 = 0x7f;
+const ONE_LENGTH_BYTE_FOLLOWS: u8 = 0x81;
 /// The object identifier 2.5.4.3.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
@@ -16,32 +18,53 @@ pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let subject = parsed.roots.first()?.subject.as_ref();
 
     let mut found = None;
-    let mut names = subject;
-    while let Some((SET, attributes, rest)) = split_der_element(names) {
-        names = rest;
-        let mut attributes = attributes;
-        while let Some((SEQUENCE, attribute, rest)) = split_der_element(attributes) {
-            attributes = rest;
-            let Some((OBJECT_ID, COMMON_NAME, value)) = split_der_element(attribute) else {
-                continue;
-            };
-            found = split_der_element(value)
-                .and_then(|(_, text, _)| String::from_utf8(text.to_vec()).ok());
+    for name in children(subject, SET) {
+        for attribute in children(name, SEQUENCE) {
+            if let Some(value) = common_name_value(attribute) {
+                found = decode_text(value);
+            }
         }
     }
     found
 }
 
-/// Splits the first DER element into its tag, its content, and the remaining bytes. Only lengths up
-/// to 255 bytes are supported, which is enough for a subject.
-fn split_der_element(der: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+/// Returns the encoded value of an attribute if the attribute is a common name.
+fn common_name_value(attribute: &[u8]) -> Option<&[u8]> {
+    let (attribute_type, value) = split_der_element(attribute)?;
+    (attribute_type.tag == OBJECT_ID && attribute_type.content == COMMON_NAME).then_some(value)
+}
+
+fn decode_text(der: &[u8]) -> Option<String> {
+    let (text, _) = split_der_element(der)?;
+    String::from_utf8(text.content.to_vec()).ok()
+}
+
+struct DerElement<'a> {
+    tag: u8,
+    content: &'a [u8],
+}
+
+/// Returns the contents of consecutive elements. It ends before the first element that has a
+/// different tag or cannot be parsed.
+fn children(mut der: &[u8], tag: u8) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (element, rest) = split_der_element(der)?;
+        der = rest;
+        (element.tag == tag).then_some(element.content)
+    })
+}
+
+/// Splits off the first DER element, and returns it with the remaining bytes. Only lengths up to
+/// 255 bytes are supported, which is enough for a subject.
+fn split_der_element(der: &[u8]) -> Option<(DerElement<'_>, &[u8])> {
     let (tag, rest) = der.split_first()?;
     let (length, rest) = rest.split_first()?;
-    let (length, rest) = match length {
-        0..=0x7f => (length, rest),
-        0x81 => rest.split_first()?,
+    let (length, rest) = match *length {
+        0..=SHORT_LENGTH_MAX => (length, rest),
+        ONE_LENGTH_BYTE_FOLLOWS => rest.split_first()?,
         _ => return None,
     };
-    let length = usize::from(*length);
-    Some((*tag, rest.get(..length)?, rest.get(length..)?))
+
+    let (content, rest) = rest.split_at_checked(usize::from(*length))?;
+    Some((DerElement { tag: *tag, content }, rest))
 }

@@ -69,9 +69,8 @@ pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, S
             let mut roots = build_root_store(&trusted, path)?;
             if matches!(trust, TrustSource::SystemAndFile(_)) {
                 // The file is sufficient even if the system has no CA certificates.
-                roots
-                    .roots
-                    .extend(load_system_roots().map(|system| system.roots).unwrap_or_default());
+                let system_roots = load_system_roots().map(|system| system.roots);
+                roots.roots.extend(system_roots.unwrap_or_default());
             }
             (trusted, roots)
         }
