@@ -187,6 +187,7 @@ impl ApiProblem {
             }
             _ => format!("The body has {} validation errors. See errors.", errors.count),
         };
+
         let mut problem = Self::new(kind, detail);
         problem.0.errors = errors;
         problem
@@ -286,6 +287,7 @@ impl ApiProblem {
         let retry = if self.0.reason.is_some() { "retry-after: 1\r\n" } else { "" };
         let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\n\
          connection: close";
+
         format!(
             "HTTP/1.1 {status}\r\n{retry}{fields}\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
@@ -302,6 +304,7 @@ impl ApiProblem {
         if let Some(reason) = self.0.reason {
             response.extensions_mut().insert(reason);
         }
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -310,6 +313,7 @@ impl ApiProblem {
         for (name, value) in self.0.headers {
             headers.insert(name, value);
         }
+
         response
     }
 }

@@ -159,6 +159,7 @@ impl<'a> FastPath<'a> {
             {
                 self.flush_responses(stream).await?;
             }
+
             match outcome {
                 FastPathOutcome::Buffered if self.responses.closes_connection => {
                     return Ok(Some(FastPathExit::Closed));
@@ -173,6 +174,7 @@ impl<'a> FastPath<'a> {
                 }
             }
         }
+
         self.flush_responses(stream).await?;
         Ok(None)
     }
@@ -205,6 +207,7 @@ impl<'a> FastPath<'a> {
             if let Poll::Ready(read) = poll_read_buf(Pin::new(&mut *stream), cx, input) {
                 return Poll::Ready(read.map(|bytes| bytes > 0));
             }
+
             while !self.closer.is_draining() {
                 ready!(idle.timer.as_mut().poll(cx));
                 let remaining = idle.limit.saturating_sub(self.tracker.state.idle_for());
@@ -226,6 +229,7 @@ impl<'a> FastPath<'a> {
             stream.flush().await?;
             self.responses.clear();
         }
+
         self.tracker.start_response(false);
         self.tracker.state.mark_idle();
         Ok(())
@@ -267,6 +271,7 @@ impl<'a> FastPath<'a> {
         };
         let result = catch_panic(read).await;
         trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
+
         match result {
             Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
@@ -297,6 +302,7 @@ impl<'a> FastPath<'a> {
         let result =
             catch_panic(async { session.put_value(put).await.map_err(ApiProblem::from) }).await;
         trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
+
         match result {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
                 self.responses.push_entry(&entry, Some((&key, created)));
@@ -335,6 +341,7 @@ impl ConnectionAuthCache {
             std::str::from_utf8(simple.host).ok().filter(|host| api.hosts.allows(host))?;
             simple.host.clone_into(&mut self.host);
         }
+
         let caller = self.caller.caller(&api.service, bearer_token(simple.authorization)).ok()?;
         api.service.enter(caller, ResourceDemand::Entries { bytes }).ok()
     }

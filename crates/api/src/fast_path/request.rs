@@ -95,6 +95,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
         }
         _ => return ParsedRequest::Other,
     };
+
     let Some(SimpleRequestHeaders { kind, key, host, authorization, length }) =
         SimpleRequestHeaders::from_request(&request)
     else {
@@ -185,6 +186,7 @@ impl SimpleRequest<'_> {
         let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
         let mut parsed = httparse::Request::new(&mut fields);
         parsed.parse(self.bytes).ok()?;
+
         let mut headers = HeaderMap::with_capacity(parsed.headers.len());
         for Header { name, value } in parsed.headers.iter() {
             headers.append(
@@ -192,6 +194,7 @@ impl SimpleRequest<'_> {
                 HeaderValue::from_bytes(value).ok()?,
             );
         }
+
         let body =
             if self.body.is_empty() { Body::empty() } else { Body::from(self.body.to_vec()) };
         let mut request = Request::new(body);

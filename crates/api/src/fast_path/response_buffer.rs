@@ -70,6 +70,7 @@ impl<'a> ResponseBuffer<'a> {
         }
         self.finish_headers(Some(body.len()));
         self.bytes.extend_from_slice(&body);
+
         body.clear();
         body.shrink_to(RETAINED_BYTES_MAX);
         self.body = body;
@@ -92,8 +93,10 @@ impl<'a> ResponseBuffer<'a> {
         if !is_short || response.headers().contains_key(header::CONNECTION) {
             return Ok(Some(response));
         }
+
         let (head, body) = response.into_parts();
         let body = body.collect().await?.to_bytes();
+
         // Writing to a `Vec` cannot fail.
         let _ = write!(self.bytes, "HTTP/1.1 {}\r\n", head.status);
         for (name, value) in &head.headers {
@@ -101,6 +104,7 @@ impl<'a> ResponseBuffer<'a> {
         }
         let has_length = !matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         self.finish_headers(has_length.then_some(body.len()));
+
         self.bytes.extend_from_slice(&body);
         Ok(None)
     }
@@ -112,11 +116,13 @@ impl<'a> ResponseBuffer<'a> {
             self.closes_connection = true;
             write_header(out, "connection", b"close");
         }
+
         if let Some(length) = length {
             out.extend_from_slice(b"content-length: ");
             write_number(out, length as u64);
             out.extend_from_slice(b"\r\n");
         }
+
         out.extend_from_slice(b"date: ");
         write_date(out);
         out.extend_from_slice(b"\r\n\r\n");

@@ -29,11 +29,13 @@ pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) 
     if headers.get(header::ACCEPT).is_none_or(|accept| accept == "*/*") {
         return ResponseFormat::Json;
     }
+
     let stored = stored.map(|stored| essence_of(stored.as_str()));
     let media = stored
         .as_ref()
         .and_then(|stored| stored.split_once('/'))
         .filter(|(kind, _)| matches!(*kind, "image" | "audio" | "video"));
+
     let is_raw = prefers(headers, "application", "octet-stream")
         || media.is_some_and(|(kind, subtype)| prefers(headers, kind, subtype));
     if is_raw { ResponseFormat::Raw } else { ResponseFormat::Json }
@@ -69,6 +71,7 @@ fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
         (name, sub) if name.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 3,
         _ => return None,
     };
+
     let q = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
     let q = q.map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0)).clamp(0.0, 1.0);
     Some((specificity, (q * 1000.0) as u16))

@@ -37,12 +37,15 @@ pub(crate) async fn receive_document<'a>(
     } else {
         return Ok((receive(api, headers, body, limit).await?, None));
     }
+
     let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(7));
     let mut received = receive_with_allowance(api, headers, body, limit, allowance).await?;
+
     let mut attachment = Bytes::from(std::mem::take(&mut received.bytes));
     let json_end = attachment.iter().take(allowance).position(|byte| *byte == b'\n');
     let json_end = json_end.ok_or_else(|| invalid("must follow one short line of JSON"))?;
     received.bytes = attachment.split_to(json_end + 1).to_vec();
+
     if attachment.len() > limit.bytes {
         return Err(too_large(limit, None));
     }
@@ -55,6 +58,7 @@ pub(crate) fn attach_value(placeholder: &Value, attachment: Bytes) -> Result<Val
     if !matches!(&*placeholder.bytes, b"" | b"\"\"") {
         return Err(not_one_empty_item());
     }
+
     Value::new(attachment, placeholder.media_type.clone())
         .map_err(|reason| invalid(&format!("is not valid JSON: {reason}")))
 }
@@ -72,6 +76,7 @@ pub(crate) fn attached_element(
         }
         strings.push(attachment.split_to(length));
     }
+
     Element::from_strings(kind, &strings).map_err(invalid)
 }
 

@@ -113,6 +113,7 @@ pub(super) async fn receive_with_allowance<'a>(
     if declared.saturating_sub(allowance as u64) > limit.bytes as u64 {
         return Err(too_large(limit, Some(declared)));
     }
+
     let declared = declared as usize;
     let budget = api.session.budget().limit();
     // A value can grow to the size of the budget, for example through `SETBIT`.
@@ -121,6 +122,7 @@ pub(super) async fn receive_with_allowance<'a>(
     if declared as u64 > bytes_max {
         return Err(over_budget(api));
     }
+
     // The largest value must get back into a server whose budget is never completely free.
     let memory_max = if allowance == 0 { budget } else { budget / 8 * 7 };
     let mut received = ReceivedBody {
@@ -129,6 +131,7 @@ pub(super) async fn receive_with_allowance<'a>(
         upload: api.session.upload(),
         delivery: api.delivery,
     };
+
     let mut deadlines = UploadDeadlines::new(api);
     while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
@@ -138,6 +141,7 @@ pub(super) async fn receive_with_allowance<'a>(
         if length as u64 > bytes_max {
             return Err(over_budget(api));
         }
+
         received.reserve(peak_memory(length)).await.map_err(ApiProblem::close)?;
         if length > received.bytes.capacity() {
             let additional = buffer_capacity(length, declared) - received.bytes.len();
@@ -150,6 +154,7 @@ pub(super) async fn receive_with_allowance<'a>(
             tokio::task::yield_now().await;
         }
     }
+
     if received.bytes.len() >= long_work::BYTES_MIN {
         // The flag takes effect when the request is polled again.
         api.has_large_body.store(true, Ordering::Relaxed);
@@ -237,6 +242,7 @@ async fn next_data(
                 }
             }
         };
+
         match next {
             None => return Ok(None),
             Some(Ok(frame)) => match frame.into_data() {
@@ -261,11 +267,13 @@ pub(super) fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
         Some(length) => format!("The body has {length} bytes; the limit is {bytes} ({name})."),
         None => format!("The body exceeds the limit of {bytes} bytes ({name})."),
     };
+
     match name {
         "max_value_bytes" => log_setting_once("--max-value-bytes", &detail),
         "max_body_bytes" => log_setting_once("--max-body-bytes", &detail),
         _ => {}
     }
+
     ApiProblem::new(ProblemKind::TooLarge, detail).close()
 }
 

@@ -108,6 +108,7 @@ fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, ApiProblem
     if !headers.contains_key(header::IF_UNMODIFIED_SINCE) {
         return Ok(None);
     }
+
     let date = parse_date_header(headers, &header::IF_UNMODIFIED_SINCE);
     let detail = "If-Unmodified-Since must be a single date, such as Sun, 22 Nov 2026 21:00:00 \
         GMT. For an exact comparison, use If-Match with an ETag.";
@@ -128,6 +129,7 @@ fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(
         .keys()
         .map(http::HeaderName::as_str)
         .find(|name| name.starts_with("if-") && !known(name));
+
     match unknown {
         None => Ok(()),
         Some(name) => Err(ApiProblem::new(

@@ -116,6 +116,7 @@ pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
         let preference = preference.split(';').next().unwrap_or_default();
         preference.split_once('=').unwrap_or((preference, ""))
     });
+
     let wanted = preferences.find(|(name, _)| name.trim().eq_ignore_ascii_case("return"));
     wanted.is_some_and(|(_, value)| value.trim().trim_matches('"').eq_ignore_ascii_case("minimal"))
 }

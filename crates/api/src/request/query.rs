@@ -45,6 +45,7 @@ impl<'a> Query<'a> {
             if name == "_" {
                 continue;
             }
+
             if name == "format" {
                 if decode(value)? != "json" {
                     return Err(bad_query("`format` must be `json` or omitted.".to_owned()));
@@ -52,6 +53,7 @@ impl<'a> Query<'a> {
                 requests_json = true;
                 continue;
             }
+
             if !known.contains(&&*name) {
                 let truncated_name = truncate(&name);
                 let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
@@ -64,6 +66,7 @@ impl<'a> Query<'a> {
             }
             parameters.push((name, decode(value)?));
         }
+
         Ok(Self { parameters, requests_json })
     }
 
@@ -135,5 +138,6 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, &'static str> 
             "A % must be followed by two hexadecimal digits. Send a literal percent sign as %25.",
         );
     }
+
     Ok(percent_encoding::percent_decode(bytes).into())
 }

@@ -23,12 +23,14 @@ pub(crate) fn requested_range(
 ) -> RequestedRange {
     let mut ranges = headers.get_all(header::RANGE).into_iter();
     let (Some(range), None) = (ranges.next(), ranges.next()) else { return RequestedRange::Whole };
+
     let is_current = headers
         .get(header::IF_RANGE)
         .is_none_or(|validator| validator == etag || Some(validator) == modified);
     if !is_current {
         return RequestedRange::Whole;
     }
+
     range.to_str().ok().and_then(|range| parse(range, length)).unwrap_or(RequestedRange::Whole)
 }
 
@@ -38,6 +40,7 @@ fn parse(text: &str, length: usize) -> Option<RequestedRange> {
     if !unit.trim().eq_ignore_ascii_case("bytes") {
         return None;
     }
+
     let part = match (first, last) {
         ("", last) => length.saturating_sub(number(last)?)..length,
         (first, "") => number(first)?..length,
@@ -49,6 +52,7 @@ fn parse(text: &str, length: usize) -> Option<RequestedRange> {
             first..last.saturating_add(1).min(length)
         }
     };
+
     Some(if part.is_empty() { RequestedRange::Unsatisfiable } else { RequestedRange::Bytes(part) })
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
         transfer: backup.transfer(),
         _memory: backup.chunk_reservation(),
     };
+
     tokio::task::spawn_blocking(move || send(backup, &out));
     Body::from_stream(stream::unfold(state, BackupBodyState::next))
 }
@@ -76,6 +77,7 @@ impl BackupBodyState {
             None if self.transfer.revoked().is_cancelled() => Err(io::ErrorKind::TimedOut.into()),
             chunk => chunk?,
         };
+
         tokio::time::sleep_until(self.next_send_at).await;
         let length = chunk.as_ref().map_or(0, Bytes::len);
         // Time lost to a slow client is not made up later by sending faster than the rate limit.
@@ -93,6 +95,7 @@ fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
         files = backup.manifest().files.len(),
         "sending backup"
     );
+
     match write(&backup, out) {
         Ok(()) => tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent"),
         Err(_) if out.is_closed() => tracing::warn!(
@@ -126,6 +129,7 @@ fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
         checksums: ChecksumList::default(),
         mtime: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
     };
+
     let manifest_json = manifest.to_json();
     archive.append(MANIFEST, manifest_json.len() as u64, &*manifest_json)?;
     for file in &manifest.files {
@@ -149,11 +153,13 @@ impl TarWriter<'_> {
     fn append(&mut self, path: &str, bytes: u64, contents: impl Read) -> io::Result<()> {
         let mut contents =
             ChecksumReader { inner: contents.take(bytes), hasher: ChecksumHasher::default() };
+
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes);
         header.set_mode(0o600);
         header.set_mtime(self.mtime);
         self.tar.append_data(&mut header, path, &mut contents)?;
+
         let missing = contents.inner.limit();
         if missing > 0 {
             return Err(io::Error::new(
@@ -161,6 +167,7 @@ impl TarWriter<'_> {
                 format!("{path} ended {missing} bytes early"),
             ));
         }
+
         self.checksums.add(path, contents.hasher.finish());
         Ok(())
     }
@@ -207,6 +214,7 @@ impl Write for ChunkWriter<'_> {
         if self.chunk.is_empty() {
             return Ok(());
         }
+
         let chunk = std::mem::replace(&mut self.chunk, BytesMut::with_capacity(BACKUP_PIECE_BYTES));
         let is_sent = Handle::current().block_on(async {
             tokio::select! {

@@ -23,6 +23,7 @@ pub(crate) fn kv(status: StatusCode, body: Body) -> Response {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
+
     let mut response = Response::new(body);
     *response.status_mut() = status;
     *response.headers_mut() = headers;
@@ -44,6 +45,7 @@ pub(crate) fn uncacheable(
 ) -> Response {
     let mut response = Response::new(Body::from(bytes.into()));
     *response.status_mut() = status;
+
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -50,6 +50,7 @@ pub(crate) async fn read_access(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
+
     let caller = api.session.caller();
     let access = Access {
         name: caller.name().to_owned(),

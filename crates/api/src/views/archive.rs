@@ -28,6 +28,7 @@ pub(crate) async fn snapshot_archive(
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     api.session.request_archive_snapshot()?;
+
     let mut response = headers::no_content();
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)

@@ -60,6 +60,7 @@ pub(crate) async fn backup(
             TransferRate { bytes_per_second: rate << 20 },
         )
     };
+
     let mut response = headers::kv(StatusCode::OK, body);
     let headers = response.headers_mut();
     headers::no_store(headers);

@@ -72,6 +72,7 @@ pub(crate) async fn batch(
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
+
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let (batch, names) = parse_batch(
         &received.bytes,
@@ -84,6 +85,7 @@ pub(crate) async fn batch(
     check_entry_count(batch.items().len() + names.len() + usize::from(is_undo))?;
     let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
     let reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
+
     match api.session.batch(batch, BatchExtras { names, is_undo }).await? {
         BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
@@ -100,6 +102,7 @@ pub(crate) async fn batch(
                     reservation,
                 )
             };
+
             let mut response = headers::kv_json(StatusCode::OK, body);
             let headers = response.headers_mut();
             headers::set_idempotency_replayed(headers, replayed);
@@ -143,6 +146,7 @@ fn conditions_failed(failed: &[FailedCondition]) -> ApiProblem {
         };
         errors.push(format!("/items/{index}"), detail);
     }
+
     ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors)
 }
 

@@ -82,6 +82,7 @@ pub(crate) async fn changes(
     let wait = query.get("wait").map_or(Ok(Duration::ZERO), parse_wait)?;
     // HEAD is used by probes and returns no changes, so it does not wait.
     let wait = if request.method() == Method::HEAD { Duration::ZERO } else { wait };
+
     let from_beginning = query.flag("initial")?;
     let has_start = after.is_some() || from_beginning;
     let query = ChangesQuery {
@@ -91,6 +92,7 @@ pub(crate) async fn changes(
         limit: query.get("limit").map_or(Ok(CHANGES_DEFAULT), parse_limit)?,
         projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     };
+
     let mut watcher = api.session.watch(query, is_stream || !wait.is_zero()).await?;
     if is_stream {
         // Read the first page before responding, so that an unusable cursor results in an error
@@ -113,6 +115,7 @@ pub(crate) async fn changes(
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         return Ok(response);
     }
+
     let page = if has_start { watcher.next(wait).await? } else { None };
     let page = page.unwrap_or_else(|| ChangesPage::empty(watcher.cursor().clone()));
     let end = json_suffix(&page);
@@ -122,6 +125,7 @@ pub(crate) async fn changes(
         end,
         page.reservations,
     );
+
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
     Ok(response)
@@ -231,6 +235,7 @@ fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum_core::Error
     } else {
         Body::from(format!("{id}{LINE_END}"))
     };
+
     body.into_data_stream()
         .map(|chunk| chunk.map(|chunk| chunk.iter().map(translate_line_break).collect()))
 }

@@ -41,6 +41,7 @@ pub(crate) async fn delete_range(
     {
         return Err(bad_query(format!("{name} is empty. Specify a value or omit the parameter.")));
     }
+
     if ["prefix", "start", "end"].into_iter().all(|name| query.get(name).is_none()) {
         return Err(bad_query(
             "Specify the keys to delete with prefix, start or end, or a single key with key."

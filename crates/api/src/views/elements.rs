@@ -88,6 +88,7 @@ pub(crate) async fn read_elements(
     } else {
         Body::from(reservation.attach(Vec::from_iter(chunks).concat().into()))
     };
+
     let mut response = headers::kv_json(StatusCode::OK, body);
     // The collection may expire, and caches do not know its TTL.
     headers::no_store(response.headers_mut());
@@ -134,6 +135,7 @@ async fn append(
     let (parts, body) = request.into_parts();
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
+
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let ParsedAppendBody { mut append, count } = parse_append(&received.bytes, key)?;
     let kind = append.kind;
@@ -142,6 +144,7 @@ async fn append(
             [b"append", key.as_bytes(), &received.bytes].into_iter().chain(attachment.as_deref());
         (request_key, RequestHash::of_parts(&Vec::from_iter(parts)))
     });
+
     // The transaction reserves the second copy of an attachment.
     let bytes = append.elements.get().len() + attachment.as_ref().map_or(0, Bytes::len) / 2;
     append.extras.attached = attachment
@@ -193,6 +196,7 @@ fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> 
     if page.last_id.is_some() {
         out.extend_from_slice(format!(",\"last_id\":{}", json(page.last_id.as_deref())).as_bytes());
     }
+
     if let Some(cursor) = &page.groups_cursor {
         out.extend_from_slice(format!(",\"groups_cursor\":\"{cursor}\"").as_bytes());
     }

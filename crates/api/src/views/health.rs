@@ -359,6 +359,7 @@ pub(crate) async fn health(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
+
     let health = api.session.health().await;
     let can_serve = health.can_serve();
     let (status_code, status) = match health.status.state {
@@ -366,6 +367,7 @@ pub(crate) async fn health(
         _ if can_serve => (StatusCode::OK, "degraded"),
         _ => (StatusCode::SERVICE_UNAVAILABLE, "unhealthy"),
     };
+
     let document = Health {
         status,
         cluster: Cluster::new(&health, &api.options.node_url),
@@ -402,6 +404,7 @@ fn millis(duration: Duration) -> f64 {
 fn example(healthy: bool) -> Health {
     let url = "http://127.0.0.1:8000/kv-store/v1";
     let state = if healthy { "ready" } else { "failed" };
+
     Health {
         status: if healthy { "healthy" } else { "unhealthy" },
         cluster: Cluster {

@@ -112,6 +112,7 @@ pub(crate) async fn index(
             serde_json::to_vec(&Index::new(api.options.node_url.clone())).unwrap_or_default(),
         )
     };
+
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     Ok(response)
 }
@@ -139,6 +140,7 @@ fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
             <code>KVSTORE_REDIS_LISTEN=6379</code>.</p>"
             .to_owned();
     };
+
     // Reuse the host name from the request, unless the Redis port listens on a different IP address
     // than the HTTP port.
     let shares_host = address.ip().is_unspecified() || address.ip() == api.options.listen.ip();
@@ -147,6 +149,7 @@ fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
         .map_or_else(|| address.to_string(), |(host, _)| format!("{host}:{}", address.port()));
     let scheme = if api.options.redis_uses_tls { "rediss" } else { "redis" };
     let url = escape_html(&format!("{scheme}://{authority}"));
+
     let (note, password) = if api.needs_token {
         (" Use the token as the password.", "REDISCLI_AUTH=&quot;$KVSTORE_TOKEN&quot; ")
     } else {

@@ -71,6 +71,7 @@ pub(crate) async fn create_link(
 ) -> Result<Response, ApiProblem> {
     let LinkBody { path, ttl, filename } = json_body(api, request).await?;
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
+
     let mut errors = ValidationErrors::default();
     let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/'))
         && path.parse::<Uri>().is_ok()
@@ -114,6 +115,7 @@ pub(crate) async fn create_link(
     if errors.count() > 0 {
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
+
     let target = signed_url::target(&path, filename.as_deref());
     let url = match api.session.sign(&target, ttl)? {
         Some(signature) => signed_url::append(&target, SIGNATURE, &signature),

@@ -95,6 +95,7 @@ pub(crate) async fn read_members(
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     api.session.check(Permission::Admin)?;
+
     let status = api.session.health().await.status;
     let cluster = status
         .cluster
@@ -177,6 +178,7 @@ pub(crate) async fn remove_member(
             format!("The node ID in the path is invalid: {INVALID_ID}."),
         )
     })?;
+
     api.session.change_members(MembershipChange::Remove { id }).await?;
     Ok(headers::no_content())
 }

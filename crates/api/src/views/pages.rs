@@ -46,12 +46,14 @@ fn page(
     request: &Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
+
     if request.uri().path().ends_with('/') {
         return Ok(static_files::with_security_headers(
             static_files::asset_response(page, request.headers())?,
             policy,
         ));
     }
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(path_with_slash));
@@ -150,6 +152,7 @@ pub(crate) async fn asset(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
+
     let name = request.uri().path().strip_prefix(ASSETS_PATH).unwrap_or_default();
     let asset = static_files::find(name).ok_or_else(|| {
         ApiProblem::new(ProblemKind::UnknownPath, "This static file does not exist.")

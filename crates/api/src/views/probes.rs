@@ -52,6 +52,7 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
             "stopping\n",
         ));
     }
+
     let health = api.session.health().await;
     if !api.session.token_cache().can_admit() {
         return Ok(headers::uncacheable(
@@ -60,6 +61,7 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
             "unreachable\n",
         ));
     }
+
     let status = if health.can_serve() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok(headers::uncacheable(
         status,

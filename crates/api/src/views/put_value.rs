@@ -113,6 +113,7 @@ async fn put(
         ));
     }
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
+
     let ParsedPutBody { value, expiry } = if is_json {
         let parsed = parse_put(&bytes, key)?;
         drop(bytes);
@@ -123,12 +124,14 @@ async fn put(
             expiry: query_expiry.unwrap_or_default(),
         }
     };
+
     // Attach the reservation to a large value, so that it is held while the value is in the write
     // queue or in the response.
     let (value, _held) = match reservation {
         reserved if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(reserved), None),
         reserved => (value, Some(reserved)),
     };
+
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
     put_response(api.session.put_value(put).await?, headers)
 }

@@ -53,6 +53,7 @@ pub(crate) async fn read_many(
     let consistency = consistency(&query)?;
     let needs_snapshot = query.get("snapshot").is_none() || query.flag("snapshot")?;
     expect_json(&parts.headers)?;
+
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
@@ -69,6 +70,7 @@ pub(crate) async fn read_many(
         .map(|entry| entry.map_or(ArrayElement::Null, ArrayElement::Entry))
         .collect();
     let body = array_body(b"{\"results\":[".to_vec(), elements, b"]}".to_vec(), reservation);
+
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::set_applied_revision(response.headers_mut(), applied);
     if expires {
@@ -80,6 +82,7 @@ pub(crate) async fn read_many(
 fn parse_keys(body: &[u8]) -> Result<Vec<Key>, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
+
     let mut errors = ValidationErrors::default();
     let keys = keys(text, &mut errors);
     if errors.count() == 0 {

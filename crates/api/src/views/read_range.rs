@@ -74,6 +74,7 @@ pub(crate) async fn read_range(
     let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
     let mut scan = range_query(&query)?;
+
     if let Some(delimiter) = query.non_empty("delimiter") {
         return delimited_response(api, scan, &query, delimiter).await;
     }
@@ -100,6 +101,7 @@ pub(crate) async fn read_range(
             names_field = redis_names_field(api, &mut page).await?;
             reservations.push(api.session.reserve(names_field.len() as u64)?);
         }
+
         let listing = PageContents {
             names_field,
             entries: page.entries,
@@ -109,6 +111,7 @@ pub(crate) async fn read_range(
         };
         page_response(api, listing, &query).await?
     };
+
     headers::set_applied_revision(response.headers_mut(), applied);
     Ok(response)
 }
@@ -145,12 +148,14 @@ async fn delimited_response(
                 .to_owned(),
         ));
     }
+
     if scan.filter.is_some() {
         return Err(bad_query(
             "delimiter cannot be combined with contains, because a search returns complete keys."
                 .to_owned(),
         ));
     }
+
     let prefix = query.non_empty("prefix").unwrap_or_default();
     let folders =
         DelimitedQuery { scan, prefix, delimiter, prefixes_only: query.flag("folders_only")? };
@@ -194,6 +199,7 @@ async fn with_previews(
         let reverse = query.flag("reverse")?;
         prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != reverse);
     }
+
     page.reservations.extend(reservations);
     Ok(PageContents { entries, next: cut_after.or(page.next), ..page })
 }
@@ -218,6 +224,7 @@ async fn page_response(
     }
     after.extend(names_field);
     write_cursor_fields(&mut after, next.as_ref());
+
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
     let elements = entries.into_iter().map(to_element).collect();
     let mut response =
@@ -327,6 +334,7 @@ fn preview(query: &Query<'_>) -> Result<Option<usize>, ApiProblem> {
     if query.flag("count_only")? {
         return Err(bad_query("preview cannot be combined with count_only.".to_owned()));
     }
+
     let bytes = text.parse().ok().filter(|bytes| (1..=PREVIEW_BYTES_MAX).contains(bytes));
     bytes.map(Some).ok_or_else(|| {
         bad_query(format!("preview must be a number of bytes from 1 to {PREVIEW_BYTES_MAX}."))
@@ -339,6 +347,7 @@ pub(super) fn parse_limit(text: &str) -> Result<usize, ApiProblem> {
     let digits = text.strip_prefix('+').unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let limit = digits.parse().unwrap_or(PAGE_ENTRIES_MAX).min(PAGE_ENTRIES_MAX);
+
     if is_number && limit > 0 {
         Ok(limit)
     } else {

@@ -62,6 +62,7 @@ pub(crate) async fn read_value(
     let ReadValueResult { entry, applied } =
         api.session.read_value(&read.key, Projection::Full, read.consistency).await?;
     let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
+
     let header = entry.header;
     let format = read.format(&request, entry.media_type.as_ref());
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
@@ -140,6 +141,7 @@ pub(crate) async fn head_value(
     let ReadValueResult { entry, applied } =
         api.session.read_value(&read.key, Projection::Header, read.consistency).await?;
     let Entry { header, media_type, .. } = entry.ok_or_else(|| not_found_as_of(applied))?;
+
     let format = read.format(&request, media_type.as_ref());
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
@@ -147,6 +149,7 @@ pub(crate) async fn head_value(
     if format == ResponseFormat::Json {
         return Ok(entry_json_response(Body::new(UnknownLengthBody), &header, applied));
     }
+
     let mut response =
         raw_response(Body::new(UnknownLengthBody), &header, media_type.as_ref(), applied);
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(header.value_len));
@@ -206,6 +209,7 @@ fn not_modified(
         PreconditionOutcome::Failed => return Err(condition_failed(Some(entry))),
         PreconditionOutcome::NotModified => {}
     }
+
     let mut response = headers::kv(StatusCode::NOT_MODIFIED, Body::empty());
     headers::set_entry_headers(response.headers_mut(), entry, format);
     headers::set_applied_revision(response.headers_mut(), applied);
@@ -231,11 +235,13 @@ fn raw_response(
     let headers = response.headers_mut();
     headers::set_entry_headers(headers, entry, ResponseFormat::Raw);
     headers::set_applied_revision(headers, applied);
+
     headers.insert(header::CONTENT_TYPE, safe_content_type(media_type));
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
     headers.insert(headers::CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-site"));
+
     headers.insert(KV_VERSION, HeaderValue::from(entry.version));
     headers.insert(KV_REVISION, HeaderValue::from(entry.revision.0));
     if let Some(date) = http_date(entry.updated_at) {
@@ -251,6 +257,7 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
     let Some(media_type) = media_type else {
         return HeaderValue::from_static("application/octet-stream");
     };
+
     // Search the whole string, because browsers use a second media type if one follows a comma.
     let text = media_type.as_str().to_ascii_lowercase();
     if ["javascript", "ecmascript", "jscript", "livescript", "text/css"]
@@ -259,6 +266,7 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
     {
         return HeaderValue::from_static("text/plain");
     }
+
     HeaderValue::from_str(media_type.as_str())
         .unwrap_or(HeaderValue::from_static("application/octet-stream"))
 }

@@ -107,6 +107,7 @@ async fn run(
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     check_headers(&parts.headers)?;
+
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let mut batch = parse_commands(&received.bytes, mode)?;
@@ -114,10 +115,12 @@ async fn run(
     let arguments: usize = batch.commands.iter().map(Vec::len).sum();
     let bytes = batch.bytes.len() + arguments * REDIS_ARGUMENT_BYTES;
     let _reservation = received.into_batch_reservation(batch.commands.len(), bytes).await?;
+
     let runner = api.options.redis_commands.as_ref().ok_or_else(|| {
         ApiProblem::new(ProblemKind::NotSupported, "This server does not run Redis commands.")
     })?;
     let replies = runner.run(&api.session, api.caller, batch).await?;
+
     let mut response = headers::kv_json(StatusCode::OK, Body::from(replies));
     headers::no_store(response.headers_mut());
     Ok(response)

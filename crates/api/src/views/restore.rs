@@ -46,6 +46,7 @@ pub(crate) async fn restore(
     let (parts, body) = request.into_parts();
     Query::parse(parts.uri.query(), &[])?;
     conditions::reject_on_batch(&parts.headers)?;
+
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let (batch, names) = parse_restore(&received.bytes, attachment)?;
     api.set_body_key(batch.items().first().map(|item| &item.key));

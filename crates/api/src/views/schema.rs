@@ -70,6 +70,7 @@ pub(crate) async fn schema(
         let body = if is_simplified { SIMPLIFIED_JSON.as_slice() } else { JSON };
         headers::uncacheable(StatusCode::OK, "application/json", body)
     };
+
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));

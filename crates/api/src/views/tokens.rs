@@ -66,6 +66,7 @@ impl Token {
     fn from_record(record: TokenRecord, token: Option<String>) -> Self {
         let grants: Vec<_> = record.grants().iter().map(Grant::from).collect();
         let Grant { rights, prefixes } = grants.first().cloned().unwrap_or_default();
+
         Self {
             created_at: format_timestamp(record.created_at()),
             expires_at: record.expires_at().map(format_timestamp),
@@ -117,6 +118,7 @@ impl TokenBody {
                  be a single hyphen",
             );
         }
+
         let grants = match (self.grants, self.rights) {
             (None, rights) => vec![
                 Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }
@@ -142,6 +144,7 @@ impl TokenBody {
                 Vec::new()
             }
         };
+
         if self.ttl.is_some_and(|seconds| !(1..=TTL_SECONDS_MAX).contains(&seconds)) {
             errors.push(
                 "/ttl",
@@ -151,6 +154,7 @@ impl TokenBody {
         if self.requests_per_second.is_some_and(|rate| !(1..=RATE_MAX).contains(&rate)) {
             errors.push("/requests_per_second", format!("must be an integer from 1 to {RATE_MAX}"));
         }
+
         if errors.count() > 0 {
             return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
         }
@@ -243,6 +247,7 @@ pub(crate) async fn revoke_token(
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(TOKENS).unwrap_or_default().trim_end_matches('/');
+
     if !api.session.revoke_token(name).await? {
         return Err(ApiProblem::new(
             ProblemKind::TokenNotFound,

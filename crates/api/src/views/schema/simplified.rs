@@ -51,9 +51,11 @@ pub(super) fn simplify(json: &[u8]) -> Option<Vec<u8>> {
     let mut document: Value = serde_json::from_slice(json).ok()?;
     let schemas = descend(&mut document, &["components", "schemas"])?;
     let original = schemas.clone();
+
     simplify_schemas(schemas, &original)?;
     simplify_paths(document.get_mut("paths")?)?;
     update_references(&mut document, &original)?;
+
     serde_json::to_vec_pretty(&document).ok()
 }
 
@@ -64,6 +66,7 @@ fn simplify_schemas(schemas: &mut Value, original: &Value) -> Option<()> {
     for (name, field) in NULLABLE {
         keep_first_variant(descend(schemas, &[name, "properties", field])?.as_mapping_mut()?)?;
     }
+
     // If this reference has no description, Java sends an empty `merge` with every increment.
     let merge = descend(schemas, &["BatchItem", "properties", "merge"])?.clone();
     *descend(schemas, &["PatchBody", "properties", "merge"])? = merge;
@@ -94,6 +97,7 @@ fn simplify_paths(paths: &mut Value) -> Option<()> {
         schema.shift_remove("oneOf")?;
         schema.insert("type".into(), "string".into());
     }
+
     let batch = descend(paths, &["/kv-store/v1/kv/batch/", "post", "responses", "200"])?;
     let examples = descend(batch, &["content", "application/json", "examples"])?;
     examples.as_mapping_mut()?.shift_remove("minimal")?;
@@ -109,6 +113,7 @@ fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
             Some(name) => original.get(name)?,
             None => variant,
         };
+
         let names = variant.get("required")?.as_sequence()?;
         required.get_or_insert_with(|| names.clone()).retain(|name| names.contains(name));
         for (name, field) in variant.get("properties")?.as_mapping()? {
@@ -121,6 +126,7 @@ fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
             }
         }
     }
+
     schema.insert("type".into(), "object".into());
     if let Some(required) = required.filter(|names| !names.is_empty()) {
         schema.insert("required".into(), required.into());
@@ -134,6 +140,7 @@ fn update_references(value: &mut Value, original: &Value) -> Option<()> {
     if let Value::Sequence(items) = value {
         return items.iter_mut().try_for_each(|item| update_references(item, original));
     }
+
     let Value::Mapping(object) = value else { return Some(()) };
     match referenced_name(object) {
         Some("Encoding") => {
@@ -146,6 +153,7 @@ fn update_references(value: &mut Value, original: &Value) -> Option<()> {
         }
         _ => {}
     }
+
     object.values_mut().try_for_each(|field| update_references(field, original))
 }
 
