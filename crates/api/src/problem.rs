@@ -1,16 +1,19 @@
-//! Defines `ApiProblem`, the RFC 9457 format of every error response, and maps service errors to
-//! problems.
+//! Defines `ApiProblem`, the RFC 9457 format of every error response, and the problem types.
 //!
 //! Internal error details are stored in `cause`. The middleware logs them once with the request ID,
 //! and they are never sent to the client.
+
+mod conversions;
+mod log_limit;
+mod reference;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Cow;
 
 use axum_core::body::Body;
 use http::{HeaderName, HeaderValue, StatusCode, header};
-use kvstore_service::{
-    RedisFailure, Rejection, RejectionClass, RejectionReason, ServiceError, StoreError,
-};
+use kvstore_service::RejectionReason;
 use serde::Serialize;
 
 use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
@@ -19,10 +22,10 @@ use crate::{limits::PROBLEM_ERRORS_MAX, response::Response};
 pub(crate) const TYPE_PREFIX: &str = "urn:kvstore:problem:";
 
 macro_rules! kinds {
-    ($($name:ident $status:ident $slug:literal $title:literal)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident $status:ident $slug:literal $title:literal)*) => {
         /// The type of a problem.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum ProblemKind { $($name,)* }
+        pub(crate) enum ProblemKind { $($(#[doc = $doc])+ $name,)* }
 
         impl ProblemKind {
             /// All kinds, ordered by status.
@@ -33,50 +36,104 @@ macro_rules! kinds {
             pub(crate) const fn definition(self) -> (StatusCode, &'static str, &'static str) {
                 match self { $(Self::$name => (StatusCode::$status, $slug, $title),)* }
             }
+
+            /// Returns the doc comment, which explains the problem type in one sentence.
+            #[cfg(test)]
+            const fn documentation(self) -> &'static str {
+                match self { $(Self::$name => concat!($($doc),+),)* }
+            }
         }
     };
 }
 
+// The doc comments become the "Meaning" column of `docs/reference/errors.md`. Titles cannot be
+// reworded for this purpose, because they are part of the API.
 kinds! {
-    BadRequest          BAD_REQUEST "bad-request" "The request can't be understood"
-    BadKey              BAD_REQUEST "bad-key" "The key is not valid"
-    BadQuery            BAD_REQUEST "bad-query" "A query parameter is not valid"
-    BadJson             BAD_REQUEST "bad-json" "The body is not valid JSON"
-    BadBody            BAD_REQUEST "bad-body" "The body does not have the form that the operation \
-        takes"
-    BadCondition        BAD_REQUEST "bad-condition" "A condition is not valid"
-    CommandFailed       BAD_REQUEST "command-failed" "The Redis command returned an error"
-    Unauthorized        UNAUTHORIZED "unauthorized" "A valid token is needed"
-    Forbidden           FORBIDDEN "forbidden" "The caller does not have the right"
-    CrossOrigin         FORBIDDEN "cross-origin" "A page of another origin sent the request"
-    UnknownPath         NOT_FOUND "unknown-path" "There is nothing at this path"
-    KeyNotFound         NOT_FOUND "key-not-found" "The key does not exist"
-    TokenNotFound       NOT_FOUND "token-not-found" "There is no token with this name"
-    MethodNotAllowed    METHOD_NOT_ALLOWED "method-not-allowed" "The path does not take this method"
-    BodyTimeout         REQUEST_TIMEOUT "body-timeout" "The body did not arrive in time"
-    HeaderTimeout         REQUEST_TIMEOUT "head-timeout" "The request headers did not arrive in \
-        time"
-    TooManyBackups      CONFLICT "backup-under-way" "Too many backups are in progress"
-    TokenConflict         CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
-    PatchConflict               CONFLICT "patch-does-not-fit" "The patch does not fit the value"
-    WrongType           CONFLICT "wrong-type" "The key holds another type of value"
-    MembershipConflict        CONFLICT "members-do-not-fit" "The membership change is not allowed"
-    ChangesPurged       GONE "changes-purged" "The changes are not kept any more"
-    PreconditionFailed  PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
-    TooLarge            PAYLOAD_TOO_LARGE "too-large" "The request exceeds a size limit"
-    MediaType           UNSUPPORTED_MEDIA_TYPE "unsupported-media-type" "The body has a media type that the operation does not take"
-    RangeNotSatisfiable          RANGE_NOT_SATISFIABLE "range-does-not-fit" "The range starts after the end of the value"
-    WrongHost           MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
-    IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch" "The idempotency key was used \
-        for another request"
-    RateLimited         TOO_MANY_REQUESTS "rate-limited" "The token's rate limit was exceeded"
-    HeadersTooLarge        REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
-    Internal            INTERNAL_SERVER_ERROR "internal" "An internal error occurred"
-    NotSupported        NOT_IMPLEMENTED "not-supported" "This store can't do that"
-    Overloaded          SERVICE_UNAVAILABLE "overloaded" "The server is overloaded"
-    Unavailable         SERVICE_UNAVAILABLE "unavailable" "The server is temporarily unavailable"
-    OutcomeUnknown      GATEWAY_TIMEOUT "outcome-unknown" "The outcome of the write is unknown"
-    NoSpace             INSUFFICIENT_STORAGE "no-space" "There is no disk space for the write"
+    /// The request is malformed, for example because a header is missing, repeated or invalid.
+    BadRequest BAD_REQUEST "bad-request" "The request can't be understood"
+    /// The key in the request is not a valid key, or its percent-encoding is wrong.
+    BadKey BAD_REQUEST "bad-key" "The key is not valid"
+    /// A query parameter has an invalid value or is not accepted by this operation.
+    BadQuery BAD_REQUEST "bad-query" "A query parameter is not valid"
+    /// The request body could not be parsed as JSON.
+    BadJson BAD_REQUEST "bad-json" "The body is not valid JSON"
+    /// The request body failed validation, for example because a field is missing or has the wrong
+    /// type.
+    BadBody BAD_REQUEST "bad-body" "The body does not have the form that the operation takes"
+    /// A precondition header, such as `If-Match`, is malformed or is not supported by this
+    /// operation.
+    BadCondition BAD_REQUEST "bad-condition" "A condition is not valid"
+    /// A Redis command that was sent over HTTP failed. `detail` contains the Redis error.
+    CommandFailed BAD_REQUEST "command-failed" "The Redis command returned an error"
+    /// The request has no token, or its token or signed URL is invalid, expired or revoked.
+    Unauthorized UNAUTHORIZED "unauthorized" "A valid token is needed"
+    /// The token does not have permission for this operation or key.
+    Forbidden FORBIDDEN "forbidden" "The caller does not have the right"
+    /// A browser sent the request from a web page whose origin is not listed in
+    /// `KVSTORE_CORS_ORIGINS`.
+    CrossOrigin FORBIDDEN "cross-origin" "A page of another origin sent the request"
+    /// The URL path does not match any API endpoint.
+    UnknownPath NOT_FOUND "unknown-path" "There is nothing at this path"
+    /// The key was never written, was deleted, or has expired.
+    KeyNotFound NOT_FOUND "key-not-found" "The key does not exist"
+    /// The token that the request tries to manage does not exist.
+    TokenNotFound NOT_FOUND "token-not-found" "There is no token with this name"
+    /// The endpoint exists but does not support this HTTP method.
+    MethodNotAllowed METHOD_NOT_ALLOWED "method-not-allowed" "The path does not take this method"
+    /// The client sent the request body too slowly or stopped sending it.
+    BodyTimeout REQUEST_TIMEOUT "body-timeout" "The body did not arrive in time"
+    /// The client started a request but did not finish sending its headers before the timeout.
+    HeaderTimeout REQUEST_TIMEOUT "head-timeout" "The request headers did not arrive in time"
+    /// The server is already running its maximum number of concurrent backups.
+    TooManyBackups CONFLICT "backup-under-way" "Too many backups are in progress"
+    /// The token could not be created or revoked, for example because its name is already in use or
+    /// the token limit has been reached.
+    TokenConflict CONFLICT "tokens-do-not-fit" "The tokens can't be changed so"
+    /// The patch cannot be applied to the key's current value.
+    PatchConflict CONFLICT "patch-does-not-fit" "The patch does not fit the value"
+    /// The key does not hold a collection, or it holds a different type of collection than the
+    /// request names.
+    WrongType CONFLICT "wrong-type" "The key holds another type of value"
+    /// The cluster cannot make the requested change to its members in its current state.
+    MembershipConflict CONFLICT "members-do-not-fit" "The membership change is not allowed"
+    /// The changes after the change feed cursor are no longer retained, or the cursor belongs to a
+    /// different store.
+    ChangesPurged GONE "changes-purged" "The changes are not kept any more"
+    /// The key's current state does not satisfy a precondition of the request, such as `If-Match`.
+    PreconditionFailed PRECONDITION_FAILED "precondition-failed" "A condition did not hold"
+    /// The request body, a value, or the total size of the requested values exceeds a size limit.
+    TooLarge PAYLOAD_TOO_LARGE "too-large" "The request exceeds a size limit"
+    /// The operation does not support the request's `Content-Type` or `Content-Encoding`.
+    MediaType UNSUPPORTED_MEDIA_TYPE "unsupported-media-type"
+        "The body has a media type that the operation does not take"
+    /// The `Range` header asks only for bytes that the value does not have.
+    RangeNotSatisfiable RANGE_NOT_SATISFIABLE "range-does-not-fit"
+        "The range starts after the end of the value"
+    /// The `Host` header names a host that `KVSTORE_ALLOWED_HOSTS` does not allow.
+    WrongHost MISDIRECTED_REQUEST "wrong-host" "The request is for another host"
+    /// An earlier request used the same `Idempotency-Key` with a different payload.
+    IdempotencyMismatch UNPROCESSABLE_ENTITY "idempotency-mismatch"
+        "The idempotency key was used for another request"
+    /// The client sent more requests per second than its token allows.
+    RateLimited TOO_MANY_REQUESTS "rate-limited" "The token's rate limit was exceeded"
+    /// The request has more than 64 headers, or its request line and headers exceed 32 KiB. The
+    /// response may have no body.
+    HeadersTooLarge REQUEST_HEADER_FIELDS_TOO_LARGE "head-too-large" "The head is too large"
+    /// The server hit a bug or could not read its data, and logged the cause with the `request_id`.
+    Internal INTERNAL_SERVER_ERROR "internal" "An internal error occurred"
+    /// The operation is not available in this deployment, such as a backup on PostgreSQL.
+    NotSupported NOT_IMPLEMENTED "not-supported" "This store can't do that"
+    /// The server rejected the request because it is at a capacity limit, which the [reason
+    /// code](#reason-codes) identifies.
+    Overloaded SERVICE_UNAVAILABLE "overloaded" "The server is overloaded"
+    /// The node cannot serve the request in its current state, which the [reason
+    /// code](#reason-codes) identifies.
+    Unavailable SERVICE_UNAVAILABLE "unavailable" "The server is temporarily unavailable"
+    /// The server could not confirm the write, so it [may or may not have been
+    /// applied](../concepts.md#write-outcomes).
+    OutcomeUnknown GATEWAY_TIMEOUT "outcome-unknown" "The outcome of the write is unknown"
+    /// The write was rejected because disk space, inodes or a disk quota ran out.
+    NoSpace INSUFFICIENT_STORAGE "no-space" "There is no disk space for the write"
 }
 
 /// Whether a failed write may have been applied.
@@ -152,13 +209,12 @@ struct ProblemDocument<'a> {
 impl ApiProblem {
     /// Creates a problem. `detail` should tell the reader what went wrong and what to do.
     pub(crate) fn new(kind: ProblemKind, detail: impl Into<Cow<'static, str>>) -> Self {
-        let (detail, outcome) = (detail.into(), FailedWriteOutcome::NotApplied);
         Self(Box::new(ProblemData {
             kind,
-            detail,
+            detail: detail.into(),
             errors: ValidationErrors::default(),
             reason: None,
-            outcome,
+            outcome: FailedWriteOutcome::NotApplied,
             headers: Vec::new(),
             cause: None,
             has_error_field: false,
@@ -169,11 +225,8 @@ impl ApiProblem {
     pub(crate) fn with_errors(kind: ProblemKind, errors: ValidationErrors) -> Self {
         let detail = match errors.list.first() {
             Some(only) if errors.count == 1 => {
-                format!(
-                    "{}: {}.",
-                    if only.pointer.is_empty() { "The body" } else { &only.pointer },
-                    only.detail
-                )
+                let subject = if only.pointer.is_empty() { "The body" } else { &only.pointer };
+                format!("{subject}: {}.", only.detail)
             }
             _ if kind == ProblemKind::PreconditionFailed => {
                 format!("{} preconditions failed. See errors.", errors.count)
@@ -253,12 +306,13 @@ impl ApiProblem {
 
     /// Logs the internal cause, if there is one. Rejections are logged at a limited rate.
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
-        if let Some(cause) = &self.0.cause {
-            let (status, reason) =
-                (self.0.kind.definition().0.as_u16(), self.0.reason.map(RejectionReason::code));
-            if reason.is_none_or(|reason| log_limit::allows(status, reason)) {
-                tracing::error!(request_id, operation, status, reason, cause, "request failed");
-            }
+        let Some(cause) = &self.0.cause else { return };
+
+        let (status, _, _) = self.0.kind.definition();
+        let status = status.as_u16();
+        let reason = self.0.reason.map(RejectionReason::code);
+        if reason.is_none_or(|reason| log_limit::allows(status, reason)) {
+            tracing::error!(request_id, operation, status, reason, cause, "request failed");
         }
     }
 
@@ -277,6 +331,8 @@ impl ApiProblem {
             outcome: (is_write && status.is_server_error()).then_some(self.0.outcome),
             request_id,
         };
+
+        // Serialization cannot fail, because the document contains only strings and numbers.
         (status, serde_json::to_string(&document).unwrap_or_default())
     }
 
@@ -321,157 +377,6 @@ impl ApiProblem {
 /// Formats an error message as a sentence by capitalizing it and adding a period.
 pub(crate) fn sentence(text: &str) -> String {
     let mut chars = text.chars();
-    chars
-        .next()
-        .map_or_else(String::new, |first| format!("{}{}.", first.to_uppercase(), chars.as_str()))
+    let Some(first) = chars.next() else { return String::new() };
+    format!("{}{}.", first.to_uppercase(), chars.as_str())
 }
-
-impl From<ServiceError> for ApiProblem {
-    fn from(error: ServiceError) -> Self {
-        match error {
-            ServiceError::ValueTooLarge { item, .. } => {
-                kvstore_service::log_setting_once("--max-value-bytes", &error);
-                invalid_field(ProblemKind::TooLarge, item, "value", &error)
-            }
-            ServiceError::InvalidCollection { item, .. } => {
-                invalid_field(ProblemKind::BadBody, item, "value", &error)
-            }
-            ServiceError::ExpiryPassed { item, .. } => {
-                invalid_field(ProblemKind::BadBody, item, "expires_at", &error)
-            }
-            ServiceError::TooManyKeys { .. } => Self::new(ProblemKind::BadBody, error.to_string()),
-            ServiceError::IdempotencyMismatch => Self::new(
-                ProblemKind::IdempotencyMismatch,
-                "This idempotency key was already used with a different payload. Use a new key \
-                 for each new request.",
-            ),
-            ServiceError::Rejected(rejection) => from_rejection(rejection.report()),
-            ServiceError::Forbidden { .. } => {
-                Self::new(ProblemKind::Forbidden, sentence(&error.to_string()))
-            }
-            ServiceError::TokenRevoked => {
-                Self::new(ProblemKind::Unauthorized, sentence(&error.to_string()))
-            }
-            ServiceError::TokenConflict(_) => {
-                Self::new(ProblemKind::TokenConflict, sentence(&error.to_string()))
-            }
-            ServiceError::TooManyBackups => Self::new(
-                ProblemKind::TooManyBackups,
-                "The maximum number of backups is already in progress. Wait for one to finish or \
-                 stop its client, and then retry.",
-            ),
-            ServiceError::Store(store) => from_store(store),
-        }
-    }
-}
-
-impl From<RejectionReason> for ApiProblem {
-    fn from(reason: RejectionReason) -> Self {
-        ServiceError::from(reason).into()
-    }
-}
-
-impl From<RedisFailure> for ApiProblem {
-    fn from(RedisFailure { text, is_from_server, reason, .. }: RedisFailure) -> Self {
-        let problem_for = |kind| Self::new(kind, text.clone());
-        let mut problem = match text.split(' ').next().unwrap_or_default() {
-            "UNKNOWN" => problem_for(ProblemKind::OutcomeUnknown).outcome_unknown(),
-            _ if !is_from_server => problem_for(ProblemKind::CommandFailed),
-            _ if reason == Some(RejectionReason::RateLimited) => {
-                problem_for(ProblemKind::RateLimited).retry_later()
-            }
-            "NOAUTH" => problem_for(ProblemKind::Unauthorized),
-            "NOPERM" => problem_for(ProblemKind::Forbidden),
-            "OOM" => problem_for(ProblemKind::NoSpace),
-            "TRYAGAIN" | "CLUSTERDOWN" | "READONLY" => {
-                problem_for(ProblemKind::Unavailable).retry_later()
-            }
-            _ => problem_for(ProblemKind::CommandFailed),
-        };
-        problem.0.reason = reason;
-        problem
-    }
-}
-
-/// Returns the problem for an invalid field. `item` is the index of the batch item that contains
-/// the field, or `None` for a put.
-fn invalid_field(
-    kind: ProblemKind,
-    item: Option<usize>,
-    field: &str,
-    error: &ServiceError,
-) -> ApiProblem {
-    let pointer =
-        item.map_or_else(|| format!("/{field}"), |index| format!("/items/{index}/{field}"));
-    let mut errors = ValidationErrors::default();
-    errors.push(pointer, error.to_string());
-    ApiProblem::with_errors(kind, errors)
-}
-
-fn from_rejection(rejection: Rejection) -> ApiProblem {
-    let problem_for = |kind| ApiProblem::new(kind, sentence(&rejection.detail()));
-    let mut problem = match rejection.class {
-        RejectionClass::RateLimited => problem_for(ProblemKind::RateLimited).retry_later().header(
-            HeaderName::from_static("ratelimit"),
-            HeaderValue::from_static("\"token\";r=0;t=1"),
-        ),
-        RejectionClass::Overloaded => problem_for(ProblemKind::Overloaded).retry_later(),
-        RejectionClass::Unavailable => problem_for(ProblemKind::Unavailable).retry_later(),
-        RejectionClass::NoSpace => problem_for(ProblemKind::NoSpace),
-        RejectionClass::OutcomeUnknown => {
-            problem_for(ProblemKind::OutcomeUnknown).outcome_unknown()
-        }
-    };
-    problem.0.reason = Some(rejection.reason);
-    // For a full disk, the response already contains the cause, so it is not logged.
-    problem.0.cause =
-        rejection.cause.filter(|_| rejection.class != RejectionClass::NoSpace).map(String::from);
-    problem
-}
-
-fn from_store(error: StoreError) -> ApiProblem {
-    match error {
-        StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
-        StoreError::TooLarge { limit } => ApiProblem::new(
-            ProblemKind::TooLarge,
-            format!(
-                "The request needs more than {limit} bytes of memory for its values. Use fewer \
-                 keys or elements at a time, or increase --memory-mb."
-            ),
-        ),
-        StoreError::Membership(reason) => ApiProblem::new(
-            ProblemKind::MembershipConflict,
-            format!("The cluster membership cannot be changed: {reason}."),
-        ),
-        StoreError::Purged => ApiProblem::new(
-            ProblemKind::ChangesPurged,
-            "The changes after this cursor are no longer retained, or the cursor belongs to a \
-             different store. Request a new cursor by omitting it, list the keys, and then \
-             continue from the new cursor.",
-        ),
-        StoreError::Corrupt(_) => ApiProblem::new(
-            ProblemKind::Internal,
-            "Stored data needed for this request is corrupt. See the server log.",
-        )
-        .cause(error),
-        StoreError::Checkpoint(_) => ApiProblem::new(
-            ProblemKind::Internal,
-            "A checkpoint of the data could not be created. See the server log.",
-        )
-        .cause(error),
-        StoreError::NotSupported(reason) => ApiProblem::new(
-            ProblemKind::NotSupported,
-            format!("This operation is not supported: {reason}."),
-        ),
-        StoreError::Read(_) => ApiProblem::new(
-            ProblemKind::Internal,
-            "Stored data could not be read. See the server log.",
-        )
-        .cause(error),
-    }
-}
-
-mod log_limit;
-mod reference;
-#[cfg(test)]
-mod tests;

@@ -13,6 +13,7 @@ mod delete_value;
 mod elements;
 mod health;
 mod index;
+mod json_documents;
 mod links;
 mod members;
 mod metrics;

@@ -31,7 +31,7 @@ use tokio_util::io::poll_read_buf;
 
 use self::{
     request::{ParsedRequest, SimpleRequest, SimpleRequestKind},
-    response_buffer::ResponseBuffer,
+    response_buffer::{EntryAction, ResponseBuffer},
 };
 use crate::{
     app::{HttpApp, RequestTrace, catch_panic},
@@ -89,6 +89,16 @@ enum FastPathOutcome {
     Abandoned,
 }
 
+/// The result of executing a request, before a response from a regular handler is buffered.
+enum Execution {
+    /// The response has been added to the output buffer.
+    Buffered,
+    /// The request was not executed.
+    Skipped,
+    /// The request was executed, and this response has not been buffered yet.
+    Responded(Response),
+}
+
 impl<'a> FastPath<'a> {
     pub(crate) fn new(
         app: &'a HttpApp,
@@ -142,9 +152,10 @@ impl<'a> FastPath<'a> {
                     self.tracker.start_request();
                     let outcome =
                         stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
-                    (simple.bytes.len(), outcome.unwrap_or(Ok(FastPathOutcome::Abandoned))?)
+                    let outcome = outcome.unwrap_or(Ok(FastPathOutcome::Abandoned))?;
+                    (simple.bytes.len(), outcome)
                 }
-                ParsedRequest::Partial(has_headers) => {
+                ParsedRequest::Partial { has_headers } => {
                     self.flush_responses(stream).await?;
                     if self.read_remainder(stream, input, has_headers).await? {
                         continue;
@@ -153,10 +164,11 @@ impl<'a> FastPath<'a> {
                 }
                 ParsedRequest::Simple(_) | ParsedRequest::Other => (0, FastPathOutcome::Unhandled),
             };
-            if !matches!(outcome, FastPathOutcome::Buffered)
-                || self.responses.closes_connection
-                || self.responses.bytes.len() >= WRITE_BATCH_BYTES_MAX
-            {
+
+            let can_extend_batch = matches!(outcome, FastPathOutcome::Buffered)
+                && !self.responses.closes_connection
+                && self.responses.bytes.len() < WRITE_BATCH_BYTES_MAX;
+            if !can_extend_batch {
                 self.flush_responses(stream).await?;
             }
 
@@ -237,18 +249,19 @@ impl<'a> FastPath<'a> {
 
     /// Executes one request and buffers its response if possible.
     async fn execute_request(&mut self, simple: &SimpleRequest<'_>) -> io::Result<FastPathOutcome> {
-        let response = match (simple.kind, self.app.fast_path_state()) {
+        let execution = match (simple.kind, self.app.fast_path_state()) {
             (SimpleRequestKind::Get, Some(api)) => self.get(api, simple).await,
             (SimpleRequestKind::Put, Some(api)) => self.put(api, simple).await,
             _ => match simple.to_http_request() {
-                Some(request) => Err(Some(self.app.handle(request).await)),
-                None => Err(None),
+                Some(request) => Execution::Responded(self.app.handle(request).await),
+                None => Execution::Skipped,
             },
         };
-        match response {
-            Ok(()) => Ok(FastPathOutcome::Buffered),
-            Err(None) => Ok(FastPathOutcome::Unhandled),
-            Err(Some(response)) => {
+
+        match execution {
+            Execution::Buffered => Ok(FastPathOutcome::Buffered),
+            Execution::Skipped => Ok(FastPathOutcome::Unhandled),
+            Execution::Responded(response) => {
                 let unbuffered =
                     self.responses.push_response(response).await.map_err(io::Error::other)?;
                 Ok(unbuffered.map_or(FastPathOutcome::Buffered, FastPathOutcome::NeedsHyper))
@@ -256,15 +269,13 @@ impl<'a> FastPath<'a> {
         }
     }
 
-    /// Reads an entry and buffers the response. `Err(Some(_))` is a response that has not been
-    /// buffered yet, and `Err(None)` means that the request was not executed.
-    async fn get(
-        &mut self,
-        api: &ApiState,
-        simple: &SimpleRequest<'_>,
-    ) -> Result<(), Option<Response>> {
-        let key = key::from_path(simple.key).map_err(|_| None)?;
-        let session = self.auth_cache.admit(api, simple, 0).ok_or(None)?;
+    /// Reads an entry. The response is buffered if the entry exists and its value is short.
+    async fn get(&mut self, api: &ApiState, simple: &SimpleRequest<'_>) -> Execution {
+        let Ok(key) = key::from_path(simple.key) else { return Execution::Skipped };
+        let Some(session) = self.auth_cache.admit(api, simple, 0) else {
+            return Execution::Skipped;
+        };
+
         let trace = RequestTrace::unlogged(Operation::ReadValue);
         let read = async {
             Ok(session.read_value(&key, Projection::Full, Consistency::Linearizable).await)
@@ -276,26 +287,29 @@ impl<'a> FastPath<'a> {
             Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
             {
-                self.responses.push_entry(&entry, None);
+                self.responses.push_entry(&entry, EntryAction::Read);
                 trace.record_metrics(api, StatusCode::OK);
-                Ok(())
+                Execution::Buffered
             }
-            read => Err(Some(trace.finish(api, read.and_then(views::unconditional_read_response)))),
+            read => {
+                let response = read.and_then(views::unconditional_read_response);
+                Execution::Responded(trace.finish(api, response))
+            }
         }
     }
 
-    /// Stores a value and buffers the response. Errors have the same meaning as in `get`.
-    async fn put(
-        &mut self,
-        api: &ApiState,
-        simple: &SimpleRequest<'_>,
-    ) -> Result<(), Option<Response>> {
-        let key = key::from_path(simple.key).map_err(|_| None)?;
-        let ParsedPutBody { value, expiry } = parse_put(simple.body, &key).map_err(|_| None)?;
-        let session = self
-            .auth_cache
-            .admit(api, simple, simple.body.len() as u64 * BODY_COPIES)
-            .ok_or(None)?;
+    /// Stores a value. The response is buffered if the write succeeds.
+    async fn put(&mut self, api: &ApiState, simple: &SimpleRequest<'_>) -> Execution {
+        let Ok(key) = key::from_path(simple.key) else { return Execution::Skipped };
+        let Ok(ParsedPutBody { value, expiry }) = parse_put(simple.body, &key) else {
+            return Execution::Skipped;
+        };
+
+        let peak_memory = simple.body.len() as u64 * BODY_COPIES;
+        let Some(session) = self.auth_cache.admit(api, simple, peak_memory) else {
+            return Execution::Skipped;
+        };
+
         let trace = RequestTrace::unlogged(Operation::PutValue);
         let put =
             PutValue { key: key.clone(), value, expiry, condition: None, idempotency_key: None };
@@ -305,17 +319,20 @@ impl<'a> FastPath<'a> {
 
         match result {
             Ok(PutOutcome::Stored { entry, created, replayed: false }) => {
-                self.responses.push_entry(&entry, Some((&key, created)));
-                trace.record_metrics(
-                    api,
-                    if created { StatusCode::CREATED } else { StatusCode::OK },
-                );
-                Ok(())
+                let (action, status) = if created {
+                    (EntryAction::Created(&key), StatusCode::CREATED)
+                } else {
+                    (EntryAction::Replaced(&key), StatusCode::OK)
+                };
+                self.responses.push_entry(&entry, action);
+                trace.record_metrics(api, status);
+                Execution::Buffered
             }
             result => {
-                let result =
-                    result.and_then(|result| views::put_response(result, &HeaderMap::new()));
-                Err(Some(trace.finish(api, views::with_key_header(result, &key))))
+                let response =
+                    result.and_then(|outcome| views::put_response(outcome, &HeaderMap::new()));
+                let response = views::with_key_header(response, &key);
+                Execution::Responded(trace.finish(api, response))
             }
         }
     }
@@ -338,7 +355,10 @@ impl ConnectionAuthCache {
         bytes: u64,
     ) -> Option<Session<'a>> {
         if simple.host.is_empty() || self.host != simple.host {
-            std::str::from_utf8(simple.host).ok().filter(|host| api.hosts.allows(host))?;
+            let host = std::str::from_utf8(simple.host).ok()?;
+            if !api.hosts.allows(host) {
+                return None;
+            }
             simple.host.clone_into(&mut self.host);
         }
 

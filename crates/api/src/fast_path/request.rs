@@ -12,6 +12,8 @@ use crate::{operation::KV, request::query::trim_common_parameters};
 
 /// The maximum size of the request headers, and also of the body.
 const PART_BYTES_MAX: usize = 4 << 10;
+/// The number of decimal digits in `PART_BYTES_MAX`.
+const LENGTH_DIGITS_MAX: usize = 4;
 /// The maximum number of headers.
 const HEADER_COUNT_MAX: usize = 24;
 
@@ -41,9 +43,9 @@ const FRAMING_HEADERS: [&str; 7] =
 pub(super) enum ParsedRequest<'a> {
     /// A complete simple request.
     Simple(SimpleRequest<'a>),
-    /// An incomplete request that may turn out to be simple. The flag is true if the headers are
-    /// complete.
-    Partial(bool),
+    /// An incomplete request that may turn out to be simple. `has_headers` is true if the headers
+    /// are complete.
+    Partial { has_headers: bool },
     /// Input that must be passed to hyper.
     Other,
 }
@@ -75,13 +77,13 @@ pub(super) enum SimpleRequestKind {
 /// Returns whether the request targets a single key and has no query parameters except the common
 /// ones. This cheap check rules out most of the requests that need hyper.
 pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
-    let target = bytes.splitn(3, |byte| *byte == b' ').nth(1);
-    target.is_some_and(|target| {
-        target.starts_with(KV.as_bytes())
-            && (!target.contains(&b'?')
-                || str::from_utf8(target)
-                    .is_ok_and(|text| !trim_common_parameters(text).contains('?')))
-    })
+    let Some(target) = bytes.splitn(3, |byte| *byte == b' ').nth(1) else { return false };
+    if !target.starts_with(KV.as_bytes()) {
+        return false;
+    }
+
+    !target.contains(&b'?')
+        || str::from_utf8(target).is_ok_and(|text| !trim_common_parameters(text).contains('?'))
 }
 
 /// Parses the first request in `bytes`.
@@ -91,7 +93,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     let header_len = match request.parse(bytes) {
         Ok(Status::Complete(header_len)) if header_len <= PART_BYTES_MAX => header_len,
         Ok(Status::Partial) if bytes.len() <= PART_BYTES_MAX => {
-            return ParsedRequest::Partial(false);
+            return ParsedRequest::Partial { has_headers: false };
         }
         _ => return ParsedRequest::Other,
     };
@@ -101,11 +103,13 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     else {
         return ParsedRequest::Other;
     };
-    match (bytes.get(header_len..header_len + length), bytes.get(..header_len + length)) {
+
+    let request_len = header_len + length;
+    match (bytes.get(header_len..request_len), bytes.get(..request_len)) {
         (Some(body), Some(bytes)) => {
             ParsedRequest::Simple(SimpleRequest { kind, key, host, authorization, body, bytes })
         }
-        _ => ParsedRequest::Partial(true),
+        _ => ParsedRequest::Partial { has_headers: true },
     }
 }
 
@@ -120,49 +124,90 @@ struct SimpleRequestHeaders<'a> {
 
 impl<'a> SimpleRequestHeaders<'a> {
     fn from_request(request: &httparse::Request<'_, 'a>) -> Option<Self> {
-        let (method, target) = (request.method?, request.path?);
-        let (path, query) = target.split_at_checked(trim_common_parameters(target).len())?;
-        let key = path.strip_prefix(KV).filter(|key| {
-            request.version == Some(1)
-                && !key.is_empty()
-                && key.bytes().all(is_unambiguous_path_byte)
-                && query.bytes().skip(1).all(|byte| byte == b'&' || is_unambiguous_path_byte(byte))
-        })?;
-        if !matches!(method, "GET" | "PUT" | "PATCH" | "DELETE") {
+        let method = request.method?;
+        let key = key_in_target(request.path?)?;
+        let is_http_1_1 = request.version == Some(1);
+        if !is_http_1_1 || !matches!(method, "GET" | "PUT" | "PATCH" | "DELETE") {
             return None;
         }
-        let (mut host, mut authorization, mut length, mut is_json, mut needs_handler) =
-            (None, None, None, false, false);
-        for Header { name, value } in request.headers.iter() {
-            let is = |known: &str| name.eq_ignore_ascii_case(known);
-            if is("host") {
-                host.replace(*value).is_none().then_some(())?;
-            } else if is("content-length") {
-                length.replace(parse_content_length(value)?).is_none().then_some(())?;
-            } else if is("connection") {
-                value.eq_ignore_ascii_case(b"keep-alive").then_some(())?;
-            } else if FRAMING_HEADERS.iter().any(|known| is(known)) {
-                return None;
-            } else if is("authorization") {
-                needs_handler |= authorization.replace(*value).is_some();
-            } else if is("content-type") {
-                needs_handler |= is_json || *value != b"application/json";
-                is_json = true;
-            } else if is("accept") {
-                needs_handler |= *value != b"*/*" && *value != b"application/json";
-            } else {
-                needs_handler |= !IGNORED_HEADERS.iter().any(|known| is(known));
-            }
-        }
+
+        let HeaderSummary { host, authorization, content_length, is_json, needs_handler } =
+            HeaderSummary::scan(request.headers)?;
+        let length = content_length.unwrap_or(0);
+
         let kind = match method {
-            "GET" if length.unwrap_or(0) > 0 => return None,
+            "GET" if length > 0 => return None,
             _ if needs_handler => SimpleRequestKind::General,
             "GET" => SimpleRequestKind::Get,
             "PUT" if is_json => SimpleRequestKind::Put,
             _ => SimpleRequestKind::General,
         };
-        Some(Self { kind, key, host: host?, authorization, length: length.unwrap_or(0) })
+        Some(Self { kind, key, host: host?, authorization, length })
     }
+}
+
+/// The information that the fast path needs from the headers of a request.
+#[derive(Default)]
+struct HeaderSummary<'a> {
+    host: Option<&'a [u8]>,
+    authorization: Option<&'a [u8]>,
+    content_length: Option<usize>,
+    /// Whether the request declares a JSON body. It is meaningless if `needs_handler` is set.
+    is_json: bool,
+    /// Whether the request has a header that only the regular handlers interpret.
+    needs_handler: bool,
+}
+
+impl<'a> HeaderSummary<'a> {
+    /// Returns `None` if one of the headers requires hyper.
+    fn scan(headers: &[Header<'a>]) -> Option<Self> {
+        let mut summary = Self::default();
+        for &Header { name, value } in headers {
+            if name.eq_ignore_ascii_case("host") {
+                if summary.host.is_some() {
+                    return None;
+                }
+                summary.host = Some(value);
+            } else if name.eq_ignore_ascii_case("content-length") {
+                if summary.content_length.is_some() {
+                    return None;
+                }
+                summary.content_length = Some(parse_content_length(value)?);
+            } else if name.eq_ignore_ascii_case("connection") {
+                if !value.eq_ignore_ascii_case(b"keep-alive") {
+                    return None;
+                }
+            } else if FRAMING_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
+                return None;
+            } else if name.eq_ignore_ascii_case("authorization") {
+                summary.needs_handler |= summary.authorization.is_some();
+                summary.authorization = Some(value);
+            } else if name.eq_ignore_ascii_case("content-type") {
+                summary.needs_handler |= summary.is_json || value != b"application/json";
+                summary.is_json = true;
+            } else if name.eq_ignore_ascii_case("accept") {
+                summary.needs_handler |= value != b"*/*" && value != b"application/json";
+            } else {
+                let is_ignored =
+                    IGNORED_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
+                summary.needs_handler |= !is_ignored;
+            }
+        }
+
+        Some(summary)
+    }
+}
+
+/// Returns the percent-encoded key of a request target. Returns `None` if the target has no key,
+/// has a query parameter other than the common ones, or contains an ambiguous byte.
+fn key_in_target(target: &str) -> Option<&str> {
+    let (path, query) = target.split_at_checked(trim_common_parameters(target).len())?;
+    let key = path.strip_prefix(KV)?;
+
+    let is_simple = !key.is_empty()
+        && key.bytes().all(is_unambiguous_path_byte)
+        && query.bytes().skip(1).all(|byte| byte == b'&' || is_unambiguous_path_byte(byte));
+    is_simple.then_some(key)
 }
 
 /// Returns whether all URL parsers interpret this path byte in the same way.
@@ -175,8 +220,11 @@ const fn is_unambiguous_path_byte(byte: u8) -> bool {
 }
 
 fn parse_content_length(digits: &[u8]) -> Option<usize> {
-    let is_short = (1..=4).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
-    let length = std::str::from_utf8(digits).ok().filter(|_| is_short)?.parse().ok()?;
+    if !(1..=LENGTH_DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+
+    let length = std::str::from_utf8(digits).ok()?.parse().ok()?;
     (length <= PART_BYTES_MAX).then_some(length)
 }
 
@@ -220,7 +268,7 @@ mod tests {
                 );
                 Some(simple.kind)
             }
-            ParsedRequest::Partial(_) | ParsedRequest::Other => None,
+            ParsedRequest::Partial { .. } | ParsedRequest::Other => None,
         }
     }
 
@@ -296,7 +344,7 @@ mod tests {
         for end in 0..whole.len() {
             assert_eq!(
                 parse(&whole[..end]),
-                ParsedRequest::Partial(end + 2 >= whole.len()),
+                ParsedRequest::Partial { has_headers: end + 2 >= whole.len() },
                 "{end} bytes"
             );
         }

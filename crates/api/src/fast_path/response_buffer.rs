@@ -23,6 +23,16 @@ use crate::{
 const BODY_BYTES_MAX: u64 = 16 << 10;
 /// The capacity that each buffer retains between responses. It is not charged to the memory budget.
 const RETAINED_BYTES_MAX: usize = 8 << 10;
+/// The space reserved for the status line and the headers of a response that contains an entry.
+const HEADERS_CAPACITY_BYTES: usize = 512;
+
+/// What a request did with the entry in its response.
+#[derive(Clone, Copy)]
+pub(super) enum EntryAction<'a> {
+    Read,
+    Created(&'a Key),
+    Replaced(&'a Key),
+}
 
 /// Serialized responses that will be sent in one write.
 pub(super) struct ResponseBuffer<'a> {
@@ -39,35 +49,13 @@ impl<'a> ResponseBuffer<'a> {
         Self { closer, bytes: Vec::new(), closes_connection: false, body: Vec::new() }
     }
 
-    /// Appends a response that contains `entry`. For a write, `stored` contains the key and whether
-    /// the write created it.
-    pub(super) fn push_entry(&mut self, entry: &Entry, stored: Option<(&Key, bool)>) {
+    /// Appends a response that contains `entry`.
+    pub(super) fn push_entry(&mut self, entry: &Entry, action: EntryAction<'_>) {
         let mut body = std::mem::take(&mut self.body);
         write_entry(&mut body, entry);
-        let out = &mut self.bytes;
-        out.reserve(512 + body.len());
-        let is_new = stored.is_some_and(|(_, is_new)| is_new);
-        out.extend_from_slice(if is_new {
-            b"HTTP/1.1 201 Created\r\n"
-        } else {
-            b"HTTP/1.1 200 OK\r\n"
-        });
-        let is_cacheable = entry.header.expires_at.is_none();
-        out.extend_from_slice(if is_cacheable {
-            b"cache-control: no-cache\r\n"
-        } else {
-            b"cache-control: no-store\r\n"
-        });
-        out.extend_from_slice(b"vary: Accept\r\ncontent-type: application/json\r\netag: \"");
-        write_number(out, entry.header.revision.0);
-        out.extend_from_slice(b"\"\r\n");
-        if let Some(location) = stored.filter(|_| is_new).and_then(|(name, _)| key::location(name))
-        {
-            write_header(out, "location", location.as_bytes());
-        }
-        if let Some(name) = stored.and_then(|(name, _)| key::header_value(name)) {
-            write_header(out, "kv-key", name.as_bytes());
-        }
+
+        self.bytes.reserve(HEADERS_CAPACITY_BYTES + body.len());
+        write_entry_headers(&mut self.bytes, entry, action);
         self.finish_headers(Some(body.len()));
         self.bytes.extend_from_slice(&body);
 
@@ -129,6 +117,35 @@ impl<'a> ResponseBuffer<'a> {
     }
 }
 
+/// Writes the status line and the headers that describe `entry`.
+fn write_entry_headers(out: &mut Vec<u8>, entry: &Entry, action: EntryAction<'_>) {
+    out.extend_from_slice(match action {
+        EntryAction::Created(_) => b"HTTP/1.1 201 Created\r\n",
+        EntryAction::Read | EntryAction::Replaced(_) => b"HTTP/1.1 200 OK\r\n",
+    });
+
+    let is_cacheable = entry.header.expires_at.is_none();
+    out.extend_from_slice(if is_cacheable {
+        b"cache-control: no-cache\r\n"
+    } else {
+        b"cache-control: no-store\r\n"
+    });
+    out.extend_from_slice(b"vary: Accept\r\ncontent-type: application/json\r\netag: \"");
+    write_number(out, entry.header.revision.0);
+    out.extend_from_slice(b"\"\r\n");
+
+    if let EntryAction::Created(key) = action
+        && let Some(location) = key::location(key)
+    {
+        write_header(out, "location", location.as_bytes());
+    }
+    if let EntryAction::Created(key) | EntryAction::Replaced(key) = action
+        && let Some(encoded_key) = key::header_value(key)
+    {
+        write_header(out, "kv-key", encoded_key.as_bytes());
+    }
+}
+
 fn write_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     out.extend_from_slice(name.as_bytes());
     out.extend_from_slice(b": ");
@@ -144,7 +161,11 @@ fn write_number(out: &mut Vec<u8>, number: u64) {
 fn write_date(out: &mut Vec<u8>) {
     /// How long a formatted date is reused.
     const CACHE_DURATION: Duration = Duration::from_millis(500);
-    thread_local!(static CACHED_DATE: RefCell<(Option<Instant>, String)> = const { RefCell::new((None, String::new())) });
+    thread_local! {
+        static CACHED_DATE: RefCell<(Option<Instant>, String)> =
+            const { RefCell::new((None, String::new())) };
+    }
+
     CACHED_DATE.with_borrow_mut(|(formatted_at, text)| {
         if formatted_at.is_none_or(|at| at.elapsed() >= CACHE_DURATION) {
             *text = http_date_now();
@@ -173,7 +194,7 @@ mod tests {
         };
         let entry = Entry::new(Key::new("a").unwrap(), header, Value::from("\u{1}".repeat(4_096)));
         let mut responses = ResponseBuffer::new(&closer);
-        responses.push_entry(&entry, None);
+        responses.push_entry(&entry, EntryAction::Read);
         assert!(responses.bytes.len() > 3 * RETAINED_BYTES_MAX, "every byte should be escaped");
         responses.clear();
         assert!(responses.bytes.capacity().max(responses.body.capacity()) <= RETAINED_BYTES_MAX);

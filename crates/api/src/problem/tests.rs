@@ -3,9 +3,10 @@
 
 use std::{collections::BTreeSet, io::Read as _, sync::Mutex};
 
+use kvstore_service::{Rejection, RejectionClass};
 use metrics_exporter_prometheus::PrometheusBuilder;
 
-use super::*;
+use super::{conversions::from_rejection, *};
 
 #[test]
 fn problem_types_are_unique() {

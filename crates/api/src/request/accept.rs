@@ -12,9 +12,14 @@ pub(crate) enum ResponseFormat {
     Raw,
 }
 
-/// The specificity and weight of a matching media range. Specificity is 3 for an exact match, 2 for
-/// `type/*`, and 1 for `*/*`.
-type RangeMatch = (u8, u16);
+/// How well a media range matches a media type. The default value means that it does not match.
+#[derive(Clone, Copy, Default)]
+struct RangeMatch {
+    /// 3 for an exact match, 2 for `type/*`, and 1 for `*/*`.
+    specificity: u8,
+    /// The `q` parameter, in thousandths.
+    weight: u16,
+}
 
 /// Returns the format that `Accept` prefers for a value with the media type `stored`.
 ///
@@ -43,13 +48,17 @@ pub(crate) fn negotiate_format(headers: &HeaderMap, stored: Option<&MediaType>) 
 
 /// Returns whether `Accept` prefers the given media type to `application/json`.
 pub(crate) fn prefers(headers: &HeaderMap, kind: &str, subtype: &str) -> bool {
-    let (candidate, json) =
-        (best_match(headers, kind, subtype), best_match(headers, "application", "json"));
-    candidate.1 > json.1 || (candidate.1 == json.1 && candidate.1 > 0 && candidate.0 > json.0)
+    let candidate = best_match(headers, kind, subtype);
+    let json = best_match(headers, "application", "json");
+
+    if candidate.weight == json.weight {
+        candidate.weight > 0 && candidate.specificity > json.specificity
+    } else {
+        candidate.weight > json.weight
+    }
 }
 
-/// Returns the specificity and weight of the most specific matching range. The weight is in
-/// thousandths.
+/// Returns the match of the most specific range in `Accept`.
 fn best_match(headers: &HeaderMap, kind: &str, subtype: &str) -> RangeMatch {
     let ranges = headers
         .get_all(header::ACCEPT)
@@ -58,8 +67,8 @@ fn best_match(headers: &HeaderMap, kind: &str, subtype: &str) -> RangeMatch {
         .flat_map(|value| value.split(','));
     ranges
         .filter_map(|range| match_range(range, kind, subtype))
-        .max_by_key(|(specificity, _)| *specificity)
-        .unwrap_or((0, 0))
+        .max_by_key(|matched| matched.specificity)
+        .unwrap_or_default()
 }
 
 fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
@@ -74,7 +83,7 @@ fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
 
     let q = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
     let q = q.map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0)).clamp(0.0, 1.0);
-    Some((specificity, (q * 1000.0) as u16))
+    Some(RangeMatch { specificity, weight: (q * 1000.0) as u16 })
 }
 
 #[cfg(test)]

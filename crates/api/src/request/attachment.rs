@@ -30,12 +30,11 @@ pub(crate) async fn receive_document<'a>(
     body: Body,
 ) -> Result<(ReceivedBody<'a>, Option<Bytes>), ApiProblem> {
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
-    if let Err(problem) = expect_json(headers) {
-        if !body_type(headers)?.ends_with(MEDIA_TYPE) {
-            return Err(problem);
-        }
-    } else {
+    let Err(not_json) = expect_json(headers) else {
         return Ok((receive(api, headers, body, limit).await?, None));
+    };
+    if !body_type(headers)?.ends_with(MEDIA_TYPE) {
+        return Err(not_json);
     }
 
     let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(7));
@@ -70,6 +69,7 @@ pub(crate) fn attached_element(
 ) -> Result<Element, ApiProblem> {
     let mut strings = Vec::new();
     while !attachment.is_empty() {
+        // A truncated length is rejected in the same way as a length that exceeds the attachment.
         let length = attachment.try_get_u32().map_or(usize::MAX, |length| length as usize);
         if length > attachment.len() || strings.len() > REDIS_ARGUMENTS_MAX {
             return Err(invalid("has a wrong length or too many strings"));

@@ -57,6 +57,18 @@ impl ReceivedBody<'_> {
         }
     }
 
+    /// Appends a chunk to a body whose `Content-Length` is `declared`.
+    fn append(&mut self, data: &[u8], declared: usize) -> Result<(), ApiProblem> {
+        let length = self.bytes.len() + data.len();
+        if length > self.bytes.capacity() {
+            let additional = buffer_capacity(length, declared) - self.bytes.len();
+            self.bytes.try_reserve_exact(additional).map_err(|_| memory_exhausted())?;
+        }
+
+        self.bytes.extend_from_slice(data);
+        Ok(())
+    }
+
     /// Returns the bytes and the reservation, which also covers the values parsed from them.
     pub(crate) fn into_parts(self) -> (Vec<u8>, Reservation) {
         (self.bytes, self.upload.finish())
@@ -143,13 +155,11 @@ pub(super) async fn receive_with_allowance<'a>(
         }
 
         received.reserve(peak_memory(length)).await.map_err(ApiProblem::close)?;
-        if length > received.bytes.capacity() {
-            let additional = buffer_capacity(length, declared) - received.bytes.len();
-            received.bytes.try_reserve_exact(additional).map_err(|_| memory_exhausted())?;
-        }
-        received.bytes.extend_from_slice(&data);
+        received.append(&data, declared)?;
         deadlines.record_progress(data.len());
-        if length / long_work::BYTES_MIN > (length - data.len()) / long_work::BYTES_MIN {
+
+        let previous_length = length - data.len();
+        if length / long_work::BYTES_MIN > previous_length / long_work::BYTES_MIN {
             // The socket of a fast client never blocks, so this is the only pause.
             tokio::task::yield_now().await;
         }
@@ -191,7 +201,8 @@ struct UploadDeadlines {
 
 impl UploadDeadlines {
     fn new(api: &RequestContext<'_>) -> Self {
-        let (now, period) = (Instant::now(), api.options.body_idle_timeout);
+        let now = Instant::now();
+        let period = api.options.body_idle_timeout;
         Self {
             period,
             period_end: now + period,
@@ -206,6 +217,11 @@ impl UploadDeadlines {
             self.bytes = 0;
             self.period_end = Instant::now() + self.period;
         }
+    }
+
+    /// Returns the time at which the upload fails unless more data arrives.
+    fn earliest(&self) -> Instant {
+        self.period_end.min(self.deadline)
     }
 
     fn timed_out(&self) -> ApiProblem {
@@ -237,7 +253,9 @@ async fn next_data(
                 let _pause = api.session.pause();
                 tokio::select! {
                     next = frame => next,
-                    () = tokio::time::sleep_until(deadlines.period_end.min(deadlines.deadline)) => return Err(deadlines.timed_out()),
+                    () = tokio::time::sleep_until(deadlines.earliest()) => {
+                        return Err(deadlines.timed_out());
+                    }
                     () = upload.displaced() => return Err(memory_exhausted()),
                 }
             }
@@ -250,13 +268,7 @@ async fn next_data(
                 // Trailers are ignored.
                 Err(_) => continue,
             },
-            Some(Err(_)) => {
-                return Err(ApiProblem::new(
-                    ProblemKind::BadRequest,
-                    "The request body was interrupted or has invalid HTTP framing.",
-                )
-                .close());
-            }
+            Some(Err(_)) => return Err(interrupted()),
         }
     }
 }
@@ -275,6 +287,11 @@ pub(super) fn too_large(limit: BodyLimit, declared: Option<u64>) -> ApiProblem {
     }
 
     ApiProblem::new(ProblemKind::TooLarge, detail).close()
+}
+
+fn interrupted() -> ApiProblem {
+    let detail = "The request body was interrupted or has invalid HTTP framing.";
+    ApiProblem::new(ProblemKind::BadRequest, detail).close()
 }
 
 fn memory_exhausted() -> ApiProblem {

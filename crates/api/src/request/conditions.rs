@@ -32,25 +32,33 @@ pub(crate) fn evaluate_read(
     etag: impl Fn() -> HeaderValue,
     modified: Option<Timestamp>,
 ) -> PreconditionOutcome {
-    let etag_matches = |name: HeaderName, normalize: fn(&str) -> &str| {
-        headers.contains_key(&name).then(|| list_matches(headers, &name, &etag(), normalize))
+    let is_expected_version = if headers.contains_key(header::IF_MATCH) {
+        list_matches(headers, &header::IF_MATCH, &etag(), strip_raw_suffix)
+    } else {
+        is_unmodified(headers, &header::IF_UNMODIFIED_SINCE, modified).unwrap_or(true)
     };
-    let is_unmodified = |name: HeaderName| {
-        Some(modified?.whole_seconds() <= parse_date_header(headers, &name)?.whole_seconds())
-    };
-    if !etag_matches(header::IF_MATCH, strip_raw_suffix)
-        .or_else(|| is_unmodified(header::IF_UNMODIFIED_SINCE))
-        .unwrap_or(true)
-    {
+    if !is_expected_version {
         return PreconditionOutcome::Failed;
     }
-    let is_cached = etag_matches(header::IF_NONE_MATCH, |tag| tag)
-        .or_else(|| is_unmodified(header::IF_MODIFIED_SINCE));
-    if is_cached.unwrap_or(false) {
-        PreconditionOutcome::NotModified
+
+    let is_cached = if headers.contains_key(header::IF_NONE_MATCH) {
+        list_matches(headers, &header::IF_NONE_MATCH, &etag(), |tag| tag)
     } else {
-        PreconditionOutcome::Passed
-    }
+        is_unmodified(headers, &header::IF_MODIFIED_SINCE, modified).unwrap_or(false)
+    };
+    if is_cached { PreconditionOutcome::NotModified } else { PreconditionOutcome::Passed }
+}
+
+/// Returns whether `modified` is no later than the date in the header `name`, or `None` if either
+/// date is unavailable.
+fn is_unmodified(
+    headers: &HeaderMap,
+    name: &HeaderName,
+    modified: Option<Timestamp>,
+) -> Option<bool> {
+    let modified = modified?;
+    let date = parse_date_header(headers, name)?;
+    Some(modified.whole_seconds() <= date.whole_seconds())
 }
 
 /// Returns whether the header `name` contains `*` or the current ETag.
@@ -87,10 +95,10 @@ pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condit
             "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since" | "if-range"
         )
     })?;
-    match (
-        single_value(headers, &header::IF_MATCH)?,
-        single_value(headers, &header::IF_NONE_MATCH)?,
-    ) {
+
+    let match_tag = single_value(headers, &header::IF_MATCH)?;
+    let none_match_tag = single_value(headers, &header::IF_NONE_MATCH)?;
+    match (match_tag, none_match_tag) {
         // `If-Unmodified-Since` applies only if there is no ETag condition. `If-Match` overrides it
         // (RFC 9110, 13.1.4). `If-None-Match: *` makes it redundant, because the key must then be
         // missing, and a missing key counts as unmodified.
@@ -148,21 +156,17 @@ fn single_value<'a>(
     name: &http::HeaderName,
 ) -> Result<Option<&'a str>, ApiProblem> {
     let mut values = headers.get_all(name).into_iter();
-    let first = values.next();
+    let Some(first) = values.next() else { return Ok(None) };
     if values.next().is_some() {
         return Err(bad_condition(
             "A conditional header is repeated. Send only one condition with a write.",
         ));
     }
-    first
-        .map(|value| {
-            value.to_str().map(str::trim).map_err(|_| {
-                bad_condition(
-                    "A conditional header contains characters that are not valid in an ETag.",
-                )
-            })
-        })
-        .transpose()
+
+    let text = first.to_str().map_err(|_| {
+        bad_condition("A conditional header contains characters that are not valid in an ETag.")
+    })?;
+    Ok(Some(text.trim()))
 }
 
 /// Parses `If-Match` from a header or a batch item. It must be `*` or one of this server's JSON or
@@ -186,22 +190,27 @@ fn revision(tag: &str) -> Option<Revision> {
     // `parse` would also accept a plus sign or leading zeros.
     let is_canonical = digits.bytes().all(|byte| byte.is_ascii_digit())
         && !(digits.len() > 1 && digits.starts_with('0'));
-    is_canonical.then(|| digits.parse().ok().map(Revision)).flatten()
+    if !is_canonical {
+        return None;
+    }
+
+    digits.parse().ok().map(Revision)
 }
 
 /// Removes the quotes from an ETag, along with any `W/` prefix or coding suffix that a proxy added.
 /// An unquoted ETag is returned unchanged.
 fn opaque_tag(tag: &str) -> &str {
-    let Some(tag) = tag
-        .strip_prefix("W/")
-        .unwrap_or(tag)
-        .strip_prefix('"')
-        .and_then(|tag| tag.strip_suffix('"'))
-    else {
+    let strong = tag.strip_prefix("W/").unwrap_or(tag);
+    let Some(unquoted) = strong.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
         return tag;
     };
-    let coded = CODINGS.iter().find_map(|coding| tag.strip_suffix(*coding)?.strip_suffix('-'));
-    coded.map_or(tag, |tag| tag.strip_suffix('-').unwrap_or(tag))
+
+    let without_coding =
+        CODINGS.iter().find_map(|coding| unquoted.strip_suffix(*coding)?.strip_suffix('-'));
+    match without_coding {
+        Some(rest) => rest.strip_suffix('-').unwrap_or(rest),
+        None => unquoted,
+    }
 }
 
 /// Removes the `-raw` suffix, because the JSON and raw formats of an entry have the same revision.

@@ -39,22 +39,8 @@ pub(crate) fn essence_of(media_type: &str) -> String {
 /// Fails if the body has a content encoding or a `Content-Range`, or if `Content-Type` is repeated
 /// or cannot be stored.
 pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
-    if headers
-        .get(header::CONTENT_ENCODING)
-        .is_some_and(|coding| !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
-    {
-        let problem = ApiProblem::new(
-            ProblemKind::MediaType,
-            "Content-Encoding is not supported. Send the body unencoded.",
-        );
-        return Err(problem.header(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
-    }
-    if headers.contains_key(header::CONTENT_RANGE) {
-        return Err(ApiProblem::new(
-            ProblemKind::BadRequest,
-            "Content-Range is not supported. Send the entire value.",
-        ));
-    }
+    reject_encoded_or_partial_body(headers)?;
+
     let mut types = headers.get_all(header::CONTENT_TYPE).into_iter();
     let Some(first) = types.next() else { return Ok(BodyType::Bytes) };
     if types.next().is_some() {
@@ -63,15 +49,37 @@ pub(crate) fn body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
             "The Content-Type header is repeated.",
         ));
     }
+
+    // The placeholder is not a valid media type, so a header that is not ASCII is rejected below.
     let text = first.to_str().unwrap_or("?").trim();
-    Ok(match &*essence_of(text) {
-        "" | "application/octet-stream" => BodyType::Bytes,
-        "application/x-www-form-urlencoded" => BodyType::Form,
-        MediaType::JSON => BodyType::Json,
-        _ => BodyType::Other(MediaType::new(text).map_err(|error| {
-            ApiProblem::new(ProblemKind::MediaType, sentence(&error.to_string()))
-        })?),
-    })
+    match &*essence_of(text) {
+        "" | "application/octet-stream" => Ok(BodyType::Bytes),
+        "application/x-www-form-urlencoded" => Ok(BodyType::Form),
+        MediaType::JSON => Ok(BodyType::Json),
+        _ => MediaType::new(text)
+            .map(BodyType::Other)
+            .map_err(|error| ApiProblem::new(ProblemKind::MediaType, sentence(&error.to_string()))),
+    }
+}
+
+fn reject_encoded_or_partial_body(headers: &HeaderMap) -> Result<(), ApiProblem> {
+    if let Some(coding) = headers.get(header::CONTENT_ENCODING)
+        && !coding.as_bytes().eq_ignore_ascii_case(b"identity")
+    {
+        let problem = ApiProblem::new(
+            ProblemKind::MediaType,
+            "Content-Encoding is not supported. Send the body unencoded.",
+        );
+        return Err(problem.header(header::ACCEPT_ENCODING, HeaderValue::from_static("identity")));
+    }
+
+    if headers.contains_key(header::CONTENT_RANGE) {
+        return Err(ApiProblem::new(
+            ProblemKind::BadRequest,
+            "Content-Range is not supported. Send the entire value.",
+        ));
+    }
+    Ok(())
 }
 
 /// Checks that the body may be parsed as JSON.
@@ -103,6 +111,8 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
             "The Idempotency-Key header is repeated.",
         ));
     }
+
+    // A header that is not ASCII is rejected in the same way as an empty key.
     let key = IdempotencyKey::new(first.to_str().unwrap_or_default());
     key.map(Some)
         .map_err(|error| ApiProblem::new(ProblemKind::BadRequest, sentence(&error.to_string())))

@@ -48,7 +48,10 @@ pub(crate) fn key_and_query_under<'a>(
         let key = query.get("key").ok_or(KeyError::Empty).and_then(Key::new).map_err(bad_key)?;
         return Ok((key, query));
     }
-    Ok((from_path(rest)?, Query::parse(uri.query(), known)?))
+
+    let key = from_path(rest)?;
+    let query = Query::parse(uri.query(), known)?;
+    Ok((key, query))
 }
 
 /// Parses a key from the part of the path that follows `/kv/`.

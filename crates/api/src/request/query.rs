@@ -7,6 +7,9 @@ use std::borrow::Cow;
 
 use crate::problem::{ApiProblem, ProblemKind};
 
+/// The maximum number of characters of client input that an error message quotes.
+const QUOTED_CHARS_MAX: usize = 64;
+
 /// The decoded query parameters of a request.
 #[derive(Debug, Default)]
 pub(crate) struct Query<'a> {
@@ -25,9 +28,12 @@ pub(crate) fn has_key_parameter(query: Option<&str>) -> bool {
 /// Removes the common parameters from the end of a path and query.
 pub(crate) fn trim_common_parameters(target: &str) -> &str {
     let Some((_, query)) = target.split_once('?') else { return target };
-    let is_common = |pair: &&str| matches!(*pair, "_" | "format=json") || pair.starts_with("_=");
+
+    let common_pairs = query
+        .rsplit('&')
+        .take_while(|pair| matches!(*pair, "_" | "format=json") || pair.starts_with("_="));
     // Each parameter is preceded by one separator.
-    let common: usize = query.rsplit('&').take_while(is_common).map(|pair| pair.len() + 1).sum();
+    let common: usize = common_pairs.map(|pair| pair.len() + 1).sum();
     target.get(..target.len() - common).unwrap_or(target)
 }
 
@@ -38,7 +44,9 @@ impl<'a> Query<'a> {
     /// Fails if the percent-encoding is invalid, or if a parameter is repeated or is not in
     /// `known`.
     pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, ApiProblem> {
-        let (mut parameters, mut requests_json) = (Vec::new(), false);
+        let mut parameters: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
+        let mut requests_json = false;
+
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
@@ -55,13 +63,9 @@ impl<'a> Query<'a> {
             }
 
             if !known.contains(&&*name) {
-                let truncated_name = truncate(&name);
-                let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-                return Err(bad_query(format!(
-                    "Unknown parameter {truncated_name:?}. Supported parameters: {supported}."
-                )));
+                return Err(unknown_parameter(&name, known));
             }
-            if parameters.iter().any(|(earlier, _): &(Cow<'_, str>, _)| *earlier == name) {
+            if parameters.iter().any(|(earlier, _)| *earlier == name) {
                 return Err(bad_query(format!("The parameter {name:?} is repeated.")));
             }
             parameters.push((name, decode(value)?));
@@ -98,7 +102,13 @@ impl<'a> Query<'a> {
 
 /// Truncates client input so that it can be quoted in an error message.
 fn truncate(text: &str) -> String {
-    text.chars().take(64).collect()
+    text.chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+fn unknown_parameter(name: &str, known: &[&str]) -> ApiProblem {
+    let name = truncate(name);
+    let supported = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+    bad_query(format!("Unknown parameter {name:?}. Supported parameters: {supported}."))
 }
 
 /// Creates the problem for an invalid query parameter.
@@ -109,18 +119,19 @@ pub(crate) fn bad_query(detail: String) -> ApiProblem {
 /// Percent-decodes `text` once. As in HTML forms, `+` means a space, so a literal plus sign must be
 /// sent as `%2B`.
 fn decode(text: &str) -> Result<Cow<'_, str>, ApiProblem> {
-    let spaced =
-        if text.contains('+') { Cow::Owned(text.replace('+', " ")) } else { Cow::Borrowed(text) };
-    let decoded = match spaced {
-        Cow::Borrowed(text) => percent_decode(text),
-        Cow::Owned(text) => percent_decode(&text).map(|bytes| Cow::Owned(bytes.into_owned())),
-    }
-    .map_err(|detail| bad_query(detail.to_owned()))?;
-    match decoded {
+    let decoded = if text.contains('+') {
+        let spaced = text.replace('+', " ");
+        percent_decode(&spaced).map(|bytes| Cow::Owned(bytes.into_owned()))
+    } else {
+        percent_decode(text)
+    };
+    let decoded = decoded.map_err(|detail| bad_query(detail.to_owned()))?;
+
+    let utf8 = match decoded {
         Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed).ok(),
         Cow::Owned(bytes) => String::from_utf8(bytes).map(Cow::Owned).ok(),
-    }
-    .ok_or_else(|| bad_query("The query is not valid UTF-8 after percent-decoding.".to_owned()))
+    };
+    utf8.ok_or_else(|| bad_query("The query is not valid UTF-8 after percent-decoding.".to_owned()))
 }
 
 /// Decodes `%xx` sequences once. Unlike the `percent_encoding` crate, this rejects a `%` that is
@@ -130,14 +141,17 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, &'static str> 
     if !bytes.contains(&b'%') {
         return Ok(Cow::Borrowed(bytes));
     }
-    let mut parts = bytes.split(|byte| *byte == b'%');
-    parts.next();
-    let all_valid = parts.all(|part| matches!(part, [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit()));
-    if !all_valid {
+
+    let mut escapes = bytes.split(|byte| *byte == b'%').skip(1);
+    if !escapes.all(starts_with_two_hex_digits) {
         return Err(
             "A % must be followed by two hexadecimal digits. Send a literal percent sign as %25.",
         );
     }
 
     Ok(percent_encoding::percent_decode(bytes).into())
+}
+
+const fn starts_with_two_hex_digits(bytes: &[u8]) -> bool {
+    matches!(bytes, [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit())
 }

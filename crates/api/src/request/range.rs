@@ -45,7 +45,8 @@ fn parse(text: &str, length: usize) -> Option<RequestedRange> {
         ("", last) => length.saturating_sub(number(last)?)..length,
         (first, "") => number(first)?..length,
         (first, last) => {
-            let (first, last) = (number(first)?, number(last)?);
+            let first = number(first)?;
+            let last = number(last)?;
             if first > last {
                 return None;
             }

@@ -88,7 +88,8 @@ impl BackupBodyState {
 }
 
 fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
-    let (revision, started) = (backup.manifest().revision().0, Instant::now());
+    let revision = backup.manifest().revision().0;
+    let started = Instant::now();
     tracing::info!(
         revision,
         bytes = backup.manifest().bytes(),
@@ -133,11 +134,9 @@ fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
     let manifest_json = manifest.to_json();
     archive.append(MANIFEST, manifest_json.len() as u64, &*manifest_json)?;
     for file in &manifest.files {
-        archive.append(
-            &file.path(),
-            file.bytes,
-            BufReader::with_capacity(BACKUP_PIECE_BYTES, backup.open(file)?),
-        )?;
+        let path = file.path();
+        let contents = BufReader::with_capacity(BACKUP_PIECE_BYTES, backup.open(file)?);
+        archive.append(&path, file.bytes, contents)?;
     }
     archive.finish()
 }
@@ -188,7 +187,10 @@ struct ChecksumReader<R> {
 impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
-        self.hasher.update(buffer.get(..length).unwrap_or_default());
+        let filled = buffer
+            .get(..length)
+            .ok_or_else(|| io::Error::other("a read returned more bytes than its buffer holds"))?;
+        self.hasher.update(filled);
         Ok(length)
     }
 }
@@ -202,12 +204,15 @@ struct ChunkWriter<'a> {
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let accepted = bytes.len().min(BACKUP_PIECE_BYTES - self.chunk.len());
-        self.chunk.extend_from_slice(bytes.get(..accepted).unwrap_or_default());
+        let room = BACKUP_PIECE_BYTES - self.chunk.len();
+        // Input that is shorter than the remaining room is accepted completely.
+        let accepted = bytes.get(..room).unwrap_or(bytes);
+        self.chunk.extend_from_slice(accepted);
+
         if self.chunk.len() == BACKUP_PIECE_BYTES {
             self.flush()?;
         }
-        Ok(accepted)
+        Ok(accepted.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -57,10 +57,10 @@ pub(crate) fn uncacheable(
 pub(crate) fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    response
-        .headers_mut()
-        .insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+
+    let headers = response.headers_mut();
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
@@ -70,12 +70,14 @@ pub(crate) fn etag(header: &Header, format: ResponseFormat) -> HeaderValue {
     use std::io::Write;
 
     let mut text = Vec::with_capacity(24);
+    // Writing to a `Vec` cannot fail.
     let _ = match format {
         ResponseFormat::Json => write!(text, "\"{}\"", header.revision),
         ResponseFormat::Raw => write!(text, "\"{}-raw\"", header.revision),
     };
-    HeaderValue::from_maybe_shared(bytes::Bytes::from(text))
-        .unwrap_or(HeaderValue::from_static("\"\""))
+
+    // The conversion cannot fail, because the text consists of visible ASCII characters.
+    HeaderValue::from_maybe_shared(Bytes::from(text)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
 /// Sets the ETag and caching headers for an entry.

@@ -7,7 +7,7 @@ use axum_core::extract::Request;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::tokens::{format_timestamp, json_response};
+use super::json_documents::{format_timestamp, json_response};
 use crate::{
     problem::ApiProblem, request::query::Query, response::Response, serializers::grants::Grant,
     state::RequestContext,

@@ -49,16 +49,15 @@ pub(crate) async fn backup(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let query = Query::parse(request.uri().query(), &["rate_mb"])?;
-    let rate = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
+    let rate_mb = query.get("rate_mb").map_or(Ok(BACKUP_RATE_MB_DEFAULT), parse_rate_mb)?;
+
     let body = if request.method() == Method::HEAD {
         // HEAD does not create a checkpoint because probes must be cheap. As a result, only a GET
         // request reveals whether a backup is possible.
         Body::new(UnknownLengthBody)
     } else {
-        backup_archive::body(
-            api.session.backup().await?,
-            TransferRate { bytes_per_second: rate << 20 },
-        )
+        let backup = api.session.backup().await?;
+        backup_archive::body(backup, TransferRate { bytes_per_second: rate_mb << 20 })
     };
 
     let mut response = headers::kv(StatusCode::OK, body);

@@ -2,8 +2,8 @@
 
 use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
-use kvstore_service::{BatchExtras, BatchItemOutcome, BatchOutcome};
-use kvstore_types::{FailedCondition, FailedPatch, Key};
+use kvstore_service::{BatchExtras, BatchItemOutcome, BatchOutcome, Reservation};
+use kvstore_types::{FailedCondition, FailedPatch, Key, Revision};
 
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
@@ -82,25 +82,26 @@ pub(crate) async fn batch(
     )?;
     let is_undo = parts.headers.get("kv-undo").is_some_and(|value| value == "true");
     api.set_body_key(batch.items().first().map(|item| &item.key));
-    check_entry_count(batch.items().len() + names.len() + usize::from(is_undo))?;
-    let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
+
+    let mut entry_count = batch.items().len() + names.len();
+    if is_undo {
+        // The service may add a hidden item to an undo.
+        entry_count += 1;
+    }
+    check_entry_count(entry_count)?;
+
+    let name_bytes: usize = names.iter().map(|name| name.name().len()).sum();
+    let bytes = batch.weight() + name_bytes;
     let reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
 
     match api.session.batch(batch, BatchExtras { names, is_undo }).await? {
         BatchOutcome::Committed { revision, items, replayed } => {
             let minimal = prefers_minimal(&parts.headers);
-            let expires = items.iter().any(|item| matches!(item, BatchItemOutcome::Stored(entry) if entry.header.expires_at.is_some()));
+            let expires = items.iter().any(has_expiry);
             let body = if minimal {
-                let revision =
-                    revision.map_or(String::new(), |revision| format!(",\"revision\":{revision}"));
-                Body::from(format!("{{\"count\":{}{revision}}}", items.len()))
+                minimal_body(items.len(), revision)
             } else {
-                array_body(
-                    b"[".to_vec(),
-                    items.into_iter().map(result_element).collect(),
-                    b"]".to_vec(),
-                    reservation,
-                )
+                results_body(items, reservation)
             };
 
             let mut response = headers::kv_json(StatusCode::OK, body);
@@ -117,22 +118,39 @@ pub(crate) async fn batch(
     }
 }
 
+fn has_expiry(item: &BatchItemOutcome) -> bool {
+    matches!(item, BatchItemOutcome::Stored(entry) if entry.header.expires_at.is_some())
+}
+
+fn minimal_body(count: usize, revision: Option<Revision>) -> Body {
+    let revision_field =
+        revision.map_or(String::new(), |revision| format!(",\"revision\":{revision}"));
+    Body::from(format!("{{\"count\":{count}{revision_field}}}"))
+}
+
+fn results_body(items: Vec<BatchItemOutcome>, reservation: Reservation) -> Body {
+    let elements = items.into_iter().map(result_element).collect();
+    array_body(b"[".to_vec(), elements, b"]".to_vec(), reservation)
+}
+
 fn result_element(item: BatchItemOutcome) -> ArrayElement {
-    let key_result = |key: &Key, field: &str| {
-        let mut out = b"{\"key\":\"".to_vec();
-        write_escaped(&mut out, key.as_str());
-        out.extend_from_slice(b"\",");
-        out.extend_from_slice(field.as_bytes());
-        out.push(b'}');
-        ArrayElement::Json(out)
-    };
     match item {
         BatchItemOutcome::Stored(entry) => ArrayElement::Entry(entry),
-        BatchItemOutcome::Deleted { key, existed: was_there } => {
-            key_result(&key, &format!("\"deleted\":{was_there}"))
+        BatchItemOutcome::Deleted { key, existed } => {
+            key_result(&key, &format!("\"deleted\":{existed}"))
         }
         BatchItemOutcome::Checked(key) => key_result(&key, "\"checked\":true"),
     }
+}
+
+/// Returns an object that contains the key and `field`, which is already serialized.
+fn key_result(key: &Key, field: &str) -> ArrayElement {
+    let mut out = b"{\"key\":\"".to_vec();
+    write_escaped(&mut out, key.as_str());
+    out.extend_from_slice(b"\",");
+    out.extend_from_slice(field.as_bytes());
+    out.push(b'}');
+    ArrayElement::Json(out)
 }
 
 fn conditions_failed(failed: &[FailedCondition]) -> ApiProblem {

@@ -81,8 +81,8 @@ pub(crate) async fn calls(
     let _pause = api.session.pause();
 
     let responses = run_all(api, &outer, calls).await?;
-    let mut response =
-        headers::kv_json(StatusCode::OK, results_body(responses, reservation).await?);
+    let body = results_body(responses, reservation).await?;
+    let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
     Ok(response)
 }

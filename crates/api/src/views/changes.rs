@@ -101,23 +101,28 @@ pub(crate) async fn changes(
             Err(error) if error.is_retryable() => None,
             first => first?,
         };
-        let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(watcher, first)));
-        response.extensions_mut().insert(EndlessStream);
-        // `no-transform` prevents a compressing proxy from delaying events until its buffer is
-        // full.
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-        // This header stops nginx from buffering the events.
-        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-        return Ok(response);
+        return Ok(event_stream_response(watcher, first));
     }
 
     let page = if has_start { watcher.next(wait).await? } else { None };
     let page = page.unwrap_or_else(|| ChangesPage::empty(watcher.cursor().clone()));
+    Ok(page_response(page))
+}
+
+fn event_stream_response(watcher: Watcher, first: Option<ChangesPage>) -> Response {
+    let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(watcher, first)));
+    response.extensions_mut().insert(EndlessStream);
+
+    let headers = response.headers_mut();
+    // `no-transform` prevents a compressing proxy from delaying events until its buffer is full.
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
+    // This header stops nginx from buffering the events.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
+fn page_response(page: ChangesPage) -> Response {
     let end = json_suffix(&page);
     let body = array_body(
         b"{\"changes\":[".to_vec(),
@@ -128,7 +133,7 @@ pub(crate) async fn changes(
 
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
-    Ok(response)
+    response
 }
 
 fn parse_cursor(text: &str) -> Result<ChangesCursor, ApiProblem> {
@@ -207,13 +212,15 @@ const STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// reconnects, and browsers do not try again after a 503.
 async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
     match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
+        Ok(page) => page,
         Err(error) if error.is_retryable() => {
             tokio::time::sleep(STREAM_RETRY_DELAY).await;
             Some(ChangesPage::empty(watcher.cursor().clone()))
         }
-        page => page
-            .inspect_err(|error| tracing::warn!(%error, "change stream closed after an error"))
-            .ok()?,
+        Err(error) => {
+            tracing::warn!(%error, "change stream closed after an error");
+            None
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use http::StatusCode;
 use kvstore_service::CompactionProgress;
 use serde::Serialize;
 
-use super::tokens::json_response;
+use super::json_documents::json_response;
 use crate::{
     problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
 };
@@ -28,13 +28,15 @@ struct Compaction {
 
 impl From<Option<CompactionProgress>> for Compaction {
     fn from(progress: Option<CompactionProgress>) -> Self {
-        let (state, problem) = match progress.as_ref().map(|progress| &progress.result) {
-            None => ("none", None),
-            Some(None) => ("running", None),
-            Some(Some(Ok(()))) => ("done", None),
-            Some(Some(Err(error))) => ("failed", Some(error.to_string())),
+        let Some(CompactionProgress { done_bytes, total_bytes, result, .. }) = progress else {
+            return Self { state: "none", done_bytes: 0, total_bytes: 0, problem: None };
         };
-        let CompactionProgress { done_bytes, total_bytes, .. } = progress.unwrap_or_default();
+
+        let (state, problem) = match result {
+            None => ("running", None),
+            Some(Ok(())) => ("done", None),
+            Some(Err(error)) => ("failed", Some(error.to_string())),
+        };
         Self { state, done_bytes, total_bytes, problem }
     }
 }
@@ -57,7 +59,8 @@ pub(crate) async fn start_compaction(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    Ok(json_response(StatusCode::ACCEPTED, &Compaction::from(api.session.start_compaction()?)))
+    let progress = api.session.start_compaction()?;
+    Ok(json_response(StatusCode::ACCEPTED, &Compaction::from(progress)))
 }
 
 /// Get the progress of a compaction

@@ -13,6 +13,8 @@ use crate::{
     state::RequestContext,
 };
 
+const PARAMETERS: [&str; 4] = ["prefix", "start", "end", "cursor"];
+
 /// Delete a range of keys
 ///
 /// Atomically deletes up to 10,000 keys and returns how many were deleted. If `has_more` is true,
@@ -34,11 +36,21 @@ pub(crate) async fn delete_range(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     reject_conditions(request.headers())?;
-    let query = Query::parse(request.uri().query(), &["prefix", "start", "end", "cursor"])?;
+    let query = Query::parse(request.uri().query(), &PARAMETERS)?;
+    require_explicit_range(&query)?;
+
+    let range = key_range(&query)?;
+    let cursor = key_parameter(&query, "cursor")?;
+    let result = api.session.delete_range(range, cursor).await?;
+
+    let mut out = format!("{{\"deleted\":{}", result.deleted).into_bytes();
+    write_cursor_fields(&mut out, result.next.as_ref());
+    Ok(headers::kv_json(StatusCode::OK, Body::from(out)))
+}
+
+fn require_explicit_range(query: &Query<'_>) -> Result<(), ApiProblem> {
     // Reject empty parameters, so that an unset variable in a script cannot delete every key.
-    if let Some(name) =
-        ["prefix", "start", "end", "cursor"].into_iter().find(|name| query.get(name) == Some(""))
-    {
+    if let Some(name) = PARAMETERS.into_iter().find(|name| query.get(name) == Some("")) {
         return Err(bad_query(format!("{name} is empty. Specify a value or omit the parameter.")));
     }
 
@@ -48,19 +60,16 @@ pub(crate) async fn delete_range(
                 .to_owned(),
         ));
     }
-    let result =
-        api.session.delete_range(key_range(&query)?, key_parameter(&query, "cursor")?).await?;
-    let mut out = format!("{{\"deleted\":{}", result.deleted).into_bytes();
-    write_cursor_fields(&mut out, result.next.as_ref());
-    Ok(headers::kv_json(StatusCode::OK, Body::from(out)))
+    Ok(())
 }
 
 fn reject_conditions(headers: &HeaderMap) -> Result<(), ApiProblem> {
-    match headers
+    let unsupported = headers
         .keys()
         .map(http::HeaderName::as_str)
-        .find(|name| name.starts_with("if-") || *name == "idempotency-key")
-    {
+        .find(|name| name.starts_with("if-") || *name == "idempotency-key");
+
+    match unsupported {
         None => Ok(()),
         Some(name) => Err(ApiProblem::new(
             ProblemKind::BadCondition,

@@ -43,11 +43,9 @@ async fn delete(
 ) -> Result<Response, ApiProblem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    match api
-        .session
-        .delete_value(DeleteValue { key: key.clone(), condition, idempotency_key })
-        .await?
-    {
+
+    let delete = DeleteValue { key: key.clone(), condition, idempotency_key };
+    match api.session.delete_value(delete).await? {
         DeleteOutcome::Deleted { replayed } => {
             let mut response = headers::kv(StatusCode::NO_CONTENT, Body::empty());
             headers::set_idempotency_replayed(response.headers_mut(), replayed);

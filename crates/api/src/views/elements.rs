@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
 use kvstore_service::{AppendOutcome, ElementsOutcome, ElementsPage};
-use kvstore_types::{Key, RequestHash};
+use kvstore_types::{CollectionKind, Key, RequestHash};
 
 use super::{put_value::with_key_header, read_range::parse_limit, read_value::not_found};
 #[cfg(test)]
@@ -60,7 +60,9 @@ pub(crate) async fn read_elements(
     let (key, query) =
         key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor", "reverse"])?;
     let limit = query.get("limit").map_or(Ok(ELEMENTS_DEFAULT), parse_limit)?;
-    let (cursor, reverse) = (query.non_empty("cursor"), query.flag("reverse")?);
+    let cursor = query.non_empty("cursor");
+    let reverse = query.flag("reverse")?;
+
     let page = match api.session.read_elements(&key, cursor, limit, reverse).await? {
         ElementsOutcome::Page(page) => page,
         ElementsOutcome::NotFound => return Err(not_found()),
@@ -79,8 +81,17 @@ pub(crate) async fn read_elements(
             ));
         }
     };
+
+    page_response(api, &key, &page)
+}
+
+fn page_response(
+    api: &RequestContext<'_>,
+    key: &Key,
+    page: &ElementsPage,
+) -> Result<Response, ApiProblem> {
     let reservation = api.session.reserve(page.buffered_bytes() as u64)?;
-    let chunks = page_document(&key, &page);
+    let chunks = page_document(key, page);
     let body = if page.has_large_element() {
         // The last chunk holds the reservation until the others have been sent.
         let chunks = chunks.chain([reservation.attach(Bytes::new())]);
@@ -152,7 +163,17 @@ async fn append(
         .map(|bytes| attachment::attached_element(kind, bytes))
         .transpose()?;
     let _reservation = received.into_batch_reservation(count, bytes).await?;
-    match api.session.append_elements(append).await? {
+
+    let outcome = api.session.append_elements(append).await?;
+    append_response(outcome, key, kind)
+}
+
+fn append_response(
+    outcome: AppendOutcome,
+    key: &Key,
+    kind: CollectionKind,
+) -> Result<Response, ApiProblem> {
+    match outcome {
         AppendOutcome::Appended { length, replayed } => {
             let mut document = document_start(key, kind.name(), length);
             document.push(b'}');
@@ -190,11 +211,11 @@ fn document_start(key: &Key, type_name: &str, length: u64) -> Vec<u8> {
 }
 
 fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> + use<> {
-    let json = |text: Option<&str>| serde_json::Value::from(text).to_string();
     let mut out = document_start(key, page.kind.name(), page.length);
     out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());
-    if page.last_id.is_some() {
-        out.extend_from_slice(format!(",\"last_id\":{}", json(page.last_id.as_deref())).as_bytes());
+    if let Some(last_id) = page.last_id.as_deref() {
+        let last_id = serde_json::Value::from(last_id);
+        out.extend_from_slice(format!(",\"last_id\":{last_id}").as_bytes());
     }
 
     if let Some(cursor) = &page.groups_cursor {
@@ -205,7 +226,9 @@ fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> 
         // Writing to memory cannot fail.
         let _ = serde_json::to_writer(&mut out, &page.groups);
     }
-    let end = format!(",\"next_cursor\":{}}}", json(page.next.as_deref()));
+
+    let next_cursor = serde_json::Value::from(page.next.as_deref());
+    let end = format!(",\"next_cursor\":{next_cursor}}}");
     out.extend_from_slice(b",\"elements\":");
     [out.into()].into_iter().chain(page.json_chunks()).chain([end.into()])
 }

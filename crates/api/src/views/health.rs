@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use axum_core::extract::Request;
 use http::StatusCode;
-use kvstore_service::{ArchiveHealth, BackupHealth, ClusterStatus, StoreState};
-use kvstore_types::Timestamp;
+use kvstore_service::{
+    ArchiveHealth, BackupHealth, ClusterStatus, MemberStatus, NodeHealth, StoreState,
+};
 use serde::Serialize;
 
+use super::json_documents::{format_timestamp, json_response};
 #[cfg(test)]
 use crate::serializers::schemas;
 use crate::{
-    problem::ApiProblem,
-    request::query::Query,
-    response::{Response, headers},
-    serializers::time::write_time,
-    state::RequestContext,
+    problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
 };
 
 /// The health of a node.
@@ -87,10 +85,15 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(health: &kvstore_service::NodeHealth, node_url: &str) -> Self {
-        if let Some(status) = &health.status.cluster {
-            return Self::replicated(status, health);
+    fn new(health: &NodeHealth, node_url: &str) -> Self {
+        match &health.status.cluster {
+            Some(status) => Self::replicated(status, health),
+            None => Self::unreplicated(health, node_url),
         }
+    }
+
+    /// Builds the status of a single node, or of the nodes that share a PostgreSQL database.
+    fn unreplicated(health: &NodeHealth, node_url: &str) -> Self {
         let can_serve = health.can_serve();
         let this_node = Node::new(node_url.to_owned(), can_serve, health.status.state.as_str());
         let others = health
@@ -98,22 +101,23 @@ impl Cluster {
             .states()
             .map(|(url, state)| Node::new(url.to_owned(), state.can_serve(), state.as_str()));
         let nodes: Vec<_> = std::iter::once(this_node).chain(others).collect();
-        let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
+
         let healthy = nodes.iter().filter(|node| node.healthy).count();
         let is_single_node = nodes.len() == 1;
+        // With PostgreSQL, no leader is reported, because nodes that are not listed here may write
+        // to the same database.
+        let is_leader = is_single_node && health.status.backend != "postgres";
+
         Self {
             replication_enabled: false,
-            total_nodes: count(nodes.len()),
-            healthy_nodes: count(healthy),
-            unhealthy_nodes: count(nodes.len() - healthy),
+            total_nodes: saturating_u32(nodes.len()),
+            healthy_nodes: saturating_u32(healthy),
+            unhealthy_nodes: saturating_u32(nodes.len() - healthy),
             required_for_quorum: 1,
             has_quorum: healthy > 0,
             can_accept_writes: health.can_accept_writes(),
             automatic_failover_enabled: !is_single_node,
-            // With PostgreSQL, no leader is reported, because nodes that are not listed here may
-            // write to the same database.
-            leader: (is_single_node && health.status.backend != "postgres")
-                .then(|| node_url.to_owned()),
+            leader: is_leader.then(|| node_url.to_owned()),
             role: is_single_node.then_some("alone"),
             id: None,
             term: None,
@@ -123,40 +127,24 @@ impl Cluster {
     }
 
     /// Builds the status of a Raft cluster.
-    fn replicated(status: &ClusterStatus, health: &kvstore_service::NodeHealth) -> Self {
-        let nodes = status.nodes.iter().enumerate().map(|(index, node)| {
-            let is_this_node = index == 0;
-            let state = if is_this_node { Some(health.status.state) } else { node.state };
-            let healthy = if is_this_node {
-                health.can_serve()
-            } else {
-                state.is_some_and(StoreState::serves_reads)
-            };
-            Node {
-                role: Some(node.role.as_str()),
-                lag: node.lag,
-                last_contact_ms: node
-                    .last_contact
-                    .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
-                reachable: Some(node.is_reachable()),
-                problem: node.problem.clone(),
-                ..Node::new(
-                    format!("{}/kv-store/v1", node.url),
-                    healthy,
-                    state.map_or("silent", StoreState::as_str),
-                )
-            }
-        });
-        let nodes: Vec<_> = nodes.collect();
-        let count = |nodes: usize| u32::try_from(nodes).unwrap_or(u32::MAX);
-        let healthy = nodes.iter().filter(|node| node.healthy).count();
+    fn replicated(status: &ClusterStatus, health: &NodeHealth) -> Self {
         let this_node = status.nodes.first();
+        let mut nodes = Vec::with_capacity(status.nodes.len());
+        if let Some(member) = this_node {
+            nodes.push(Node::from_member(member, health.can_serve(), Some(health.status.state)));
+        }
+        for member in status.nodes.iter().skip(1) {
+            let is_healthy = member.state.is_some_and(StoreState::serves_reads);
+            nodes.push(Node::from_member(member, is_healthy, member.state));
+        }
+
+        let healthy = nodes.iter().filter(|node| node.healthy).count();
         Self {
             replication_enabled: true,
-            total_nodes: count(nodes.len()),
-            healthy_nodes: count(healthy),
-            unhealthy_nodes: count(nodes.len() - healthy),
-            required_for_quorum: count(status.quorum()),
+            total_nodes: saturating_u32(nodes.len()),
+            healthy_nodes: saturating_u32(healthy),
+            unhealthy_nodes: saturating_u32(nodes.len() - healthy),
+            required_for_quorum: saturating_u32(status.quorum()),
             has_quorum: status.leader().is_some(),
             can_accept_writes: health.can_accept_writes() && status.leader().is_some(),
             automatic_failover_enabled: true,
@@ -164,7 +152,7 @@ impl Cluster {
             role: this_node.map(|this_node| this_node.role.as_str()),
             id: this_node.map(|this_node| format!("{:016x}", this_node.id)),
             term: Some(status.term),
-            nodes_to_spare: Some(count(status.failure_tolerance())),
+            nodes_to_spare: Some(saturating_u32(status.failure_tolerance())),
             nodes,
         }
     }
@@ -211,6 +199,22 @@ impl Node {
             last_contact_ms: None,
             reachable: None,
             problem: None,
+        }
+    }
+
+    /// Describes a member of a Raft cluster. `state` is `None` if the member does not respond.
+    fn from_member(member: &MemberStatus, healthy: bool, state: Option<StoreState>) -> Self {
+        Self {
+            url: format!("{}/kv-store/v1", member.url),
+            healthy,
+            state: state.map_or("silent", StoreState::as_str),
+            role: Some(member.role.as_str()),
+            lag: member.lag,
+            last_contact_ms: member
+                .last_contact
+                .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
+            reachable: Some(member.is_reachable()),
+            problem: member.problem.clone(),
         }
     }
 }
@@ -277,7 +281,7 @@ struct Backup {
 impl Backup {
     fn new(health: BackupHealth) -> Self {
         Self {
-            last: health.last.map(time_text),
+            last: health.last.map(format_timestamp),
             age_seconds: health.age.map(|age| age.as_secs()),
             failed: health.has_failed,
         }
@@ -308,34 +312,21 @@ struct Archive {
 }
 
 impl Archive {
-    fn new(
-        ArchiveHealth {
-            lag: behind,
-            restorable_since,
-            last_snapshot_at,
-            snapshot_requested,
-            problem,
-            problem_kinds,
-        }: ArchiveHealth,
-    ) -> Self {
-        let behind_seconds = behind.as_secs() + u64::from(behind.subsec_nanos() > 0);
-        let (restorable_since, last_snapshot_at) =
-            (restorable_since.map(time_text), last_snapshot_at.map(time_text));
+    fn new(health: ArchiveHealth) -> Self {
+        let mut behind_seconds = health.lag.as_secs();
+        if health.lag.subsec_nanos() > 0 {
+            behind_seconds += 1;
+        }
+
         Self {
             behind_seconds,
-            restorable_since,
-            last_snapshot_at,
-            snapshot_requested,
-            problem,
-            problem_kinds,
+            restorable_since: health.restorable_since.map(format_timestamp),
+            last_snapshot_at: health.last_snapshot_at.map(format_timestamp),
+            snapshot_requested: health.snapshot_requested,
+            problem: health.problem,
+            problem_kinds: health.problem_kinds,
         }
     }
-}
-
-fn time_text(time: Timestamp) -> String {
-    let mut text = Vec::new();
-    write_time(&mut text, time);
-    String::from_utf8_lossy(&text).into_owned()
 }
 
 /// Get the node's health
@@ -390,8 +381,11 @@ pub(crate) async fn health(
         backup: health.backup.map(Backup::new),
         archive: health.archive.map(Archive::new),
     };
-    let bytes = serde_json::to_vec(&document).unwrap_or_default();
-    Ok(headers::uncacheable(status_code, "application/json", bytes))
+    Ok(json_response(status_code, &document))
+}
+
+fn saturating_u32(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Converts a duration to milliseconds with microsecond precision.

@@ -7,6 +7,7 @@ use axum_core::extract::Request;
 use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
+use super::json_documents::json_response;
 #[cfg(test)]
 use crate::serializers::examples;
 use crate::{
@@ -101,16 +102,11 @@ pub(crate) async fn index(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let mut response = if accept::prefers(request.headers(), "text", "html") {
-        static_files::with_security_headers(
-            headers::uncacheable(StatusCode::OK, "text/html; charset=utf-8", page(api, &request)),
-            POLICY,
-        )
+        let html = page(api, &request);
+        let response = headers::uncacheable(StatusCode::OK, "text/html; charset=utf-8", html);
+        static_files::with_security_headers(response, POLICY)
     } else {
-        headers::uncacheable(
-            StatusCode::OK,
-            "application/json",
-            serde_json::to_vec(&Index::new(api.options.node_url.clone())).unwrap_or_default(),
-        )
+        json_response(StatusCode::OK, &Index::new(api.options.node_url.clone()))
     };
 
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
@@ -124,10 +120,11 @@ fn page(api: &RequestContext<'_>, request: &Request) -> String {
     let node = api.options.node_url.strip_suffix("/kv-store/v1").unwrap_or(&api.options.node_url);
     let origin =
         host.map_or_else(|| node.to_owned(), |host| format!("{}://{host}", api.options.scheme()));
-    let page = PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"));
-    let page = TOKEN_PLACEHOLDERS.iter().fold(page, |page, (placeholder, html)| {
-        page.replace(placeholder, if api.needs_token { html } else { "" })
-    });
+
+    let mut page = PAGE.replace("{{version}}", env!("CARGO_PKG_VERSION"));
+    for (placeholder, html) in TOKEN_PLACEHOLDERS {
+        page = page.replace(placeholder, if api.needs_token { html } else { "" });
+    }
     page.replace("{{redis}}", &redis_section(api, &origin))
         .replace("{{origin}}", &escape_html(&origin))
 }
@@ -144,9 +141,10 @@ fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
     // Reuse the host name from the request, unless the Redis port listens on a different IP address
     // than the HTTP port.
     let shares_host = address.ip().is_unspecified() || address.ip() == api.options.listen.ip();
-    let authority = origin.split('/').nth(2).and_then(split_port).filter(|_| shares_host);
-    let authority = authority
-        .map_or_else(|| address.to_string(), |(host, _)| format!("{host}:{}", address.port()));
+    let authority = match origin.split('/').nth(2).and_then(split_port) {
+        Some((host, _)) if shares_host => format!("{host}:{}", address.port()),
+        _ => address.to_string(),
+    };
     let scheme = if api.options.redis_uses_tls { "rediss" } else { "redis" };
     let url = escape_html(&format!("{scheme}://{authority}"));
 

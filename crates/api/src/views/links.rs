@@ -5,7 +5,7 @@ use axum_core::extract::Request;
 use http::{StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 
-use super::tokens::{json_body, json_response};
+use super::json_documents::{json_body, json_response};
 use crate::{
     operation::BASE,
     problem::{ApiProblem, ProblemKind, ValidationErrors},
@@ -73,44 +73,15 @@ pub(crate) async fn create_link(
     let ttl = ttl.unwrap_or(TTL_SECONDS_DEFAULT);
 
     let mut errors = ValidationErrors::default();
-    let is_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/'))
-        && path.parse::<Uri>().is_ok()
-        && !path.contains('#');
-    let mut parameters = path.split_once('?').unwrap_or_default().1.split('&');
-    if !is_path {
-        errors.push(
-            "/path",
-            format!(
-                "must be a percent-encoded path under {BASE}/, with an optional query and no host \
-                 or fragment"
-            ),
-        );
-    } else if parameters
-        .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME))
-    {
-        errors.push(
-            "/path",
-            "must not contain the link or filename parameters, which the server adds; use the \
-             filename field to set a file name",
-        );
-    }
+    validate_path(&path, &mut errors);
     if !(1..=TTL_SECONDS_MAX).contains(&ttl) {
         errors.push(
             "/ttl",
             format!("must be an integer number of seconds from 1 to {TTL_SECONDS_MAX}"),
         );
     }
-    if filename.as_ref().is_some_and(|name| {
-        !(1..=FILENAME_BYTES_MAX).contains(&name.len())
-            || name.contains(signed_url::is_forbidden_in_filename)
-    }) {
-        errors.push(
-            "/filename",
-            format!(
-                "must be 1 to {FILENAME_BYTES_MAX} bytes long and contain no slashes, backslashes \
-                 or control characters"
-            ),
-        );
+    if let Some(filename) = &filename {
+        validate_filename(filename, &mut errors);
     }
     if errors.count() > 0 {
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
@@ -125,4 +96,46 @@ pub(crate) async fn create_link(
         None => path,
     };
     Ok(json_response(StatusCode::CREATED, &Link { url }))
+}
+
+fn validate_path(path: &str, errors: &mut ValidationErrors) {
+    let is_api_path = path.strip_prefix(BASE).is_some_and(|rest| rest.starts_with('/'))
+        && path.parse::<Uri>().is_ok()
+        && !path.contains('#');
+    if !is_api_path {
+        errors.push(
+            "/path",
+            format!(
+                "must be a percent-encoded path under {BASE}/, with an optional query and no host \
+                 or fragment"
+            ),
+        );
+        return;
+    }
+
+    let Some((_, query)) = path.split_once('?') else { return };
+    let has_reserved_parameter = query
+        .split('&')
+        .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME));
+    if has_reserved_parameter {
+        errors.push(
+            "/path",
+            "must not contain the link or filename parameters, which the server adds; use the \
+             filename field to set a file name",
+        );
+    }
+}
+
+fn validate_filename(name: &str, errors: &mut ValidationErrors) {
+    let is_valid = (1..=FILENAME_BYTES_MAX).contains(&name.len())
+        && !name.contains(signed_url::is_forbidden_in_filename);
+    if !is_valid {
+        errors.push(
+            "/filename",
+            format!(
+                "must be 1 to {FILENAME_BYTES_MAX} bytes long and contain no slashes, backslashes \
+                 or control characters"
+            ),
+        );
+    }
 }

@@ -2,10 +2,10 @@
 
 use axum_core::extract::Request;
 use http::StatusCode;
-use kvstore_service::{MembershipChange, Permission, StoreError};
+use kvstore_service::{MemberStatus, MembershipChange, Permission, StoreError};
 use serde::{Deserialize, Serialize};
 
-use super::tokens::json_body;
+use super::json_documents::{json_body, json_response};
 use crate::{
     operation::MEMBERS,
     problem::{ApiProblem, ProblemKind, ValidationErrors},
@@ -13,6 +13,9 @@ use crate::{
     response::{Response, headers},
     state::RequestContext,
 };
+
+const INVALID_ID: &str = "a node ID must be 16 hexadecimal digits, as listed by GET \
+    /kv-store/v1/cluster/members/";
 
 /// The members of a cluster.
 #[derive(Serialize)]
@@ -51,6 +54,22 @@ struct ClusterMember {
     /// A description of the node's problem and how to fix it. Omitted if there is no problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
+}
+
+impl From<MemberStatus> for ClusterMember {
+    fn from(node: MemberStatus) -> Self {
+        Self {
+            reachable: node.is_reachable(),
+            problem: node.problem,
+            id: format!("{:016x}", node.id),
+            url: node.url,
+            role: node.role.as_str(),
+            lag: node.lag,
+            last_contact_ms: node
+                .last_contact
+                .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
+        }
+    }
 }
 
 /// A node to add to the cluster.
@@ -101,25 +120,14 @@ pub(crate) async fn read_members(
         .cluster
         .ok_or(StoreError::NotSupported("this node is not part of a cluster"))
         .map_err(kvstore_service::ServiceError::from)?;
-    let (has_leader, nodes_to_spare, problem) =
-        (cluster.leader().is_some(), cluster.failure_tolerance(), cluster.problem());
-    let members = cluster.nodes.into_iter().map(|node| ClusterMember {
-        reachable: node.is_reachable(),
-        problem: node.problem,
-        id: format!("{:016x}", node.id),
-        url: node.url,
-        role: node.role.as_str(),
-        lag: node.lag,
-        last_contact_ms: node
-            .last_contact
-            .map(|last| u64::try_from(last.as_millis()).unwrap_or(u64::MAX)),
-    });
-    let document = Members { members: members.collect(), has_leader, nodes_to_spare, problem };
-    Ok(headers::uncacheable(
-        StatusCode::OK,
-        "application/json",
-        serde_json::to_vec(&document).unwrap_or_default(),
-    ))
+
+    let document = Members {
+        has_leader: cluster.leader().is_some(),
+        nodes_to_spare: cluster.failure_tolerance(),
+        problem: cluster.problem(),
+        members: cluster.nodes.into_iter().map(ClusterMember::from).collect(),
+    };
+    Ok(json_response(StatusCode::OK, &document))
 }
 
 /// Add a node to the cluster
@@ -141,17 +149,10 @@ pub(crate) async fn add_member(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let NewMember { url, replaces } = json_body(api, request).await?;
-    let replaces = replaces
-        .map(|id| {
-            parse_id(&id).ok_or_else(|| validation_problem("/replaces", INVALID_ID.to_owned()))
-        })
-        .transpose()?;
-    api.session
-        .change_members(MembershipChange::Add {
-            url: normalize_url(&url, api.options.scheme()),
-            replaces,
-        })
-        .await?;
+    let replaces = replaces.map(|id| parse_id_field("/replaces", &id)).transpose()?;
+    let url = normalize_url(&url, api.options.scheme());
+
+    api.session.change_members(MembershipChange::Add { url, replaces }).await?;
     Ok(headers::no_content())
 }
 
@@ -201,23 +202,23 @@ pub(crate) async fn move_lead(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let NewLeader { id } = json_body(api, request).await?;
-    let id = parse_id(&id).ok_or_else(|| validation_problem("/id", INVALID_ID.to_owned()))?;
+    let id = parse_id_field("/id", &id)?;
     api.session.change_members(MembershipChange::TransferLeadership { id }).await?;
     Ok(headers::no_content())
 }
 
-fn validation_problem(pointer: &str, detail: String) -> ApiProblem {
-    let mut errors = ValidationErrors::default();
-    errors.push(pointer, detail);
-    ApiProblem::with_errors(ProblemKind::BadBody, errors)
+/// Parses the node ID in the body field at `pointer`.
+fn parse_id_field(pointer: &str, text: &str) -> Result<u64, ApiProblem> {
+    parse_id(text).ok_or_else(|| {
+        let mut errors = ValidationErrors::default();
+        errors.push(pointer, INVALID_ID);
+        ApiProblem::with_errors(ProblemKind::BadBody, errors)
+    })
 }
-
-const INVALID_ID: &str = "a node ID must be 16 hexadecimal digits, as listed by GET \
-    /kv-store/v1/cluster/members/";
 
 fn parse_id(text: &str) -> Option<u64> {
     let is_id = text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_id.then(|| u64::from_str_radix(text, 16).ok())?
+    if is_id { u64::from_str_radix(text, 16).ok() } else { None }
 }
 
 /// Converts a URL to the format that nodes use to address each other. A URL without a scheme gets

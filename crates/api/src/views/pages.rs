@@ -48,10 +48,8 @@ fn page(
     Query::parse(request.uri().query(), &[])?;
 
     if request.uri().path().ends_with('/') {
-        return Ok(static_files::with_security_headers(
-            static_files::asset_response(page, request.headers())?,
-            policy,
-        ));
+        let response = static_files::asset_response(page, request.headers())?;
+        return Ok(static_files::with_security_headers(response, policy));
     }
 
     let mut response = Response::new(Body::empty());

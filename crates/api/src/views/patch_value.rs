@@ -1,7 +1,7 @@
 //! `PATCH /kv/<key>/` changes part of a value or its TTL.
 
 use axum_core::extract::Request;
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
 use kvstore_service::{PatchOutcome, PatchValue};
 use kvstore_types::{Expiry, Key, RequestHash};
 
@@ -29,6 +29,15 @@ use crate::{
 
 const ACCEPT_PATCH: HeaderName = HeaderName::from_static("accept-patch");
 const PATCH_MEDIA_TYPES: &str = "application/merge-patch+json, application/json";
+
+/// The format of a request body.
+#[derive(Clone, Copy)]
+enum PatchFormat {
+    /// A JSON merge patch (RFC 7396).
+    Merge,
+    /// An object with fields such as `merge`, `increment` and `ttl`.
+    Operations,
+}
 
 /// Patch a value
 ///
@@ -99,39 +108,20 @@ async fn patch(
     let headers = &parts.headers;
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    let media = body_type(headers)?;
-    let is_merge = media.ends_with("application/merge-patch+json");
-    if !is_merge && media != BodyType::Json {
-        let problem = ApiProblem::new(
-            ProblemKind::MediaType,
-            format!("A patch must have one of these media types: {PATCH_MEDIA_TYPES}."),
-        );
-        return Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(PATCH_MEDIA_TYPES)));
-    }
+    let format = patch_format(headers)?;
+
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, headers, body, limit).await?;
     let text = json::text(&received.bytes)?;
-    let (edit, expiry) =
-        if is_merge { (parse_merge(text)?, Expiry::Keep) } else { parse_patch(text)? };
-    let idempotency = idempotency_key.map(|request_key| {
-        let header_bytes =
-            |name: HeaderName| headers.get(name).map(HeaderValue::as_bytes).unwrap_or_default();
-        let format = if is_merge { &b"merge"[..] } else { b"patch" };
-        let mut parts = vec![
-            format,
-            key.as_bytes(),
-            header_bytes(header::IF_MATCH),
-            header_bytes(header::IF_NONE_MATCH),
-            &received.bytes,
-        ];
-        parts.extend(headers.get(header::IF_UNMODIFIED_SINCE).map(HeaderValue::as_bytes));
-        (request_key, RequestHash::of_parts(&parts))
-    });
-    match api
-        .session
-        .patch_value(PatchValue { key: key.clone(), edit, expiry, condition, idempotency })
-        .await?
-    {
+    let (edit, expiry) = match format {
+        PatchFormat::Merge => (parse_merge(text)?, Expiry::Keep),
+        PatchFormat::Operations => parse_patch(text)?,
+    };
+
+    let idempotency = idempotency_key
+        .map(|request_key| (request_key, request_hash(format, key, headers, &received.bytes)));
+    let patch = PatchValue { key: key.clone(), edit, expiry, condition, idempotency };
+    match api.session.patch_value(patch).await? {
         PatchOutcome::Stored { entry, created, replayed } => {
             Ok(stored_response(entry, created, replayed, headers))
         }
@@ -142,4 +132,37 @@ async fn patch(
         )),
         PatchOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
     }
+}
+
+fn patch_format(headers: &HeaderMap) -> Result<PatchFormat, ApiProblem> {
+    let media = body_type(headers)?;
+    if media.ends_with("application/merge-patch+json") {
+        return Ok(PatchFormat::Merge);
+    }
+    if media == BodyType::Json {
+        return Ok(PatchFormat::Operations);
+    }
+
+    let problem = ApiProblem::new(
+        ProblemKind::MediaType,
+        format!("A patch must have one of these media types: {PATCH_MEDIA_TYPES}."),
+    );
+    Err(problem.header(ACCEPT_PATCH, HeaderValue::from_static(PATCH_MEDIA_TYPES)))
+}
+
+/// Hashes the parts of a request that must be the same when its idempotency key is used again.
+fn request_hash(format: PatchFormat, key: &Key, headers: &HeaderMap, body: &[u8]) -> RequestHash {
+    let format_name: &[u8] = match format {
+        PatchFormat::Merge => b"merge",
+        PatchFormat::Operations => b"patch",
+    };
+    let if_match = headers.get(header::IF_MATCH).map(HeaderValue::as_bytes).unwrap_or_default();
+    let if_none_match =
+        headers.get(header::IF_NONE_MATCH).map(HeaderValue::as_bytes).unwrap_or_default();
+
+    let mut parts = vec![format_name, key.as_bytes(), if_match, if_none_match, body];
+    if let Some(date) = headers.get(header::IF_UNMODIFIED_SINCE) {
+        parts.push(date.as_bytes());
+    }
+    RequestHash::of_parts(&parts)
 }

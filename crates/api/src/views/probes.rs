@@ -11,6 +11,8 @@ use crate::{
     state::RequestContext,
 };
 
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
 /// Check whether the process is running
 #[cfg_attr(test, utoipa::path(
     get,
@@ -24,7 +26,7 @@ use crate::{
     ),
 ))]
 pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
-    Ok(headers::uncacheable(StatusCode::OK, "text/plain; charset=utf-8", "ok\n"))
+    Ok(headers::uncacheable(StatusCode::OK, PLAIN_TEXT, "ok\n"))
 }
 
 /// Check whether the node is ready
@@ -46,28 +48,20 @@ pub(crate) async fn livez(_: &RequestContext<'_>, _: Request) -> Result<Response
 pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     api.readiness.record_probe();
     if api.readiness.is_shutting_down() {
-        return Ok(headers::uncacheable(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "text/plain; charset=utf-8",
-            "stopping\n",
-        ));
+        return Ok(headers::uncacheable(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "stopping\n"));
     }
 
     let health = api.session.health().await;
     if !api.session.token_cache().can_admit() {
         return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
-            "text/plain; charset=utf-8",
+            PLAIN_TEXT,
             "unreachable\n",
         ));
     }
 
     let status = if health.can_serve() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    Ok(headers::uncacheable(
-        status,
-        "text/plain; charset=utf-8",
-        format!("{}\n", health.status.state.as_str()),
-    ))
+    Ok(headers::uncacheable(status, PLAIN_TEXT, format!("{}\n", health.status.state.as_str())))
 }
 
 /// Check whether this node is the leader
@@ -96,11 +90,9 @@ pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Respon
     let role = cluster.map_or(MemberRole::Leader, |cluster| {
         cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role)
     });
-    let code =
-        if role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some()) {
-            StatusCode::OK
-        } else {
-            StatusCode::SERVICE_UNAVAILABLE
-        };
-    Ok(headers::uncacheable(code, "text/plain; charset=utf-8", format!("{}\n", role.as_str())))
+
+    let is_leader =
+        role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some());
+    let code = if is_leader { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    Ok(headers::uncacheable(code, PLAIN_TEXT, format!("{}\n", role.as_str())))
 }

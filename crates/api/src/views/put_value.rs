@@ -90,28 +90,24 @@ async fn put(
 ) -> Result<Response, ApiProblem> {
     let condition = conditions::parse_write_condition(headers)?;
     let idempotency_key = idempotency_key(headers)?;
-    let media = body_type(headers)?;
-    if media.ends_with("multipart/form-data") {
-        return Err(ApiProblem::new(
-            ProblemKind::MediaType,
-            "Multipart form uploads are not supported. Send the file as the request body: curl -X \
-             PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
-        ));
-    }
+    let media = storable_body_type(headers)?;
+
     let is_raw = query.flag("raw")?;
     let is_json = media == BodyType::Json && !is_raw;
-    let limits = api.session.limits();
-    let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
-    let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
-    let limit =
-        if is_json || body_limit.bytes < value_limit.bytes { body_limit } else { value_limit };
-    let query_expiry = expiry(query)?;
+    let query_expiry = parse_ttl_parameter(query)?;
     if is_json && query_expiry.is_some() {
         return Err(query::bad_query(
             "With a JSON body, set the TTL in the \"ttl\" field instead of the query parameter."
                 .to_owned(),
         ));
     }
+
+    let limits = api.session.limits();
+    let limit = if is_json || limits.body_bytes_max < limits.value_bytes_max {
+        BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" }
+    } else {
+        BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" }
+    };
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
 
     let ParsedPutBody { value, expiry } = if is_json {
@@ -127,9 +123,10 @@ async fn put(
 
     // Attach the reservation to a large value, so that it is held while the value is in the write
     // queue or in the response.
-    let (value, _held) = match reservation {
-        reserved if value.len() > INLINE_VALUE_BYTES_MAX => (value.keeping(reserved), None),
-        reserved => (value, Some(reserved)),
+    let (value, _held) = if value.len() > INLINE_VALUE_BYTES_MAX {
+        (value.keeping(reservation), None)
+    } else {
+        (value, Some(reservation))
     };
 
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
@@ -157,15 +154,16 @@ pub(super) fn stored_response(
     replayed: bool,
     request_headers: &HeaderMap,
 ) -> Response {
-    let (header, location) = (entry.header, key::location(&entry.key).filter(|_| created));
+    let header = entry.header;
+    let location = if created { key::location(&entry.key) } else { None };
     let minimal = prefers_minimal(request_headers);
     if minimal {
         entry.value = None;
     }
-    let mut response = headers::kv_json(
-        if created { StatusCode::CREATED } else { StatusCode::OK },
-        entry_body(entry),
-    );
+
+    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+    let mut response = headers::kv_json(status, entry_body(entry));
+
     let headers = response.headers_mut();
     headers::set_entry_headers(headers, &header, ResponseFormat::Json);
     headers::set_idempotency_replayed(headers, replayed);
@@ -176,14 +174,21 @@ pub(super) fn stored_response(
     response
 }
 
+/// Returns the media type of the request body, and rejects multipart forms.
+fn storable_body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
+    let media = body_type(headers)?;
+    if media.ends_with("multipart/form-data") {
+        return Err(ApiProblem::new(
+            ProblemKind::MediaType,
+            "Multipart form uploads are not supported. Send the file as the request body: curl -X \
+             PUT --data-binary @file -H 'Content-Type: image/png' <url>.",
+        ));
+    }
+    Ok(media)
+}
+
 /// Converts a raw request body into a value.
 fn raw_value(key: &Key, media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
-    let invalid_json = |reason| {
-        ApiProblem::new(
-            ProblemKind::BadJson,
-            format!("The body is not a JSON document that can be stored: {reason}."),
-        )
-    };
     let media_type = match media {
         BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
         BodyType::Form if is_put_body(&body, key) => {
@@ -199,17 +204,26 @@ fn raw_value(key: &Key, media: BodyType, body: Vec<u8>) -> Result<Value, ApiProb
     Value::new(body, media_type).map_err(invalid_json)
 }
 
-fn expiry(query: &Query<'_>) -> Result<Option<Expiry>, ApiProblem> {
+fn invalid_json(reason: String) -> ApiProblem {
+    ApiProblem::new(
+        ProblemKind::BadJson,
+        format!("The body is not a JSON document that can be stored: {reason}."),
+    )
+}
+
+fn parse_ttl_parameter(query: &Query<'_>) -> Result<Option<Expiry>, ApiProblem> {
     let text = match query.get("ttl") {
         None => return Ok(None),
         Some(KEEP) => return Ok(Some(Expiry::Keep)),
         Some(text) => text,
     };
-    let seconds =
-        text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten();
-    let ttl = Ttl::from_seconds(seconds.unwrap_or(0));
-    ttl.map(|ttl| Some(Expiry::Set(Some(ttl))))
-        .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))
+
+    // Text that is not a number is treated as 0, which gets the error that states the valid range.
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
+    let seconds = if is_number { text.parse().unwrap_or(0) } else { 0 };
+    let ttl = Ttl::from_seconds(seconds)
+        .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))?;
+    Ok(Some(Expiry::Set(Some(ttl))))
 }
 
 /// Returns the problem for a write whose precondition failed, including the key's current revision.

@@ -4,6 +4,7 @@ use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::ReadManyResult;
 use kvstore_types::{Key, limits::READ_KEYS_MAX};
+use serde_json::value::RawValue;
 
 use super::read_value::consistency;
 #[cfg(test)]
@@ -59,11 +60,17 @@ pub(crate) async fn read_many(
     let keys = parse_keys(&received.bytes)?;
     drop(received);
     api.set_body_key(keys.first());
-    let ReadManyResult { entries, applied, reservation } = if needs_snapshot {
+
+    let result = if needs_snapshot {
         api.session.read_many(&keys, consistency).await?
     } else {
         api.session.read_independently(&keys, consistency).await?
     };
+    Ok(results_response(result))
+}
+
+fn results_response(result: ReadManyResult) -> Response {
+    let ReadManyResult { entries, applied, reservation } = result;
     let expires = entries.iter().flatten().any(|entry| entry.header.expires_at.is_some());
     let elements = entries
         .into_iter()
@@ -76,7 +83,7 @@ pub(crate) async fn read_many(
     if expires {
         headers::no_store(response.headers_mut());
     }
-    Ok(response)
+    response
 }
 
 fn parse_keys(body: &[u8]) -> Result<Vec<Key>, ApiProblem> {
@@ -84,7 +91,7 @@ fn parse_keys(body: &[u8]) -> Result<Vec<Key>, ApiProblem> {
     json::check_syntax(text)?;
 
     let mut errors = ValidationErrors::default();
-    let keys = keys(text, &mut errors);
+    let keys = collect_keys(text, &mut errors);
     if errors.count() == 0 {
         Ok(keys)
     } else {
@@ -92,14 +99,31 @@ fn parse_keys(body: &[u8]) -> Result<Vec<Key>, ApiProblem> {
     }
 }
 
-fn keys(text: &str, errors: &mut ValidationErrors) -> Vec<Key> {
-    let Some([keys]) = json::fields(text, "", &["keys"], errors) else { return Vec::new() };
-    let too_long = |count| format!("contains {count} keys, but the limit is {READ_KEYS_MAX}");
-    let keys = json::elements(keys, "keys", READ_KEYS_MAX, too_long, errors).unwrap_or_default();
-    let parsed = keys.into_iter().enumerate().filter_map(|(index, raw)| {
-        let at = || format!("/keys/{index}");
-        let json::JsonString(text) = json::field(raw, at, "a string", errors)?;
-        Key::new(&text).map_err(|error| errors.push(at(), error.to_string())).ok()
-    });
-    parsed.collect()
+/// Returns the valid keys of a body, and adds everything that is invalid to `errors`.
+fn collect_keys(text: &str, errors: &mut ValidationErrors) -> Vec<Key> {
+    let Some([field]) = json::fields(text, "", &["keys"], errors) else { return Vec::new() };
+    let Some(elements) = json::elements(field, "keys", READ_KEYS_MAX, too_many_keys, errors) else {
+        return Vec::new();
+    };
+
+    let keys =
+        elements.into_iter().enumerate().filter_map(|(index, raw)| parse_key(raw, index, errors));
+    keys.collect()
+}
+
+fn parse_key(raw: &RawValue, index: usize, errors: &mut ValidationErrors) -> Option<Key> {
+    let pointer = || format!("/keys/{index}");
+    let json::JsonString(text) = json::field(raw, pointer, "a string", errors)?;
+
+    match Key::new(&text) {
+        Ok(key) => Some(key),
+        Err(error) => {
+            errors.push(pointer(), error.to_string());
+            None
+        }
+    }
+}
+
+fn too_many_keys(count: usize) -> String {
+    format!("contains {count} keys, but the limit is {READ_KEYS_MAX}")
 }

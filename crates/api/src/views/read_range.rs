@@ -25,6 +25,23 @@ use crate::{
     state::RequestContext,
 };
 
+const PARAMETERS: &[&str] = &[
+    "start",
+    "end",
+    "prefix",
+    "contains",
+    "delimiter",
+    "folders_only",
+    "limit",
+    "cursor",
+    "reverse",
+    "keys_only",
+    "count_only",
+    "preview",
+    "redis_names",
+    "consistency",
+];
+
 /// List a range of keys
 ///
 /// Returns one page of entries, sorted by the bytes of their keys. If `has_more` is true, the
@@ -83,17 +100,19 @@ pub(crate) async fn read_range(
             "folders_only requires a delimiter, such as delimiter=/.".to_owned(),
         ));
     }
-    if query.flag("count_only")? {
+
+    let is_count_only = query.flag("count_only")?;
+    if is_count_only {
         scan.projection = Projection::Header;
     }
     let ReadRangeResult { mut page, reservation } =
         api.session.read_range(&scan, consistency).await?;
-    let applied = (consistency == Consistency::Stale && api.session.reports_applied_revision())
-        .then_some(page.applied);
-    let mut response = if query.flag("count_only")? {
-        let mut out = format!("{{\"count\":{},\"results\":[]", page.entries.len()).into_bytes();
-        write_cursor_fields(&mut out, page.next.as_ref());
-        headers::kv_json(StatusCode::OK, Body::from(out))
+    let reports_applied =
+        consistency == Consistency::Stale && api.session.reports_applied_revision();
+    let applied = reports_applied.then_some(page.applied);
+
+    let mut response = if is_count_only {
+        count_response(&page)
     } else {
         let mut reservations = vec![reservation];
         let mut names_field = Vec::new();
@@ -116,22 +135,11 @@ pub(crate) async fn read_range(
     Ok(response)
 }
 
-const PARAMETERS: &[&str] = &[
-    "start",
-    "end",
-    "prefix",
-    "contains",
-    "delimiter",
-    "folders_only",
-    "limit",
-    "cursor",
-    "reverse",
-    "keys_only",
-    "count_only",
-    "preview",
-    "redis_names",
-    "consistency",
-];
+fn count_response(page: &Page) -> Response {
+    let mut out = format!("{{\"count\":{},\"results\":[]", page.entries.len()).into_bytes();
+    write_cursor_fields(&mut out, page.next.as_ref());
+    headers::kv_json(StatusCode::OK, Body::from(out))
+}
 
 async fn delimited_response(
     api: &RequestContext<'_>,
@@ -161,18 +169,15 @@ async fn delimited_response(
         DelimitedQuery { scan, prefix, delimiter, prefixes_only: query.flag("folders_only")? };
     let DelimitedPage { entries, prefixes, next, reservations } =
         api.session.read_delimited(folders).await?;
-    page_response(
-        api,
-        PageContents {
-            entries,
-            prefixes: Some(prefixes),
-            names_field: Vec::new(),
-            next,
-            reservations,
-        },
-        query,
-    )
-    .await
+
+    let listing = PageContents {
+        entries,
+        prefixes: Some(prefixes),
+        names_field: Vec::new(),
+        next,
+        reservations,
+    };
+    page_response(api, listing, query).await
 }
 
 /// The contents of one page.
@@ -193,15 +198,17 @@ async fn with_previews(
     bytes: usize,
     query: &Query<'_>,
 ) -> Result<PageContents, ApiProblem> {
-    let PreviewPage { entries, truncated_after: cut_after, reservations } =
+    let PreviewPage { entries, truncated_after, reservations } =
         api.session.read_previews(page.entries, bytes, consistency(query)?).await?;
-    if let (Some(last), Some(prefixes)) = (&cut_after, &mut page.prefixes) {
+
+    // The prefixes that follow the last entry of a shortened page belong to the next page.
+    if let (Some(last), Some(prefixes)) = (&truncated_after, &mut page.prefixes) {
         let reverse = query.flag("reverse")?;
         prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != reverse);
     }
 
     page.reservations.extend(reservations);
-    Ok(PageContents { entries, next: cut_after.or(page.next), ..page })
+    Ok(PageContents { entries, next: truncated_after.or(page.next), ..page })
 }
 
 async fn page_response(
@@ -209,13 +216,18 @@ async fn page_response(
     page: PageContents,
     query: &Query<'_>,
 ) -> Result<Response, ApiProblem> {
-    let (PageContents { entries, prefixes, names_field, next, reservations }, to_element): (
-        _,
-        fn(Entry) -> ArrayElement,
-    ) = match preview(query)? {
-        Some(bytes) => (with_previews(api, page, bytes, query).await?, preview_element),
-        None => (page, ArrayElement::Entry),
-    };
+    match preview(query)? {
+        Some(bytes) => {
+            let page = with_previews(api, page, bytes, query).await?;
+            Ok(serialize_page(page, preview_element))
+        }
+        None => Ok(serialize_page(page, ArrayElement::Entry)),
+    }
+}
+
+fn serialize_page(page: PageContents, to_element: fn(Entry) -> ArrayElement) -> Response {
+    let PageContents { entries, prefixes, names_field, next, reservations } = page;
+
     let before = format!("{{\"count\":{},\"results\":[", entries.len()).into_bytes();
     let mut after = Vec::with_capacity(64);
     after.push(b']');
@@ -227,12 +239,13 @@ async fn page_response(
 
     let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
     let elements = entries.into_iter().map(to_element).collect();
-    let mut response =
-        headers::kv_json(StatusCode::OK, array_body(before, elements, after, reservations));
+    let body = array_body(before, elements, after, reservations);
+
+    let mut response = headers::kv_json(StatusCode::OK, body);
     if expires {
         headers::no_store(response.headers_mut());
     }
-    Ok(response)
+    response
 }
 
 /// Reads the original names of a page's shortened keys. The page may be shortened as a result.
@@ -240,8 +253,10 @@ async fn redis_names_field(
     api: &RequestContext<'_>,
     page: &mut Page,
 ) -> Result<Vec<u8>, ApiProblem> {
+    let names = api.session.names_on_page(page).await?;
+
     let mut out = b",\"redis_names\":{".to_vec();
-    for (index, (key, name)) in api.session.names_on_page(page).await?.iter().enumerate() {
+    for (index, (key, name)) in names.iter().enumerate() {
         out.extend_from_slice(if index > 0 { b",\"" } else { b"\"" });
         write_escaped(&mut out, key.as_str());
         out.extend_from_slice(b"\":\"");
@@ -305,12 +320,10 @@ pub(super) fn key_parameter(query: &Query<'_>, name: &str) -> Result<Option<Key>
 
 /// Returns the key range selected by `start`, `end` and `prefix`.
 pub(super) fn key_range(query: &Query<'_>) -> Result<KeyRange, ApiProblem> {
-    let range = KeyRange::new(
-        key_parameter(query, "start")?,
-        key_parameter(query, "end")?,
-        query.non_empty("prefix"),
-    );
-    range.map_err(|error| bad_query(sentence(&error.to_string())))
+    let start = key_parameter(query, "start")?;
+    let end = key_parameter(query, "end")?;
+    KeyRange::new(start, end, query.non_empty("prefix"))
+        .map_err(|error| bad_query(sentence(&error.to_string())))
 }
 
 fn range_query(query: &Query<'_>) -> Result<RangeQuery, ApiProblem> {

@@ -27,6 +27,9 @@ const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
 /// A response header that gives the entry's revision, which clients can rely on even if a
 /// compressing proxy changes or removes the ETag.
 const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
+/// The substrings that identify the media types of scripts and style sheets.
+const CODE_MEDIA_TYPES: [&str; 5] =
+    ["javascript", "ecmascript", "jscript", "livescript", "text/css"];
 
 /// Read a value
 ///
@@ -68,47 +71,51 @@ pub(crate) async fn read_value(
     if let Some(response) = not_modified(request.headers(), &header, format, applied)? {
         return Ok(response);
     }
-    if format == ResponseFormat::Json {
-        return Ok(entry_json_response(entry_body(entry), &header, applied));
+
+    match format {
+        ResponseFormat::Json => Ok(entry_json_response(entry_body(entry), &header, applied)),
+        ResponseFormat::Raw => raw_range_response(entry, request.headers(), applied),
     }
-    let value = entry.value.unwrap_or_default();
+}
+
+/// Builds the response for a raw value, or for the part of it that the `Range` header selects.
+fn raw_range_response(
+    entry: Entry,
+    request_headers: &HeaderMap,
+    applied: Option<Revision>,
+) -> Result<Response, ApiProblem> {
+    let Entry { header, media_type, value, .. } = entry;
+    let value = value.unwrap_or_default();
     let length = value.len();
-    match range::requested_range(
-        request.headers(),
-        length,
-        &headers::etag(&header, format),
-        http_date(header.updated_at).as_ref(),
-    ) {
+    let etag = headers::etag(&header, ResponseFormat::Raw);
+    let modified = http_date(header.updated_at);
+
+    match range::requested_range(request_headers, length, &etag, modified.as_ref()) {
         RequestedRange::Whole => {
-            Ok(raw_response(Body::from(value), &header, entry.media_type.as_ref(), applied))
+            Ok(raw_response(Body::from(value), &header, media_type.as_ref(), applied))
         }
         RequestedRange::Bytes(part) => {
             let content_range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
-            let mut response = raw_response(
-                Body::from(value.slice(part)),
-                &header,
-                entry.media_type.as_ref(),
-                applied,
-            );
+            let body = Body::from(value.slice(part));
+
+            let mut response = raw_response(body, &header, media_type.as_ref(), applied);
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-            response.headers_mut().extend(
-                HeaderValue::try_from(content_range)
-                    .map(|content_range| (header::CONTENT_RANGE, content_range)),
-            );
+            if let Ok(content_range) = HeaderValue::try_from(content_range) {
+                response.headers_mut().insert(header::CONTENT_RANGE, content_range);
+            }
             Ok(response)
         }
-        RequestedRange::Unsatisfiable => {
-            let problem = ApiProblem::new(
-                ProblemKind::RangeNotSatisfiable,
-                format!(
-                    "The value has {length} bytes. Request a range that starts before its end."
-                ),
-            );
-            let content_range = HeaderValue::try_from(format!("bytes */{length}"))
-                .unwrap_or(HeaderValue::from_static("bytes */*"));
-            Err(problem.header(header::CONTENT_RANGE, content_range))
-        }
+        RequestedRange::Unsatisfiable => Err(range_not_satisfiable(length)),
     }
+}
+
+fn range_not_satisfiable(length: usize) -> ApiProblem {
+    let detail =
+        format!("The value has {length} bytes. Request a range that starts before its end.");
+    let content_range = HeaderValue::try_from(format!("bytes */{length}"))
+        .unwrap_or(HeaderValue::from_static("bytes */*"));
+    ApiProblem::new(ProblemKind::RangeNotSatisfiable, detail)
+        .header(header::CONTENT_RANGE, content_range)
 }
 
 /// Builds the JSON response to an unconditional read.
@@ -200,11 +207,9 @@ fn not_modified(
     format: ResponseFormat,
     applied: Option<Revision>,
 ) -> Result<Option<Response>, ApiProblem> {
-    match conditions::evaluate_read(
-        headers,
-        || headers::etag(entry, format),
-        Some(entry.updated_at),
-    ) {
+    let outcome =
+        conditions::evaluate_read(headers, || headers::etag(entry, format), Some(entry.updated_at));
+    match outcome {
         PreconditionOutcome::Passed => return Ok(None),
         PreconditionOutcome::Failed => return Err(condition_failed(Some(entry))),
         PreconditionOutcome::NotModified => {}
@@ -260,10 +265,7 @@ fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
 
     // Search the whole string, because browsers use a second media type if one follows a comma.
     let text = media_type.as_str().to_ascii_lowercase();
-    if ["javascript", "ecmascript", "jscript", "livescript", "text/css"]
-        .iter()
-        .any(|name| text.contains(name))
-    {
+    if CODE_MEDIA_TYPES.iter().any(|name| text.contains(name)) {
         return HeaderValue::from_static("text/plain");
     }
 

@@ -111,7 +111,9 @@ async fn run(
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let mut batch = parse_commands(&received.bytes, mode)?;
-    (batch.uses_base64, batch.peer) = (parts.headers.contains_key("upstash-encoding"), api.peer);
+    batch.uses_base64 = parts.headers.contains_key("upstash-encoding");
+    batch.peer = api.peer;
+
     let arguments: usize = batch.commands.iter().map(Vec::len).sum();
     let bytes = batch.bytes.len() + arguments * REDIS_ARGUMENT_BYTES;
     let _reservation = received.into_batch_reservation(batch.commands.len(), bytes).await?;
@@ -129,24 +131,36 @@ async fn run(
 /// Rejects the headers that would mislead the client if they were ignored.
 fn check_headers(headers: &HeaderMap) -> Result<(), ApiProblem> {
     conditions::reject_on_batch(headers)?;
-    let differs = |name: &str, only: &[u8]| {
-        headers.get(name).is_some_and(|value| !value.as_bytes().eq_ignore_ascii_case(only))
-    };
-    let detail = if idempotency_key(headers)?.is_some() {
-        "Redis commands do not support Idempotency-Key. Omit the header, and do not repeat a \
-         write whose outcome is unknown."
-    } else if differs("upstash-encoding", b"base64") {
-        "Upstash-Encoding must be base64. Omit the header to receive text."
-    } else if differs("upstash-response-format", b"json") {
-        "Upstash-Response-Format must be json. Use the Redis port to receive RESP."
-    } else if headers
+    if idempotency_key(headers)?.is_some() {
+        return Err(bad_request(
+            "Redis commands do not support Idempotency-Key. Omit the header, and do not repeat a \
+             write whose outcome is unknown.",
+        ));
+    }
+
+    if has_other_value(headers, "upstash-encoding", b"base64") {
+        return Err(bad_request(
+            "Upstash-Encoding must be base64. Omit the header to receive text.",
+        ));
+    }
+    if has_other_value(headers, "upstash-response-format", b"json") {
+        return Err(bad_request(
+            "Upstash-Response-Format must be json. Use the Redis port to receive RESP.",
+        ));
+    }
+
+    // `fetch` sends this type by default.
+    let is_plain_text = headers
         .get(http::header::CONTENT_TYPE)
-        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"))
-    {
-        // `fetch` sends this type by default.
-        return Ok(());
-    } else {
-        return expect_json(headers);
-    };
-    Err(ApiProblem::new(ProblemKind::BadRequest, detail))
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
+    if is_plain_text { Ok(()) } else { expect_json(headers) }
+}
+
+/// Returns whether the header `name` is present with a value other than `supported`.
+fn has_other_value(headers: &HeaderMap, name: &str, supported: &[u8]) -> bool {
+    headers.get(name).is_some_and(|value| !value.as_bytes().eq_ignore_ascii_case(supported))
+}
+
+fn bad_request(detail: &'static str) -> ApiProblem {
+    ApiProblem::new(ProblemKind::BadRequest, detail)
 }

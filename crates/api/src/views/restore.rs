@@ -2,7 +2,7 @@
 
 use axum_core::{body::Body, extract::Request};
 use http::StatusCode;
-use kvstore_types::RestoreOutcome;
+use kvstore_types::{FailedCondition, RestoreOutcome};
 
 #[cfg(test)]
 use crate::serializers::{examples, schemas};
@@ -50,10 +50,13 @@ pub(crate) async fn restore(
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let (batch, names) = parse_restore(&received.bytes, attachment)?;
     api.set_body_key(batch.items().first().map(|item| &item.key));
-    check_entry_count(batch.items().len() + names.len())?;
-    let bytes = batch.weight() + names.iter().map(|name| name.name().len()).sum::<usize>();
-    let _reservation = received.into_batch_reservation(batch.items().len(), bytes).await?;
-    let (count, expected) = (batch.items().len(), batch.expected());
+
+    let count = batch.items().len();
+    check_entry_count(count + names.len())?;
+    let name_bytes: usize = names.iter().map(|name| name.name().len()).sum();
+    let _reservation = received.into_batch_reservation(count, batch.weight() + name_bytes).await?;
+
+    let expected = batch.expected();
     match api.session.restore(batch, &names).await? {
         RestoreOutcome::Restored { applied } => {
             let document = format!("{{\"count\":{count},\"applied_revision\":{applied}}}");
@@ -67,29 +70,34 @@ pub(crate) async fn restore(
                  other writers until the restore is complete."
             ),
         )),
-        RestoreOutcome::Occupied(failed) => {
-            let mut errors = ValidationErrors::default();
-            for failed in failed {
-                let revision_note = failed.current.map_or_else(String::new, |header| {
-                    format!(" with revision {}", header.revision)
-                });
-                errors.push(
-                    format!("/items/{}/key", failed.index),
-                    format!("the key already has a different entry{revision_note}"),
-                );
-            }
-            Err(ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors))
-        }
-        RestoreOutcome::Ahead(positions) => {
-            let mut errors = ValidationErrors::default();
-            for index in positions {
-                errors.push(
-                    format!("/items/{index}/updated_at"),
-                    "the timestamp is more than one hour ahead of this server's clock; check that \
-                     the clock is correct",
-                );
-            }
-            Err(ApiProblem::with_errors(ProblemKind::BadBody, errors))
-        }
+        RestoreOutcome::Occupied(failed) => Err(keys_occupied(&failed)),
+        RestoreOutcome::Ahead(indexes) => Err(timestamps_ahead(&indexes)),
     }
+}
+
+fn keys_occupied(failed: &[FailedCondition]) -> ApiProblem {
+    let mut errors = ValidationErrors::default();
+    for FailedCondition { index, current } in failed {
+        let revision_note = current
+            .map_or_else(String::new, |header| format!(" with revision {}", header.revision));
+        errors.push(
+            format!("/items/{index}/key"),
+            format!("the key already has a different entry{revision_note}"),
+        );
+    }
+
+    ApiProblem::with_errors(ProblemKind::PreconditionFailed, errors)
+}
+
+fn timestamps_ahead(indexes: &[usize]) -> ApiProblem {
+    let mut errors = ValidationErrors::default();
+    for index in indexes {
+        errors.push(
+            format!("/items/{index}/updated_at"),
+            "the timestamp is more than one hour ahead of this server's clock; check that the \
+             clock is correct",
+        );
+    }
+
+    ApiProblem::with_errors(ProblemKind::BadBody, errors)
 }

@@ -18,6 +18,9 @@ use crate::{
 
 /// The document that `make reference` generates from the handlers.
 const JSON: &[u8] = include_bytes!("../../openapi.json");
+/// The media types with which a client can request YAML.
+const YAML_MEDIA_TYPES: [&str; 4] =
+    ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"];
 
 static YAML: LazyLock<String> = LazyLock::new(|| convert(|| json_to_yaml(JSON)));
 static SIMPLIFIED_JSON: LazyLock<Vec<u8>> =
@@ -58,12 +61,12 @@ pub(crate) async fn schema(
 ) -> Result<Response, ApiProblem> {
     let query = Query::parse(request.uri().query(), &["simplified"])?;
     let is_simplified = query.flag("simplified")?;
-    let yaml =
-        ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"]
-            .into_iter()
-            .filter_map(|name| name.split_once('/'))
-            .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
-    let mut response = if yaml && !query.requests_json {
+    let prefers_yaml = YAML_MEDIA_TYPES
+        .into_iter()
+        .filter_map(|name| name.split_once('/'))
+        .any(|(kind, subtype)| accept::prefers(request.headers(), kind, subtype));
+
+    let mut response = if prefers_yaml && !query.requests_json {
         let body = if is_simplified { SIMPLIFIED_YAML.as_bytes() } else { YAML.as_bytes() };
         headers::uncacheable(StatusCode::OK, "application/yaml", body)
     } else {

@@ -4,10 +4,9 @@ use axum_core::extract::Request;
 use http::StatusCode;
 use serde::Serialize;
 
-use super::tokens::json_response;
+use super::json_documents::{format_timestamp, json_response};
 use crate::{
-    problem::ApiProblem, request::query::Query, response::Response, serializers::time::write_time,
-    state::RequestContext,
+    problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
 };
 
 /// The latest slow requests of one node.
@@ -48,11 +47,10 @@ struct SlowLogEntry {
 
 impl From<kvstore_service::SlowLogEntry> for SlowLogEntry {
     fn from(entry: kvstore_service::SlowLogEntry) -> Self {
-        let (request, mut time) = (entry.request, Vec::new());
-        write_time(&mut time, entry.time);
+        let request = entry.request;
         Self {
             id: entry.id,
-            time: String::from_utf8_lossy(&time).into(),
+            time: format_timestamp(entry.time),
             duration_micros: entry.duration_micros,
             protocol: request.protocol,
             operation: request.operation,

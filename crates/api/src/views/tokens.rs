@@ -5,19 +5,16 @@ use std::num::NonZeroU32;
 use axum_core::extract::Request;
 use http::StatusCode;
 use kvstore_service::{TokenRecord, TokenSpec};
-use kvstore_types::{Timestamp, json_error, limits::TTL_SECONDS_MAX};
+use kvstore_types::limits::TTL_SECONDS_MAX;
 use serde::{Deserialize, Serialize};
 
+use super::json_documents::{format_timestamp, json_body, json_response};
 use crate::{
     operation::TOKENS,
     problem::{ApiProblem, ProblemKind, ValidationErrors},
-    request::{
-        body::{self, BodyLimit},
-        headers::expect_json,
-        query::Query,
-    },
+    request::query::Query,
     response::{Response, headers},
-    serializers::{grants::Grant, json, time::write_time},
+    serializers::grants::Grant,
     state::RequestContext,
 };
 
@@ -107,11 +104,7 @@ pub(crate) struct TokenBody {
 impl TokenBody {
     fn validate(self) -> Result<TokenSpec, ApiProblem> {
         let mut errors = ValidationErrors::default();
-        let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-        if !(1..=NAME_CHARS_MAX).contains(&self.name.len())
-            || !self.name.bytes().all(is_name_byte)
-            || self.name == "-"
-        {
+        if !is_valid_name(&self.name) {
             errors.push(
                 "/name",
                 "must consist of 1 to 64 letters, digits, hyphens and underscores, and must not \
@@ -120,10 +113,10 @@ impl TokenBody {
         }
 
         let grants = match (self.grants, self.rights) {
-            (None, rights) => vec![
-                Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes }
-                    .validate("", &mut errors),
-            ],
+            (None, rights) => {
+                let grant = Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes };
+                vec![grant.validate("", &mut errors)]
+            }
             (Some(grants), None)
                 if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) =>
             {
@@ -167,6 +160,12 @@ impl TokenBody {
     }
 }
 
+fn is_valid_name(name: &str) -> bool {
+    (1..=NAME_CHARS_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
+        && name != "-"
+}
+
 /// List tokens
 #[cfg_attr(test, utoipa::path(
     get,
@@ -186,13 +185,9 @@ pub(crate) async fn read_tokens(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     Query::parse(request.uri().query(), &[])?;
-    let tokens = api
-        .session
-        .tokens()
-        .await?
-        .into_iter()
-        .map(|record| Token::from_record(record, None))
-        .collect();
+
+    let records = api.session.tokens().await?;
+    let tokens = records.into_iter().map(|record| Token::from_record(record, None)).collect();
     Ok(json_response(StatusCode::OK, &Tokens { tokens }))
 }
 
@@ -255,39 +250,4 @@ pub(crate) async fn revoke_token(
         ));
     }
     Ok(headers::no_content())
-}
-
-/// Formats a timestamp for a response.
-pub(super) fn format_timestamp(time: Timestamp) -> String {
-    let mut text = Vec::new();
-    write_time(&mut text, time);
-    String::from_utf8(text).unwrap_or_default()
-}
-
-/// Receives and deserializes a small JSON request body.
-pub(super) async fn json_body<T: for<'de> Deserialize<'de>>(
-    api: &RequestContext<'_>,
-    request: Request,
-) -> Result<T, ApiProblem> {
-    let (parts, body) = request.into_parts();
-    Query::parse(parts.uri.query(), &[])?;
-    expect_json(&parts.headers)?;
-    let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };
-    let received = body::receive(api, &parts.headers, body, limit).await?;
-    let text = json::text(&received.bytes)?;
-    json::check_syntax(text)?;
-    serde_json::from_str(text).map_err(|error| {
-        let mut errors = ValidationErrors::default();
-        errors.push("", json_error(&error));
-        ApiProblem::with_errors(ProblemKind::BadBody, errors)
-    })
-}
-
-/// Builds a JSON response that must not be cached.
-pub(super) fn json_response(status: StatusCode, document: &impl Serialize) -> Response {
-    headers::uncacheable(
-        status,
-        "application/json",
-        serde_json::to_vec(document).unwrap_or_default(),
-    )
 }

@@ -6,8 +6,8 @@ use kvstore_service::UsageTotals;
 use serde::Serialize;
 
 use super::{
+    json_documents::{format_timestamp, json_response},
     read_range::key_parameter,
-    tokens::{format_timestamp, json_response},
 };
 use crate::{
     problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,
@@ -53,6 +53,13 @@ struct FolderUsage {
     keys_without_ttl: u64,
 }
 
+impl FolderUsage {
+    fn new(prefix: String, totals: UsageTotals) -> Self {
+        let UsageTotals { keys, bytes, keys_without_ttl, .. } = totals;
+        Self { prefix, keys, bytes, keys_without_ttl }
+    }
+}
+
 /// The size of one key.
 #[derive(Serialize)]
 #[cfg_attr(test, derive(utoipa::ToSchema))]
@@ -73,34 +80,35 @@ struct KeyUsage {
     updated_at: Option<String>,
 }
 
-impl From<kvstore_service::UsagePage> for UsagePage {
-    fn from(page: kvstore_service::UsagePage) -> Self {
-        let key = |usage: kvstore_service::KeyUsage| KeyUsage {
+impl KeyUsage {
+    fn new(usage: kvstore_service::KeyUsage) -> Self {
+        Self {
             key: usage.key.as_str().into(),
             r#type: usage.type_name,
             bytes: usage.bytes,
             length: usage.length,
             pending: usage.pending,
             updated_at: None,
-        };
-        let active = |usage: kvstore_service::KeyUsage| KeyUsage {
-            updated_at: Some(format_timestamp(usage.updated_at)),
-            ..key(usage)
-        };
-        let folder = |(prefix, UsageTotals { keys, bytes, keys_without_ttl, .. })| FolderUsage {
-            prefix,
-            keys,
-            bytes,
-            keys_without_ttl,
-        };
+        }
+    }
+
+    fn with_update_time(usage: kvstore_service::KeyUsage) -> Self {
+        Self { updated_at: Some(format_timestamp(usage.updated_at)), ..Self::new(usage) }
+    }
+}
+
+impl From<kvstore_service::UsagePage> for UsagePage {
+    fn from(page: kvstore_service::UsagePage) -> Self {
+        let folders =
+            page.folders.into_iter().map(|(prefix, totals)| FolderUsage::new(prefix, totals));
         Self {
             keys: page.totals.keys,
             bytes: page.totals.bytes,
             keys_without_ttl: page.totals.keys_without_ttl,
-            folders: page.folders.into_iter().map(folder).collect(),
-            largest: page.largest.into_iter().map(key).collect(),
-            longest: page.longest.into_iter().map(key).collect(),
-            active: page.active.into_iter().map(active).collect(),
+            folders: folders.collect(),
+            largest: page.largest.into_iter().map(KeyUsage::new).collect(),
+            longest: page.longest.into_iter().map(KeyUsage::new).collect(),
+            active: page.active.into_iter().map(KeyUsage::with_update_time).collect(),
             has_more: page.next.is_some(),
             next_cursor: page.next.map(|key| key.as_str().into()),
         }
@@ -135,8 +143,9 @@ pub(crate) async fn read_usage(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let query = Query::parse(request.uri().query(), &["prefix", "delimiter", "cursor"])?;
-    let (prefix, cursor) =
-        (query.get("prefix").unwrap_or_default(), key_parameter(&query, "cursor")?);
+    let prefix = query.get("prefix").unwrap_or_default();
+    let cursor = key_parameter(&query, "cursor")?;
+
     let page = api.session.usage(prefix, query.non_empty("delimiter"), cursor).await?;
     Ok(json_response(StatusCode::OK, &UsagePage::from(page)))
 }

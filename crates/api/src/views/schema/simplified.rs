@@ -116,15 +116,7 @@ fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
 
         let names = variant.get("required")?.as_sequence()?;
         required.get_or_insert_with(|| names.clone()).retain(|name| names.contains(name));
-        for (name, field) in variant.get("properties")?.as_mapping()? {
-            let Some(earlier) = properties.get_mut(name) else {
-                properties.insert(name.clone(), field.clone());
-                continue;
-            };
-            if let Some(Value::Sequence(tags)) = earlier.get_mut("enum") {
-                tags.extend_from_slice(field.get("enum")?.as_sequence()?);
-            }
-        }
+        merge_properties(&mut properties, variant.get("properties")?.as_mapping()?)?;
     }
 
     schema.insert("type".into(), "object".into());
@@ -132,6 +124,22 @@ fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
         schema.insert("required".into(), required.into());
     }
     schema.insert("properties".into(), properties.into());
+    Some(())
+}
+
+/// Adds the properties of one variant. If a property exists already, only its `enum` values are
+/// added.
+fn merge_properties(merged: &mut Mapping, properties: &Mapping) -> Option<()> {
+    for (name, field) in properties {
+        let Some(earlier) = merged.get_mut(name) else {
+            merged.insert(name.clone(), field.clone());
+            continue;
+        };
+
+        if let Some(Value::Sequence(tags)) = earlier.get_mut("enum") {
+            tags.extend_from_slice(field.get("enum")?.as_sequence()?);
+        }
+    }
     Some(())
 }
 
