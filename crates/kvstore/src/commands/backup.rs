@@ -77,10 +77,12 @@ impl BackupCommand {
         check_target(&self.dir)?;
         check_not_nested(&self.dir)?;
         let client = self.server.client()?;
+
         // Create the directory before sending the request. The server limits concurrent backups and
         // takes a while to notice an abandoned one.
         let partial = PartialBackupDir::create(&self.dir)?;
         let stream = client.backup(self.rate_mb).await.map_err(explain)?;
+
         let progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
@@ -134,6 +136,7 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), FatalError> {
         Some(EnclosingDir::DataDir(parent)) => ("the data directory", parent),
         Some(EnclosingDir::Backup(parent)) => ("the backup", parent),
     };
+
     let message = format!(
         "{} is inside {description} {}, which must not contain other files; specify a different \
          directory",
@@ -189,6 +192,7 @@ async fn receive(
     let forwarded = forward_chunks(&mut stream, &sender).await;
     drop(sender);
     let unpacked = unpacking.await.context("the thread that writes the backup was interrupted")?;
+
     // Report a download error first, because it is the cause of any unpacking error.
     forwarded?;
     Ok(unpacked?)
@@ -242,9 +246,11 @@ impl PartialBackupDir {
                 dir.display()
             )));
         };
+
         let mut name = name.to_owned();
         name.push(".partial");
         let partial = dir.with_file_name(name);
+
         // Restrict access to the owner, because the backup contains all of the store's data.
         match fs::DirBuilder::new().mode(0o700).create(&partial) {
             Ok(()) => Ok(Self(TemporaryDir::adopt(partial))),

@@ -79,6 +79,7 @@ impl BatchCommand {
         }
         let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
         let response = response.map_err(|error| explain_patch(with_keys(error, &raw)))?;
+
         if self.output_args.is_json() {
             let revision = response.revision.map(|revision| revision.0);
             let document = serde_json::json!({"count": response.count, "revision": revision, "replayed": response.replayed});
@@ -114,6 +115,7 @@ impl BatchCommand {
                  submit the batch"
             )?;
         }
+
         let mut bytes = Vec::new();
         let limit = BODY_BYTES_MAX_DEFAULT;
         reader
@@ -124,6 +126,7 @@ impl BatchCommand {
             bytes.len() <= limit,
             "the input exceeds the batch limit of {limit} bytes; use `kvstore import` instead"
         );
+
         decode(&bytes).context("cannot read the input")
     }
 }
@@ -139,6 +142,7 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     else {
         return error;
     };
+
     for item_error in &mut problem.errors {
         let at = item_error.pointer.as_deref().and_then(|pointer| {
             pointer.strip_prefix("/items/")?.split('/').next()?.parse::<usize>().ok()
@@ -150,6 +154,7 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
             item_error.detail = format!("{key:?}: {}", item_error.detail);
         }
     }
+
     if let [ValidationError { pointer: Some(pointer), detail }] = &problem.errors[..] {
         problem.detail = format!("{pointer}: {detail}");
     }
@@ -185,6 +190,7 @@ fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
         });
         parsed.collect::<Result<_, _>>()?
     };
+
     ensure!(
         raw.len() <= BATCH_ITEMS_MAX,
         "the input has {} items, but the batch limit is {BATCH_ITEMS_MAX}; use `kvstore import` \

@@ -80,6 +80,7 @@ impl CheckCommand {
         let dir = self.dir.or(self.data_dir).unwrap_or_default();
         let location = parse_location(&dir)?;
         let is_archive = location.directory().is_none_or(is_archive);
+
         let unit = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
         let progress = TerminalProgress::start(
             self.progress,
@@ -94,6 +95,7 @@ impl CheckCommand {
             processed: ProgressAmount::default(),
             output_error: None,
         };
+
         if self.restore {
             if let Some(dir) = location.directory().filter(|_| !is_archive) {
                 return Err(wrong_directory::error_for(dir, "archive").into());
@@ -105,6 +107,7 @@ impl CheckCommand {
                 started,
             ));
         }
+
         if is_archive {
             return block_on_multi_thread(check_archive(&location, observer, started));
         }

@@ -216,6 +216,7 @@ async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<Cl
             }
             return Ok(cluster);
         }
+
         tokio::time::sleep(CONTACT_POLL_INTERVAL).await;
     }
 }
@@ -306,6 +307,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
     if let Some(weakness) = settings.weak_secret_message() {
         bail!(weakness);
     }
+
     let url = match url {
         Some(url) => url,
         None if settings.listen.ip().is_unspecified() => {
@@ -317,6 +319,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
         }
         None => format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
     };
+
     kvstore_cluster::bootstrap_cluster(&config, &url).map_err(FatalError::from)?;
     print_result(&format!(
         "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
@@ -327,6 +330,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
 fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
     let (settings, config, url) = offline_config(args)?;
     kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(FatalError::from)?;
+
     let dir = settings.data_dir.display();
     print_result(&format!(
         "{dir}: it is the only node of a new cluster; start it with REPLICA_NODES, and the others \

@@ -48,6 +48,7 @@ impl CompactCommand {
         let client = self.server.client()?;
         let mut compaction = client.start_compaction().await.map_err(explain)?;
         let before = used_bytes(&client).await?;
+
         let mut done = ProgressAmount::default();
         let mut progress = TerminalProgress::start(
             self.progress,
@@ -65,6 +66,7 @@ impl CompactCommand {
             progress.update(done);
         }
         progress.end(done);
+
         if let Some(problem) = compaction.problem {
             bail!("{problem}");
         }
@@ -74,8 +76,10 @@ impl CompactCommand {
                  --url of one node"
             );
         }
+
         tokio::time::sleep(MEASUREMENT_DELAY).await;
         let after = used_bytes(&client).await?;
+
         if self.output.is_json() {
             output::print_json_line(
                 &json!({"disk_used_bytes_before": before, "disk_used_bytes": after}),

@@ -47,10 +47,12 @@ impl ConfigCommand {
                  valid settings"
             )?;
         }
+
         let settings = self.settings_args.resolve()?;
         for warning in settings.warnings().into_iter().chain(settings.memory_warning()) {
             writeln!(io::stderr(), "warning: {}", escape_for_terminal(&warning))?;
         }
+
         let explained = settings::explain(&self.settings_args, &settings)?;
         match self.output.unwrap_or(if output::stdout_is_terminal() {
             ConfigFormat::Table

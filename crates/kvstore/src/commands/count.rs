@@ -34,6 +34,7 @@ impl CountCommand {
         while let Some(count) = pages.count_next().await.map_err(explain)? {
             total += count;
         }
+
         if self.output_args.is_json() {
             output::print_json_line(&serde_json::json!({ "count": total }))?;
         } else {

@@ -75,7 +75,9 @@ impl ArchiveDiscardCommand {
             writeln!(io::stdout(), "nothing was deleted")?;
             return Ok(Exit::Ok);
         }
+
         let objects = plan.apply(&archive).await.map_err(FatalError::from)?;
+
         if self.output.is_json() {
             output::print_json_line(
                 &json!({"history": history.to_string(), "deleted_objects": objects}),

@@ -50,6 +50,7 @@ impl ArchiveSnapshotCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let previous = archive_health(&client).await?.last_snapshot_at;
+
         client.request_archive_snapshot().await.map_err(explain)?;
         let mut last_seen_unblocked = Instant::now();
         let health = loop {
@@ -72,6 +73,7 @@ impl ArchiveSnapshotCommand {
                  run the command again"
             );
         };
+
         if self.output.is_json() {
             output::print_json_line(&json!({"snapshot_at": taken}))?;
         } else {

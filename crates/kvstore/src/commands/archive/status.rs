@@ -72,6 +72,7 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
         history.store,
         format_time(history.last_upload)
     )?;
+
     for RestorableRange { from, to, .. } in &history.restorable {
         let (start, end) = (format_time(from.stamp), format_time(to.stamp));
         writeln!(
@@ -80,6 +81,7 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
             from.revision, to.revision
         )?;
     }
+
     if let Some(loss) = &history.loss {
         writeln!(out, "  problem: {}", escape_for_terminal(loss))?;
     }

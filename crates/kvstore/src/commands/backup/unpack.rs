@@ -42,6 +42,7 @@ pub(super) fn unpack(
         ),
     })?;
     on_progress(UnpackProgress::Total(manifest.bytes()));
+
     let database_dir = dir.join(FOLDER);
     fs::create_dir(&database_dir).map_err(|error| write_error(&database_dir, &error))?;
     for file in &manifest.files {
@@ -76,6 +77,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
             Some(entry) => entry.map_err(interrupted)?,
             None => return Err(interrupted(io::ErrorKind::UnexpectedEof.into())),
         };
+
         let found = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         if found != path || !entry.header().entry_type().is_file() {
             return Err(corrupt(format!("expected {path} but found {found:?}")));
@@ -93,8 +95,10 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
                 entry.size()
             )));
         }
+
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).map_err(interrupted)?;
+
         let target = self.dir.join(path);
         let written = File::create_new(&target)
             .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
@@ -118,6 +122,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
                 entry.size()
             )));
         }
+
         let target = self.dir.join(path);
         let failed = |error: io::Error| write_error(&target, &error);
         let mut file = File::create_new(&target).map_err(failed)?;
@@ -134,6 +139,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
             on_progress(UnpackProgress::Received(length as u64));
         }
         self.sums.add(path, hasher.finish());
+
         // Sync each file separately, because one large sync at the end would starve other users of
         // the disk.
         file.sync_all().map_err(failed)

@@ -100,6 +100,7 @@ impl Zipfian {
         if scaled < zeta_of_two() || self.items == 2 {
             return 1;
         }
+
         let rank =
             self.items as f64 * (self.eta * uniform - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
         (rank as u64).min(self.items - 1)

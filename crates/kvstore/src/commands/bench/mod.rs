@@ -165,6 +165,7 @@ impl BenchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         check_connection(&client).await?;
+
         let records = Arc::new(BenchRecords::new(
             &self.prefix,
             self.records,
@@ -172,6 +173,7 @@ impl BenchCommand {
             self.seed,
         ));
         self.check_prefix(&client, &records).await?;
+
         // Give each connection a separate client, so that each pool has exactly one connection.
         // Disable retries, because a retry would report a failure as high latency.
         let client_without_retries =
@@ -219,6 +221,7 @@ impl BenchCommand {
         if self.no_load {
             return records.check_loaded(client).await;
         }
+
         match records.inspect_prefix(client).await? {
             PrefixContents::Nothing => Ok(()),
             PrefixContents::Records if self.replace => Ok(()),
@@ -259,6 +262,7 @@ impl BenchCommand {
             rate: self.rate.map(f64::from),
             seed: self.seed,
         };
+
         let outcome = session.run(&plan).await?;
         Ok(Some((load, outcome)))
     }
@@ -273,6 +277,7 @@ impl BenchCommand {
             writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
             return Ok(Exit::Interrupted);
         };
+
         let header = ReportHeader {
             url: session.client.url().to_owned(),
             workload: self.workload,
@@ -287,6 +292,7 @@ impl BenchCommand {
             load,
         };
         let report = WorkloadReport::new(header, &outcome);
+
         if self.output_args.is_json() {
             output::print_document(&report)?;
         } else {
@@ -325,6 +331,7 @@ impl BenchSession {
         if self.aborted {
             bail!("the cleanup was skipped");
         }
+
         let bar = bar::counted(self.records.count(), "deleting");
         let deleted = tokio::select! {
             deleted = self.records.delete(&self.client, &bar) => deleted,
@@ -352,6 +359,7 @@ impl BenchSession {
                         self.aborted = true;
                         return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
                     }
+
                     self.stop.cancel();
                     super::restore::warn("stopping; send a second signal to skip the cleanup")?;
                 }

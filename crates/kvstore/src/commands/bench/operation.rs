@@ -41,6 +41,7 @@ pub(super) async fn perform(
         chooser.draw(records.count(), random)
     };
     let key = records.key(number)?;
+
     match kind {
         OperationKind::Read => {
             client.get_raw(&key).await?.ok_or_else(|| OperationFailure::not_found(&key))?;
@@ -96,6 +97,7 @@ async fn attempt(
     let read = client.get_raw(key).await?.ok_or_else(|| OperationFailure::not_found(key))?;
     let options =
         PutOptions { condition: Some(Condition::Revision(read.revision)), ..PutOptions::default() };
+
     match client.put(key, value, &options).await {
         Ok(_) => Ok(ReadModifyWriteOutcome::Succeeded),
         Err(ClientError::ConditionFailed { .. }) => Ok(ReadModifyWriteOutcome::Conflict),

@@ -72,12 +72,14 @@ impl Pacer {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             return (!self.is_over(number, self.start.elapsed())).then(Instant::now);
         };
+
         self.due.acquire().await.ok()?.forget();
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let due = due_time(number, rate);
         if self.is_over(number, due) || self.is_past_grace_period() {
             return None;
         }
+
         self.started.fetch_add(1, Ordering::Relaxed);
         Some(self.start + due)
     }
@@ -123,6 +125,7 @@ impl Pacer {
                 thread::park_timeout(remaining.min(Duration::from_millis(100)));
             }
         }
+
         self.due.add_permits(workers);
     }
 }

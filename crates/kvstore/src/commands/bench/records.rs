@@ -159,6 +159,7 @@ impl BenchRecords {
         let batch_size = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1))
             .clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
         let next = Arc::new(AtomicU64::new(0));
+
         let mut loaders = JoinSet::new();
         for client in clients.iter().take(BATCHES_IN_FLIGHT_MAX) {
             let (client, records, next, bar, stop) =
@@ -178,6 +179,7 @@ impl BenchRecords {
                 Ok(stored)
             });
         }
+
         sum(loaders).await
     }
 

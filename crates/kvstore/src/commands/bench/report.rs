@@ -15,6 +15,7 @@ use crate::terminal::escapes::escape_for_terminal;
 
 /// The width of the longest histogram bar, in columns.
 const BAR_COLUMNS: u64 = 40;
+
 #[derive(Debug, Serialize)]
 pub(super) struct WorkloadReport {
     #[serde(flatten)]
@@ -150,6 +151,7 @@ impl WorkloadReport {
                 HumanCount(load.per_second as u64)
             ));
         }
+
         lines.push(format!(
             "{} operations in {:.1} s ({}/s), {} errors{}",
             HumanCount(self.operations),
@@ -158,9 +160,11 @@ impl WorkloadReport {
             HumanCount(self.errors),
             if self.head.interrupted { ", interrupted" } else { "" }
         ));
+
         lines.push(self.table());
         lines.extend(self.notes());
         lines.extend(self.kinds.iter().filter_map(|(name, kind)| kind.histogram(name)));
+
         lines.push(match self.head.pacing {
             Pacing::Closed => {
                 "closed loop: a connection waits for its answer before it asks again, which hides \
@@ -208,6 +212,7 @@ impl WorkloadReport {
             "MAX",
             "ERRORS",
         ]);
+
         table.add_rows(self.kinds.iter().map(|(name, kind)| kind.row(name)));
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);
@@ -228,6 +233,7 @@ impl WorkloadReport {
                 notes.push(format!("{} entries scanned", HumanCount(entries)));
             }
         }
+
         if self.unsent > 0 {
             notes.push(format!(
                 "{} operations were due and never sent: the rate is more than the server, or {} \

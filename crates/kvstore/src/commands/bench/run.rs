@@ -48,6 +48,7 @@ impl BenchPlan {
     ) -> anyhow::Result<BenchOutcome> {
         let stats = Arc::new(Mutex::new(BenchStats::new(self.workload.mix())?));
         let pacer = Pacer::start(self.limit, self.rate, clients.len())?;
+
         let mut workers = JoinSet::new();
         for (number, client) in (0_u64..).zip(clients) {
             let random = StdRng::seed_from_u64(self.seed.wrapping_add(number));
@@ -59,6 +60,7 @@ impl BenchPlan {
                 random,
             ));
         }
+
         let mut ticks = tokio::time::interval_at(
             tokio::time::Instant::now() + PROGRESS_INTERVAL,
             PROGRESS_INTERVAL,
@@ -112,6 +114,7 @@ async fn work(
         let result = perform(kind, &client, &plan.records, &plan.chooser, &mut random).await;
         let failed = result.is_err();
         stats.lock().add(kind, started.elapsed(), result);
+
         // Back off, so that an unavailable or overloaded server is not flooded with requests that
         // fail quickly. In an open loop, the rate already limits the requests.
         if failed && plan.rate.is_none() {

@@ -57,6 +57,7 @@ impl BenchStats {
             retries: 0,
             entries: 0,
         };
+
         Ok(Self {
             kinds: mix.iter().map(|(kind, _)| (*kind, kind_stats.clone())).collect(),
             recent: empty,
@@ -70,6 +71,7 @@ impl BenchStats {
         result: Result<OperationCounts, OperationFailure>,
     ) {
         let Some(kind_stats) = self.kinds.get_mut(&kind) else { return };
+
         match result {
             Ok(counts) => {
                 let micros = u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX);
