@@ -24,8 +24,9 @@ use kvstore_types::{
     backup::{FOLDER, Manifest},
     limits::BACKUP_PIECES_MAX,
 };
-use tokio::sync::mpsc::{Sender, channel};
+use tokio::sync::mpsc::{Receiver, Sender, channel};
 
+use self::{chunk_reader::ChunkReader, unpack::UnpackProgress};
 use super::temporary_dir::TemporaryDir;
 use crate::{
     client_args::server::{ServerArgs, explain},
@@ -91,12 +92,31 @@ impl BackupCommand {
         );
         let (manifest, position) = receive(stream, partial.0.path(), progress).await?;
         partial.publish(&self.dir)?;
-        let (files, bytes, revision) = (manifest.files.len(), manifest.bytes(), position.revision);
-        let (seconds, dir) = (started.elapsed().as_secs_f64(), self.dir.display());
+
+        self.print_summary(&manifest, position, started)?;
+        Ok(Exit::Ok)
+    }
+
+    fn print_summary(
+        &self,
+        manifest: &Manifest,
+        position: Position,
+        started: Instant,
+    ) -> anyhow::Result<()> {
+        let files = manifest.files.len();
+        let bytes = manifest.bytes();
+        let revision = position.revision;
+        let seconds = started.elapsed().as_secs_f64();
+        let dir = self.dir.display();
+
         if self.output_args.is_json() {
-            let directory = dir.to_string();
             output::print_json_line(&serde_json::json!({
-                "revision": revision.0, "files": files, "bytes": bytes, "seconds": seconds, "directory": directory, "identity": manifest.identity,
+                "revision": revision.0,
+                "files": files,
+                "bytes": bytes,
+                "seconds": seconds,
+                "directory": dir.to_string(),
+                "identity": manifest.identity,
             }))?;
         } else {
             writeln!(
@@ -105,28 +125,26 @@ impl BackupCommand {
                 HumanBytes(bytes)
             )?;
         }
-        Ok(Exit::Ok)
+        Ok(())
     }
 }
 
 /// Rejects a target directory that is not empty or cannot be replaced by a rename.
 fn check_target(dir: &Path) -> Result<(), FatalError> {
-    let reject = |reason: String| Err(FatalError::new(Exit::DataDir, reason));
-    match kvstore_storage::describe_entries(dir, &[]) {
-        Err(error) => {
-            reject(format!("cannot use {}: {error}; specify a new directory", dir.display()))
-        }
-        Ok(None) if dir.exists() && is_symlink_or_mount_point(dir) => reject(format!(
+    let reason = match kvstore_storage::describe_entries(dir, &[]) {
+        Err(error) => format!("cannot use {}: {error}; specify a new directory", dir.display()),
+        Ok(None) if dir.exists() && is_symlink_or_mount_point(dir) => format!(
             "{0} is a symbolic link or a mount point, so a backup cannot replace it; specify a \
              new directory inside it, such as {0}/backup",
             dir.display()
-        )),
-        Ok(None) => Ok(()),
-        Ok(Some(found)) => reject(format!(
+        ),
+        Ok(None) => return Ok(()),
+        Ok(Some(found)) => format!(
             "{} is not empty, because it contains {found}; specify a new directory for each backup",
             dir.display()
-        )),
-    }
+        ),
+    };
+    Err(FatalError::new(Exit::DataDir, reason))
 }
 
 /// Rejects a directory that is inside a data directory or a backup.
@@ -149,13 +167,15 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), FatalError> {
 /// Returns whether `dir` is a symbolic link or a mount point. In both cases, a sibling directory
 /// cannot be renamed to replace it.
 fn is_symlink_or_mount_point(dir: &Path) -> bool {
-    let device = |path: &Path| {
-        fs::symlink_metadata(path)
-            .ok()
-            .filter(|metadata| !metadata.is_symlink())
-            .map(|metadata| metadata.dev())
-    };
-    device(dir).is_none_or(|own| device(&dir.join("..")) != Some(own))
+    let Some(own_device) = device_of(dir) else { return true };
+    device_of(&dir.join("..")) != Some(own_device)
+}
+
+/// Returns the device that contains `path`, or `None` if `path` is a symbolic link or cannot be
+/// inspected.
+fn device_of(path: &Path) -> Option<u64> {
+    let metadata = fs::symlink_metadata(path).ok()?;
+    if metadata.is_symlink() { None } else { Some(metadata.dev()) }
 }
 
 /// Unpacks the tar stream on a blocking thread and verifies that the result can be opened. Always
@@ -163,32 +183,12 @@ fn is_symlink_or_mount_point(dir: &Path) -> bool {
 async fn receive(
     mut stream: BackupStream,
     dir: &Path,
-    mut progress: TerminalProgress,
+    progress: TerminalProgress,
 ) -> anyhow::Result<(Manifest, Position)> {
     let (sender, chunks) = channel(BACKUP_PIECES_MAX);
-    let unpacking = tokio::task::spawn_blocking({
-        let dir = dir.to_owned();
-        move || {
-            let mut received = 0;
-            let unpacked = unpack::unpack(
-                chunk_reader::ChunkReader::new(chunks),
-                &dir,
-                &mut |step| match step {
-                    unpack::UnpackProgress::Total(bytes) => {
-                        progress.set_total(ProgressTotal::Bytes(bytes))
-                    }
-                    unpack::UnpackProgress::Received(bytes) => {
-                        received += bytes;
-                        progress.update(ProgressAmount { entries: 0, bytes: received });
-                    }
-                },
-            );
-            progress.end(ProgressAmount { entries: 0, bytes: received });
-            let manifest = unpacked?;
-            let position = verify_database(&dir.join(FOLDER), &manifest)?;
-            Ok::<_, FatalError>((manifest, position))
-        }
-    });
+    let dir = dir.to_owned();
+    let unpacking = tokio::task::spawn_blocking(move || unpack_and_verify(chunks, &dir, progress));
+
     let forwarded = forward_chunks(&mut stream, &sender).await;
     drop(sender);
     let unpacked = unpacking.await.context("the thread that writes the backup was interrupted")?;
@@ -196,6 +196,26 @@ async fn receive(
     // Report a download error first, because it is the cause of any unpacking error.
     forwarded?;
     Ok(unpacked?)
+}
+
+fn unpack_and_verify(
+    chunks: Receiver<bytes::Bytes>,
+    dir: &Path,
+    mut progress: TerminalProgress,
+) -> Result<(Manifest, Position), FatalError> {
+    let mut received = 0;
+    let unpacked = unpack::unpack(ChunkReader::new(chunks), dir, &mut |step| match step {
+        UnpackProgress::Total(bytes) => progress.set_total(ProgressTotal::Bytes(bytes)),
+        UnpackProgress::Received(bytes) => {
+            received += bytes;
+            progress.update(ProgressAmount { entries: 0, bytes: received });
+        }
+    });
+    progress.end(ProgressAmount { entries: 0, bytes: received });
+
+    let manifest = unpacked?;
+    let position = verify_database(&dir.join(FOLDER), &manifest)?;
+    Ok((manifest, position))
 }
 
 async fn forward_chunks(
@@ -209,8 +229,9 @@ async fn forward_chunks(
                  server's log and try again"
             )
         })?;
-        // If the unpacking thread fails, it closes the channel and reports the error itself.
         let Some(chunk) = chunk else { return Ok(()) };
+
+        // If the unpacking thread fails, it closes the channel and reports the error itself.
         if sender.send(chunk).await.is_err() {
             return Ok(());
         }
@@ -223,8 +244,10 @@ fn verify_database(database: &Path, manifest: &Manifest) -> Result<Position, Fat
     let position = kvstore_embedded::read_position(database).map_err(|error| {
         FatalError::new(Exit::Corrupt, format!("cannot open the backup: {error}; try again"))
     })?;
-    if position.revision < manifest.revision() {
-        let (found, expected) = (position.revision, manifest.revision());
+
+    let found = position.revision;
+    let expected = manifest.revision();
+    if found < expected {
         let message = format!(
             "the backup ends at revision {found}, but the server reported revision {expected}; \
              try again"
@@ -239,12 +262,9 @@ struct PartialBackupDir(TemporaryDir);
 
 impl PartialBackupDir {
     fn create(dir: &Path) -> Result<Self, FatalError> {
-        let reject = |message: String| FatalError::new(Exit::DataDir, message);
         let Some(name) = dir.file_name() else {
-            return Err(reject(format!(
-                "{} is not a valid name for a new directory",
-                dir.display()
-            )));
+            let message = format!("{} is not a valid name for a new directory", dir.display());
+            return Err(FatalError::new(Exit::DataDir, message));
         };
 
         let mut name = name.to_owned();
@@ -252,15 +272,16 @@ impl PartialBackupDir {
         let partial = dir.with_file_name(name);
 
         // Restrict access to the owner, because the backup contains all of the store's data.
-        match fs::DirBuilder::new().mode(0o700).create(&partial) {
-            Ok(()) => Ok(Self(TemporaryDir::adopt(partial))),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(reject(format!(
+        let message = match fs::DirBuilder::new().mode(0o700).create(&partial) {
+            Ok(()) => return Ok(Self(TemporaryDir::adopt(partial))),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => format!(
                 "{} already exists, so another backup is in progress or was interrupted; if no \
                  backup is running, remove it and try again",
                 partial.display()
-            ))),
-            Err(error) => Err(reject(format!("cannot create {}: {error}", partial.display()))),
-        }
+            ),
+            Err(error) => format!("cannot create {}: {error}", partial.display()),
+        };
+        Err(FatalError::new(Exit::DataDir, message))
     }
 
     /// Syncs the directory entries and renames the directory to its final name.

@@ -69,46 +69,42 @@ impl BatchCommand {
             "the input contains no items; provide one {{\"key\": ..., \"value\": ...}} object per \
              line"
         );
-        let mut items = EncodedItems::default();
-        for item in &raw {
-            // Only `kvstore import` uses the `paged` field of an exported hash.
-            match item.get().strip_suffix(",\"paged\":true}") {
-                Some(unmarked) => items.push(format!("{unmarked}}}").as_bytes()),
-                None => items.push(item.get().as_bytes()),
-            }
-        }
+
+        let items = encode_items(&raw);
         let response = client.batch_encoded(&items, self.idempotency_key.as_ref()).await;
         let response = response.map_err(|error| explain_patch(with_keys(error, &raw)))?;
 
         if self.output_args.is_json() {
-            let revision = response.revision.map(|revision| revision.0);
-            let document = serde_json::json!({"count": response.count, "revision": revision, "replayed": response.replayed});
-            output::print_json_line(&document)?;
+            output::print_json_line(&serde_json::json!({
+                "count": response.count,
+                "revision": response.revision.map(|revision| revision.0),
+                "replayed": response.replayed,
+            }))?;
         } else {
+            let count = output::counted(response.count as u64, "item", "items");
+            let revision_note = match response.revision {
+                Some(revision) => format!(" at revision {revision}"),
+                None => ", nothing changed".to_owned(),
+            };
             let replay_note = if response.replayed {
                 ", by an earlier request with this idempotency key"
             } else {
                 ""
             };
-            let at = response.revision.map_or(", nothing changed".to_owned(), |revision| {
-                format!(" at revision {revision}")
-            });
-            writeln!(
-                io::stdout(),
-                "{} done{at}{replay_note}",
-                output::counted(response.count as u64, "item", "items")
-            )?;
+            writeln!(io::stdout(), "{count} done{revision_note}{replay_note}")?;
         }
         Ok(Exit::Ok)
     }
 
     fn read(&self) -> anyhow::Result<String> {
-        let reader: Box<dyn Read> = if self.file.as_os_str() == "-" {
+        let is_stdin = self.file.as_os_str() == "-";
+        let reader: Box<dyn Read> = if is_stdin {
             Box::new(io::stdin().lock())
         } else {
             Box::new(File::open(&self.file).with_context(|| read_error_message(&self.file))?)
         };
-        if self.file.as_os_str() == "-" && io::stdin().is_terminal() {
+
+        if is_stdin && io::stdin().is_terminal() {
             writeln!(
                 io::stderr(),
                 "enter one {{\"key\": ..., \"value\": ...}} object per line, then press Ctrl-D to \
@@ -131,12 +127,20 @@ impl BatchCommand {
     }
 }
 
+fn encode_items(raw: &[&RawValue]) -> EncodedItems {
+    let mut items = EncodedItems::default();
+    for item in raw {
+        // Only `kvstore import` uses the `paged` field of an exported hash.
+        match item.get().strip_suffix(",\"paged\":true}") {
+            Some(unmarked) => items.push(format!("{unmarked}}}").as_bytes()),
+            None => items.push(item.get().as_bytes()),
+        }
+    }
+    items
+}
+
 /// Adds the key of the affected item to each validation error.
 fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
-    #[derive(Deserialize)]
-    struct BatchItemKey {
-        key: String,
-    }
     let (ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem }) =
         &mut error
     else {
@@ -144,13 +148,9 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     };
 
     for item_error in &mut problem.errors {
-        let at = item_error.pointer.as_deref().and_then(|pointer| {
-            pointer.strip_prefix("/items/")?.split('/').next()?.parse::<usize>().ok()
-        });
-        let item = at
-            .and_then(|at| items.get(at))
-            .and_then(|item| serde_json::from_str::<BatchItemKey>(item.get()).ok());
-        if let Some(BatchItemKey { key }) = item {
+        if let Some(pointer) = &item_error.pointer
+            && let Some(key) = key_at(pointer, items)
+        {
             item_error.detail = format!("{key:?}: {}", item_error.detail);
         }
     }
@@ -161,12 +161,25 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
     error
 }
 
+/// Returns the key of the item that a JSON pointer such as `/items/3/value` refers to.
+fn key_at(pointer: &str, items: &[&RawValue]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct BatchItemKey {
+        key: String,
+    }
+
+    let index: usize = pointer.strip_prefix("/items/")?.split('/').next()?.parse().ok()?;
+    let item: BatchItemKey = serde_json::from_str(items.get(index)?.get()).ok()?;
+    Some(item.key)
+}
+
 /// Returns an error for the first syntax error in the input, if its cause is well known.
 fn stray_text_error(text: &str) -> Option<anyhow::Error> {
     let error =
         serde_json::Deserializer::from_str(text).into_iter::<&RawValue>().find_map(Result::err)?;
-    let place = |before: &str| format!("column {}", before.chars().count() + 1);
-    let cause = explain_syntax_error(text, &error, place)?;
+    let cause = explain_syntax_error(text, &error, |before: &str| {
+        format!("column {}", before.chars().count() + 1)
+    })?;
     Some(anyhow!("line {}: invalid JSON: {cause}", error.line()))
 }
 
@@ -181,14 +194,7 @@ fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
     } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
         items
     } else {
-        let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
-        let parsed = lines.map(|(at, line)| {
-            serde_json::from_str(line).map_err(|error| {
-                stray_text_error(text)
-                    .unwrap_or_else(|| anyhow!("line {}: invalid JSON: {error}", at + 1))
-            })
-        });
-        parsed.collect::<Result<_, _>>()?
+        parse_ndjson(text)?
     };
 
     ensure!(
@@ -198,6 +204,22 @@ fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
         raw.len()
     );
     Ok(raw)
+}
+
+fn parse_ndjson(text: &str) -> anyhow::Result<Vec<&RawValue>> {
+    let mut items = Vec::new();
+    for (index, line) in text.lines().enumerate() {
+        if line.trim().is_empty() {
+            continue;
+        }
+
+        let item = serde_json::from_str(line).map_err(|error| {
+            stray_text_error(text)
+                .unwrap_or_else(|| anyhow!("line {}: invalid JSON: {error}", index + 1))
+        })?;
+        items.push(item);
+    }
+    Ok(items)
 }
 
 #[cfg(test)]

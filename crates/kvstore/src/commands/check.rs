@@ -20,7 +20,7 @@ use kvstore_storage::{
 };
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
-use self::report::{FindingPrinter, print_summary};
+use self::report::{FindingPrinter, exit_for, print_summary};
 use super::{restore::parse_location, wrong_directory};
 use crate::{
     client_args::server::block_on_multi_thread,
@@ -88,7 +88,7 @@ impl CheckCommand {
             ProgressTotal::Items(0),
             ProgressAmount::default(),
         );
-        let mut observer = FindingPrinter {
+        let observer = FindingPrinter {
             progress,
             is_json: self.output_args.is_json(),
             findings: 0,
@@ -97,55 +97,69 @@ impl CheckCommand {
         };
 
         if self.restore {
-            if let Some(dir) = location.directory().filter(|_| !is_archive) {
+            if !is_archive && let Some(dir) = location.directory() {
                 return Err(wrong_directory::error_for(dir, "archive").into());
             }
-            return block_on_multi_thread(drill::run(
-                &location,
-                self.temp_dir.as_deref(),
-                observer,
-                started,
-            ));
+            let drill = drill::run(&location, self.temp_dir.as_deref(), observer, started);
+            return block_on_multi_thread(drill);
         }
 
         if is_archive {
-            return block_on_multi_thread(check_archive(&location, observer, started));
-        }
-        let checked = if BackupDir::is_backup(&dir) {
-            check_backup(&dir, &mut observer)
+            block_on_multi_thread(check_archive(&location, observer, started))
         } else {
-            let to_fatal = |error| match error {
-                OpenError::NotADataDir { .. } | OpenError::Unusable { .. }
-                    if !dir.join("IDENTITY").exists() =>
-                {
-                    wrong_directory::error_for(&dir, "data directory, backup or archive")
-                }
-                error => FatalError::from(error),
-            };
-            Ok(check_embedded(&dir, kvstore_cluster::check_log, &mut observer).map_err(to_fatal)?)
+            check_directory(&dir, observer, started)
+        }
+    }
+}
+
+/// Checks a backup or a data directory and prints the result.
+fn check_directory(
+    dir: &Path,
+    mut observer: FindingPrinter,
+    started: Instant,
+) -> anyhow::Result<Exit> {
+    let checked = if BackupDir::is_backup(dir) {
+        check_backup(dir, &mut observer)
+    } else {
+        let summary = check_embedded(dir, kvstore_cluster::check_log, &mut observer)
+            .map_err(|error| explain_open_error(dir, error))?;
+        Ok(summary)
+    };
+    observer.finish()?;
+
+    let CheckSummary { items, bytes, position, .. } = checked?;
+    let findings = observer.findings;
+    let seconds = started.elapsed().as_secs_f64();
+
+    if observer.is_json {
+        output::print_json_line(&serde_json::json!({
+            "sound": findings == 0,
+            "directory": dir.display().to_string(),
+            "findings": findings,
+            "records": items,
+            "bytes": bytes,
+            "seconds": seconds,
+            "revision": position.map(|position| position.revision.0),
+        }))?;
+    } else {
+        let read_summary = format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes));
+        let revision_note = match position {
+            Some(position) => format!(", up to revision {}", position.revision),
+            None => String::new(),
         };
-        observer.progress.end(observer.processed);
-        if let Some(error) = observer.output_error {
-            return Err(error.into());
+        print_summary(&dir.display(), findings, &format!("{read_summary}{revision_note}"))?;
+    }
+    Ok(exit_for(findings))
+}
+
+fn explain_open_error(dir: &Path, error: OpenError) -> FatalError {
+    match error {
+        OpenError::NotADataDir { .. } | OpenError::Unusable { .. }
+            if !dir.join("IDENTITY").exists() =>
+        {
+            wrong_directory::error_for(dir, "data directory, backup or archive")
         }
-        let CheckSummary { items, bytes, position, .. } = checked?;
-        if observer.is_json {
-            let (directory, is_intact) = (dir.display().to_string(), observer.findings == 0);
-            output::print_json_line(&serde_json::json!({
-                "sound": is_intact, "directory": directory, "findings": observer.findings, "records": items, "bytes": bytes,
-                "seconds": started.elapsed().as_secs_f64(), "revision": position.map(|position| position.revision.0),
-            }))?;
-            return Ok(if is_intact { Exit::Ok } else { Exit::Corrupt });
-        }
-        let read_summary = format!(
-            "{items} records, {}, in {:.1} s",
-            HumanBytes(bytes),
-            started.elapsed().as_secs_f64()
-        );
-        let upto = position
-            .map_or(String::new(), |position| format!(", up to revision {}", position.revision));
-        print_summary(&dir.display(), observer.findings, &format!("{read_summary}{upto}"))?;
-        Ok(if observer.findings == 0 { Exit::Ok } else { Exit::Corrupt })
+        error => FatalError::from(error),
     }
 }
 
@@ -157,27 +171,34 @@ async fn check_archive(
 ) -> anyhow::Result<Exit> {
     let checked =
         kvstore_archive::check(&archive::open_for_reading(location)?, &mut observer).await;
-    observer.progress.end(observer.processed);
-    if let Some(error) = observer.output_error {
-        return Err(error.into());
-    }
-    let CheckedArchive { read: CheckProgress { items, bytes, .. }, ranges: spans } =
+    observer.finish()?;
+
+    let CheckedArchive { read: CheckProgress { items, bytes, .. }, ranges } =
         checked.map_err(FatalError::from)?;
-    let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
+    let findings = observer.findings;
+    let seconds = started.elapsed().as_secs_f64();
+
     if observer.is_json {
         output::print_json_line(&serde_json::json!({
-            "sound": findings == 0, "place": location.to_string(), "findings": findings, "objects": items, "bytes": bytes, "seconds": seconds,
-            "restorable": spans.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
+            "sound": findings == 0,
+            "place": location.to_string(),
+            "findings": findings,
+            "objects": items,
+            "bytes": bytes,
+            "seconds": seconds,
+            "restorable": ranges.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
         }))?;
     } else {
-        spans.iter().try_for_each(|span| writeln!(io::stdout(), "restorable: {span}"))?;
+        for range in &ranges {
+            writeln!(io::stdout(), "restorable: {range}")?;
+        }
         print_summary(
             location,
             findings,
             &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)),
         )?;
     }
-    Ok(if findings == 0 { Exit::Ok } else { Exit::Corrupt })
+    Ok(exit_for(findings))
 }
 
 /// Checks a backup by verifying the checksums of its files and then the records in them.
@@ -189,29 +210,25 @@ fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<Che
             if fatal.exit() != Exit::Corrupt {
                 return Err(fatal.into());
             }
-            observer.finding(CheckFinding {
-                location: "the backup".into(),
-                key: None,
-                description: fatal.to_string(),
-            });
+            observer.finding(backup_finding(fatal.to_string()));
             return Ok(CheckSummary::default());
         }
     };
-    observer
-        .progress
-        .begin_phase(ProgressUnit::BytesOnly, ProgressTotal::Bytes(backup.manifest().bytes()));
+
+    let total = ProgressTotal::Bytes(backup.manifest().bytes());
+    observer.progress.begin_phase(ProgressUnit::BytesOnly, total);
     let errors = backup.verify(&mut |bytes| {
         observer.processed.bytes += bytes;
         observer.progress.update(observer.processed);
     });
-    observer.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
-    observer.processed = ProgressAmount::default();
-    for fault in errors {
-        observer.finding(CheckFinding {
-            location: "the backup".into(),
-            key: None,
-            description: fault.to_string(),
-        });
+
+    observer.begin_record_phase();
+    for error in errors {
+        observer.finding(backup_finding(error.to_string()));
     }
     Ok(check_database(&backup.data_dir(), CHECK_MEMORY_MB, observer))
+}
+
+fn backup_finding(description: String) -> CheckFinding {
+    CheckFinding { location: "the backup".into(), key: None, description }
 }

@@ -111,45 +111,81 @@ struct MemberArgs {
 impl ClusterCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         match self.action {
-            ClusterSubcommand::Status(ClusterStatusCommand { check, server }) => {
-                block_on(async { status(&server.client()?, check).await })
-            }
-            ClusterSubcommand::Add(ClusterAddCommand { node, server }) => block_on(async {
-                let client = server.client()?;
-                client.add_member(&node, None).await.map_err(explain)?;
-                warn_about_unreachable_members(&client).await?;
-                print_result(&format!("{node} is a part of the cluster"))
-            }),
-            ClusterSubcommand::Replace(ClusterReplaceCommand { lost, node, server }) => {
-                block_on(async {
-                    let client = server.client()?;
-                    client
-                        .add_member(&node, Some(&resolve_member_id(&client, &lost).await?))
-                        .await
-                        .map_err(explain)?;
-                    print_result(&format!("{node} has taken the place of {lost}"))
-                })
-            }
-            ClusterSubcommand::Lead(MemberArgs { id, server }) => block_on(async {
-                let client = server.client()?;
-                client
-                    .transfer_leadership(&resolve_member_id(&client, &id).await?)
-                    .await
-                    .map_err(explain)?;
-                print_result(&format!("{id} leads the cluster"))
-            }),
-            ClusterSubcommand::Remove(MemberArgs { id, server }) => block_on(async {
-                let client = server.client()?;
-                client
-                    .remove_member(&resolve_member_id(&client, &id).await?)
-                    .await
-                    .map_err(explain)?;
-                print_result(&format!("{id} is not a part of the cluster any more"))
-            }),
+            ClusterSubcommand::Status(command) => block_on(command.run()),
+            ClusterSubcommand::Add(command) => block_on(command.run()),
+            ClusterSubcommand::Replace(command) => block_on(command.run()),
+            ClusterSubcommand::Lead(args) => block_on(transfer_leadership(args)),
+            ClusterSubcommand::Remove(args) => block_on(remove_member(args)),
             ClusterSubcommand::Init(args) => init(*args),
             ClusterSubcommand::Recover(args) => recover(*args),
         }
     }
+}
+
+impl ClusterStatusCommand {
+    async fn run(self) -> anyhow::Result<Exit> {
+        let client = self.server.client()?;
+        let cluster = if self.check {
+            poll_health_until_members_respond(&client).await?
+        } else {
+            client.cluster_health().await.map_err(explain)?
+        };
+
+        let has_leader = cluster.has_leader != Some(false);
+        let mut is_healthy = cluster.problem.is_none();
+        for node in cluster.members {
+            let problem = node_problem(&node, has_leader);
+            is_healthy &= problem.is_none();
+            print_member(node, problem)?;
+        }
+
+        if let Some(problem) = cluster.problem {
+            writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
+        }
+        if self.check && is_healthy && cluster.nodes_to_spare == Some(0) {
+            writeln!(
+                io::stderr(),
+                "the cluster cannot tolerate a node failure; it needs at least three members for \
+                 that"
+            )?;
+            is_healthy = false;
+        }
+
+        let is_ok = has_leader && (is_healthy || !self.check);
+        Ok(if is_ok { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
+    }
+}
+
+impl ClusterAddCommand {
+    async fn run(self) -> anyhow::Result<Exit> {
+        let client = self.server.client()?;
+        client.add_member(&self.node, None).await.map_err(explain)?;
+        warn_about_unreachable_members(&client).await?;
+        print_result(&format!("{} is a part of the cluster", self.node))
+    }
+}
+
+impl ClusterReplaceCommand {
+    async fn run(self) -> anyhow::Result<Exit> {
+        let client = self.server.client()?;
+        let lost_id = resolve_member_id(&client, &self.lost).await?;
+        client.add_member(&self.node, Some(&lost_id)).await.map_err(explain)?;
+        print_result(&format!("{} has taken the place of {}", self.node, self.lost))
+    }
+}
+
+async fn transfer_leadership(args: MemberArgs) -> anyhow::Result<Exit> {
+    let client = args.server.client()?;
+    let member_id = resolve_member_id(&client, &args.id).await?;
+    client.transfer_leadership(&member_id).await.map_err(explain)?;
+    print_result(&format!("{} leads the cluster", args.id))
+}
+
+async fn remove_member(args: MemberArgs) -> anyhow::Result<Exit> {
+    let client = args.server.client()?;
+    let member_id = resolve_member_id(&client, &args.id).await?;
+    client.remove_member(&member_id).await.map_err(explain)?;
+    print_result(&format!("{} is not a part of the cluster any more", args.id))
 }
 
 fn print_result(message: &str) -> anyhow::Result<Exit> {
@@ -157,41 +193,21 @@ fn print_result(message: &str) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
-async fn status(client: &Client, is_strict: bool) -> anyhow::Result<Exit> {
-    let cluster = if is_strict {
-        poll_health_until_members_respond(client).await?
-    } else {
-        client.cluster_health().await.map_err(explain)?
-    };
-    let (has_leader, mut is_healthy) =
-        (cluster.has_leader != Some(false), cluster.problem.is_none());
-    for node in cluster.members {
-        let fault = node_problem(&node, has_leader);
-        is_healthy &= fault.is_none();
-        let (member, number) = (node.member, |number: Option<u64>| {
-            number.map_or_else(|| "-".to_owned(), |number| number.to_string())
-        });
-        let fields = [
-            member.id,
-            member.url,
-            member.role,
-            number(member.lag),
-            number(member.last_contact_ms),
-            fault.unwrap_or("ok".into()),
-        ];
-        writeln!(io::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))?;
-    }
-    if let Some(problem) = cluster.problem {
-        writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
-    }
-    if is_strict && is_healthy && cluster.nodes_to_spare == Some(0) {
-        writeln!(
-            io::stderr(),
-            "the cluster cannot tolerate a node failure; it needs at least three members for that"
-        )?;
-        is_healthy = false;
-    }
-    Ok(if has_leader && (is_healthy || !is_strict) { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
+fn print_member(node: MemberHealth, problem: Option<String>) -> io::Result<()> {
+    let member = node.member;
+    let fields = [
+        member.id,
+        member.url,
+        member.role,
+        number_or_dash(member.lag),
+        number_or_dash(member.last_contact_ms),
+        problem.unwrap_or("ok".into()),
+    ];
+    writeln!(io::stdout(), "{}", fields.map(|field| escape(field.as_bytes())).join("\t"))
+}
+
+fn number_or_dash(number: Option<u64>) -> String {
+    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
 /// Polls the cluster health until every member has responded since this call started. A single
@@ -202,16 +218,13 @@ async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<Cl
     loop {
         let waited = started.elapsed();
         let mut cluster = client.cluster_health().await.map_err(explain)?;
-        let is_unresponsive = |node: &MemberHealth| {
-            node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= waited)
-        };
-        if waited > CONTACT_TIMEOUT
-            || !cluster
-                .members
-                .iter()
-                .any(|node| is_unresponsive(node) && node.reachable != Some(false))
-        {
-            for node in cluster.members.iter_mut().filter(|node| is_unresponsive(node)) {
+
+        let is_awaiting_member = cluster
+            .members
+            .iter()
+            .any(|node| is_silent_for(node, waited) && node.reachable != Some(false));
+        if waited > CONTACT_TIMEOUT || !is_awaiting_member {
+            for node in cluster.members.iter_mut().filter(|node| is_silent_for(node, waited)) {
                 node.problem.get_or_insert_with(|| "it does not answer".to_owned());
             }
             return Ok(cluster);
@@ -219,6 +232,11 @@ async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<Cl
 
         tokio::time::sleep(CONTACT_POLL_INTERVAL).await;
     }
+}
+
+/// Returns whether the node has not responded for at least `duration`.
+fn is_silent_for(node: &MemberHealth, duration: Duration) -> bool {
+    node.member.last_contact_ms.is_none_or(|ms| Duration::from_millis(ms) >= duration)
 }
 
 /// Describes the node's problem, if it has one.
@@ -237,37 +255,30 @@ async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String
     if !name.contains(':') {
         return Ok(name.to_owned());
     }
-    let address = |url: &str| {
-        url.rsplit("://")
-            .next()
-            .unwrap_or(url)
-            .trim_end_matches('/')
-            .trim_end_matches("/kv-store/v1")
-            .to_owned()
-    };
-    let member = client
-        .members()
-        .await
-        .map_err(explain)?
-        .into_iter()
-        .find(|member| address(&member.url) == address(name));
-    Ok(member
-        .with_context(|| {
-            format!(
-                "no member has the URL {name}; run `kvstore cluster status` to list the members"
-            )
-        })?
-        .id)
+
+    let members = client.members().await.map_err(explain)?;
+    let member = members.into_iter().find(|member| address_of(&member.url) == address_of(name));
+    let member = member.with_context(|| {
+        format!("no member has the URL {name}; run `kvstore cluster status` to list the members")
+    })?;
+    Ok(member.id)
+}
+
+/// Removes the scheme and the API path from a URL.
+fn address_of(url: &str) -> &str {
+    let without_scheme = url.rsplit("://").next().unwrap_or(url);
+    without_scheme.trim_end_matches('/').trim_end_matches("/kv-store/v1")
 }
 
 /// Warns about unreachable members, because a lost voter increases the quorum size without
 /// contributing to it.
 async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
-    for MemberHealth { member, .. } in members
+    let unreachable = members
         .into_iter()
-        .filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some())
-    {
+        .filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some());
+
+    for MemberHealth { member, .. } in unreachable {
         let effect = if member.role == "learner" {
             "is only a learner, so it does not affect the quorum"
         } else {
@@ -283,27 +294,36 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the settings and storage configuration of a stopped node, and its URL if `--node-url` is
-/// set.
-fn offline_config(
-    args: SettingsArgs,
-) -> anyhow::Result<(ServerSettings, EmbeddedConfig, Option<String>)> {
-    let settings: ServerSettings = args.resolve()?;
-    #[cfg(feature = "mutants")]
-    settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
-    let url = settings
-        .node_url
-        .as_ref()
-        .map(|url| {
-            Client::with_options(url, &settings.client_options()).context("invalid --node-url")
-        })
-        .transpose()?;
-    let config = EmbeddedConfig::new(&settings.data_dir);
-    Ok((settings, config, url.map(|client| client.url().to_owned())))
+/// The configuration of a stopped node.
+struct OfflineNode {
+    settings: ServerSettings,
+    config: EmbeddedConfig,
+    /// The URL of the node, if `--node-url` is set.
+    url: Option<String>,
+}
+
+impl OfflineNode {
+    fn resolve(args: SettingsArgs) -> anyhow::Result<Self> {
+        let settings: ServerSettings = args.resolve()?;
+        #[cfg(feature = "mutants")]
+        settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
+
+        let url = match &settings.node_url {
+            Some(url) => {
+                let client = Client::with_options(url, &settings.client_options())
+                    .context("invalid --node-url")?;
+                Some(client.url().to_owned())
+            }
+            None => None,
+        };
+
+        let config = EmbeddedConfig::new(&settings.data_dir);
+        Ok(Self { settings, config, url })
+    }
 }
 
 fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
-    let (settings, config, url) = offline_config(args)?;
+    let OfflineNode { settings, config, url } = OfflineNode::resolve(args)?;
     if let Some(weakness) = settings.weak_secret_message() {
         bail!(weakness);
     }
@@ -328,7 +348,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
 }
 
 fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {
-    let (settings, config, url) = offline_config(args)?;
+    let OfflineNode { settings, config, url } = OfflineNode::resolve(args)?;
     kvstore_cluster::recover_cluster(&config, url.as_deref()).map_err(FatalError::from)?;
 
     let dir = settings.data_dir.display();

@@ -85,7 +85,8 @@ impl CompactCommand {
                 &json!({"disk_used_bytes_before": before, "disk_used_bytes": after}),
             )?;
         } else {
-            let (before, after) = (HumanBytes(before), HumanBytes(after));
+            let before = HumanBytes(before);
+            let after = HumanBytes(after);
             writeln!(
                 io::stdout(),
                 "the data directory went from {before} to {after}, including the log"

@@ -54,11 +54,9 @@ impl ConfigCommand {
         }
 
         let explained = settings::explain(&self.settings_args, &settings)?;
-        match self.output.unwrap_or(if output::stdout_is_terminal() {
-            ConfigFormat::Table
-        } else {
-            ConfigFormat::Plain
-        }) {
+        let default_format =
+            if output::stdout_is_terminal() { ConfigFormat::Table } else { ConfigFormat::Plain };
+        match self.output.unwrap_or(default_format) {
             ConfigFormat::Table => print_table(&explained)?,
             ConfigFormat::Plain => {
                 let lines = explained.iter().map(|setting| row(setting).join("\t") + "\n");

@@ -30,7 +30,8 @@ pub(super) struct CountCommand {
 impl CountCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let query = self.range.query()?;
-        let (mut pages, mut total) = (self.server.client()?.pages(&query), 0);
+        let mut pages = self.server.client()?.pages(&query);
+        let mut total = 0;
         while let Some(count) = pages.count_next().await.map_err(explain)? {
             total += count;
         }

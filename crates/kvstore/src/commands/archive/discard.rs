@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 
 use clap::Args;
-use kvstore_archive::{HistoryId, format_time};
+use kvstore_archive::{DiscardPlan, HistoryId, format_time};
 use kvstore_objects::ArchiveLocation;
 use serde_json::json;
 
@@ -43,35 +43,15 @@ pub(super) struct ArchiveDiscardCommand {
 
 impl ArchiveDiscardCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let (archive, history) = (archive::open_for_reading(&self.location)?, self.history);
-        let plan = kvstore_archive::DiscardPlan::plan(&archive, history)
-            .await
-            .map_err(FatalError::from)?;
-        let writes = match plan.revisions {
-            Some((first, last)) => {
-                format!("is the only one that contains revisions {first} to {last}")
-            }
-            None => "contains no writes that the other histories lack".into(),
-        };
-        let summary = format!(
-            "history {history} {writes}, and its last upload was at {}",
-            format_time(plan.last_upload)
-        );
+        let archive = archive::open_for_reading(&self.location)?;
+        let history = self.history;
+        let plan = DiscardPlan::plan(&archive, history).await.map_err(FatalError::from)?;
+
         if plan.is_newest {
-            let advice = "Discard it only if the server's health response reports a missing_writes \
-                problem for this history";
-            writeln!(
-                io::stderr(),
-                "warning: history {history} is the most recently written one, so it may belong to \
-                 the running server. {advice}"
-            )?;
+            warn_about_newest_history(history)?;
         }
-        if !self.yes
-            && !confirm(
-                &format!("{summary}. Delete it permanently?"),
-                &format!("{summary}; add --yes to delete it permanently"),
-            )?
-        {
+        let is_confirmed = self.yes || confirm_discard(history, &plan)?;
+        if !is_confirmed {
             writeln!(io::stdout(), "nothing was deleted")?;
             return Ok(Exit::Ok);
         }
@@ -91,4 +71,28 @@ impl ArchiveDiscardCommand {
         }
         Ok(Exit::Ok)
     }
+}
+
+fn warn_about_newest_history(history: HistoryId) -> io::Result<()> {
+    writeln!(
+        io::stderr(),
+        "warning: history {history} is the most recently written one, so it may belong to the \
+         running server. Discard it only if the server's health response reports a missing_writes \
+         problem for this history"
+    )
+}
+
+/// Describes the writes that would be lost, and asks whether to delete the history.
+fn confirm_discard(history: HistoryId, plan: &DiscardPlan) -> anyhow::Result<bool> {
+    let writes = match plan.revisions {
+        Some((first, last)) => format!("is the only one that contains revisions {first} to {last}"),
+        None => "contains no writes that the other histories lack".into(),
+    };
+    let last_upload = format_time(plan.last_upload);
+    let summary = format!("history {history} {writes}, and its last upload was at {last_upload}");
+
+    confirm(
+        &format!("{summary}. Delete it permanently?"),
+        &format!("{summary}; add --yes to delete it permanently"),
+    )
 }

@@ -52,22 +52,10 @@ impl ArchiveSnapshotCommand {
         let previous = archive_health(&client).await?.last_snapshot_at;
 
         client.request_archive_snapshot().await.map_err(explain)?;
-        let mut last_seen_unblocked = Instant::now();
-        let health = loop {
-            let health = archive_health(&client).await?;
-            if !health.snapshot_requested {
-                break health;
-            }
-            if !health.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str())) {
-                last_seen_unblocked = Instant::now();
-            } else if last_seen_unblocked.elapsed() >= self.server.timeout() {
-                let problem = health.problem.unwrap_or_default();
-                bail!("the snapshot is failing, and the server will keep retrying it: {problem}");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        };
-        let Some(taken) = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref())
-        else {
+        let health = self.wait_for_snapshot(&client).await?;
+
+        let new_snapshot = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref());
+        let Some(taken) = new_snapshot else {
             bail!(
                 "the server restarted or lost its leadership before the snapshot was complete; \
                  run the command again"
@@ -81,14 +69,36 @@ impl ArchiveSnapshotCommand {
         }
         Ok(Exit::Ok)
     }
+
+    /// Polls the server until the request is no longer pending, and returns the last response.
+    /// Fails if the snapshot stays blocked for the whole timeout.
+    async fn wait_for_snapshot(&self, client: &Client) -> anyhow::Result<ArchiveSnapshotHealth> {
+        let mut last_seen_unblocked = Instant::now();
+        loop {
+            let health = archive_health(client).await?;
+            if !health.snapshot_requested {
+                return Ok(health);
+            }
+
+            let is_blocked =
+                health.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str()));
+            if !is_blocked {
+                last_seen_unblocked = Instant::now();
+            } else if last_seen_unblocked.elapsed() >= self.server.timeout() {
+                let problem = health.problem.unwrap_or_default();
+                bail!("the snapshot is failing, and the server will keep retrying it: {problem}");
+            }
+
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Returns empty fields if the node does not write an archive.
 async fn archive_health(client: &Client) -> anyhow::Result<ArchiveSnapshotHealth> {
     let document = client.health().await.map_err(explain)?.document;
-    Ok(document
-        .get("archive")
-        .map(ArchiveSnapshotHealth::deserialize)
-        .transpose()?
-        .unwrap_or_default())
+    match document.get("archive") {
+        Some(archive) => Ok(ArchiveSnapshotHealth::deserialize(archive)?),
+        None => Ok(ArchiveSnapshotHealth::default()),
+    }
 }

@@ -33,39 +33,43 @@ pub(super) struct ArchiveStatusCommand {
 
 impl ArchiveStatusCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let histories = overview(&archive::open_for_reading(&self.location)?)
-            .await
-            .map_err(FatalError::from)?;
+        let archive = archive::open_for_reading(&self.location)?;
+        let histories = overview(&archive).await.map_err(FatalError::from)?;
+
         if self.output.is_json() {
-            output::print_json_line(
-                &json!({"location": self.location.to_string(), "histories": histories.iter().map(to_json).collect::<Vec<_>>()}),
-            )?;
+            output::print_json_line(&json!({
+                "location": self.location.to_string(),
+                "histories": histories.iter().map(to_json).collect::<Vec<_>>(),
+            }))?;
         } else {
-            histories.iter().try_for_each(print)?;
-            if !histories.iter().any(|history| history.is_default) {
-                writeln!(
-                    io::stdout(),
-                    "More than one history may be the latest, so a restore requires --history."
-                )?;
-            }
+            print_histories(&histories)?;
         }
-        Ok(if histories.first().is_some_and(|newest| newest.is_end_restorable) {
-            Exit::Ok
-        } else {
-            Exit::Corrupt
-        })
+
+        let is_restorable = histories.first().is_some_and(|newest| newest.is_end_restorable);
+        Ok(if is_restorable { Exit::Ok } else { Exit::Corrupt })
     }
 }
 
-fn print(history: &HistoryOverview) -> io::Result<()> {
-    let (mut out, snapshots) =
-        (io::stdout().lock(), counted(history.snapshots as u64, "snapshot", "snapshots"));
-    writeln!(
-        out,
-        "history {}{}",
-        history.id,
-        if history.is_default { " (restored by default)" } else { "" }
-    )?;
+fn print_histories(histories: &[HistoryOverview]) -> io::Result<()> {
+    for history in histories {
+        print_history(history)?;
+    }
+
+    if !histories.iter().any(|history| history.is_default) {
+        writeln!(
+            io::stdout(),
+            "More than one history may be the latest, so a restore requires --history."
+        )?;
+    }
+    Ok(())
+}
+
+fn print_history(history: &HistoryOverview) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    let default_note = if history.is_default { " (restored by default)" } else { "" };
+    writeln!(out, "history {}{default_note}", history.id)?;
+
+    let snapshots = counted(history.snapshots as u64, "snapshot", "snapshots");
     writeln!(
         out,
         "  store {}, {snapshots}, last upload at {}",
@@ -74,7 +78,8 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
     )?;
 
     for RestorableRange { from, to, .. } in &history.restorable {
-        let (start, end) = (format_time(from.stamp), format_time(to.stamp));
+        let start = format_time(from.stamp);
+        let end = format_time(to.stamp);
         writeln!(
             out,
             "  restorable from {start} (revision {}) to {end} (revision {})",
@@ -96,9 +101,16 @@ fn print(history: &HistoryOverview) -> io::Result<()> {
 }
 
 fn to_json(history: &HistoryOverview) -> Value {
+    let restorable: Vec<_> =
+        history.restorable.iter().map(archive::restorable_range_json).collect();
     json!({
-        "history": history.id.to_string(), "store": history.store, "default": history.is_default, "snapshots": history.snapshots,
-        "last_upload": format_time(history.last_upload), "restorable": history.restorable.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
-        "latest_restorable": history.is_end_restorable, "problem": history.loss,
+        "history": history.id.to_string(),
+        "store": history.store,
+        "default": history.is_default,
+        "snapshots": history.snapshots,
+        "last_upload": format_time(history.last_upload),
+        "restorable": restorable,
+        "latest_restorable": history.is_end_restorable,
+        "problem": history.loss,
     })
 }

@@ -25,8 +25,7 @@ impl Read for ChunkReader {
                 None => return Ok(0),
             }
         }
-        let length = buffer.len().min(self.chunk.len());
-        self.chunk.split_to(length).copy_to_slice(buffer.get_mut(..length).unwrap_or_default());
-        Ok(length)
+
+        (&mut self.chunk).reader().read(buffer)
     }
 }

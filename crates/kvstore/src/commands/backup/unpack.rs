@@ -33,14 +33,8 @@ pub(super) fn unpack(
     // them.
     let entries = archive.entries().map_err(interrupted)?.raw(true);
     let mut unpacker = BackupUnpacker { entries, dir, sums: ChecksumList::default() };
-    let manifest_bytes = unpacker.unpack_metadata_file(MANIFEST)?;
-    let manifest = Manifest::parse(&manifest_bytes).map_err(|error| match error {
-        BackupFormatError::Damaged(_) => corrupt(error.to_string()),
-        error => FatalError::new(
-            Exit::DataDir,
-            format!("cannot use the backup sent by the server: {error}"),
-        ),
-    })?;
+
+    let manifest = unpacker.unpack_manifest()?;
     on_progress(UnpackProgress::Total(manifest.bytes()));
 
     let database_dir = dir.join(FOLDER);
@@ -48,16 +42,8 @@ pub(super) fn unpack(
     for file in &manifest.files {
         unpacker.unpack_file(&file.path(), file.bytes, on_progress)?;
     }
-    let received = unpacker.sums.clone();
-    let sent = ChecksumList::parse(&unpacker.unpack_metadata_file(SUMS)?)
-        .map_err(|error| corrupt(error.to_string()))?;
-    for path in manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]) {
-        if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
-            return Err(corrupt(format!(
-                "the checksum of {path} does not match the one sent by the server"
-            )));
-        }
-    }
+
+    unpacker.unpack_and_verify_checksums(&manifest)?;
     match unpacker.entries.next() {
         None => Ok(manifest),
         Some(_) => Err(corrupt("there is unexpected data after the last entry".into())),
@@ -71,6 +57,34 @@ struct BackupUnpacker<'a, R: Read> {
 }
 
 impl<'a, R: Read> BackupUnpacker<'a, R> {
+    fn unpack_manifest(&mut self) -> Result<Manifest, FatalError> {
+        let bytes = self.unpack_metadata_file(MANIFEST)?;
+        Manifest::parse(&bytes).map_err(|error| match error {
+            BackupFormatError::Damaged(_) => corrupt(error.to_string()),
+            error => FatalError::new(
+                Exit::DataDir,
+                format!("cannot use the backup sent by the server: {error}"),
+            ),
+        })
+    }
+
+    /// Unpacks the server's checksums and compares them with those of the received files.
+    fn unpack_and_verify_checksums(&mut self, manifest: &Manifest) -> Result<(), FatalError> {
+        let received = self.sums.clone();
+        let bytes = self.unpack_metadata_file(SUMS)?;
+        let sent = ChecksumList::parse(&bytes).map_err(|error| corrupt(error.to_string()))?;
+
+        let paths = manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]);
+        for path in paths {
+            if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
+                return Err(corrupt(format!(
+                    "the checksum of {path} does not match the one sent by the server"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the next entry, which must be a regular file named `path`.
     fn next(&mut self, path: &str) -> Result<Entry<'a, R>, FatalError> {
         let entry = match self.entries.next() {
@@ -100,9 +114,8 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
         entry.read_to_end(&mut bytes).map_err(interrupted)?;
 
         let target = self.dir.join(path);
-        let written = File::create_new(&target)
-            .and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_all()));
-        written.map_err(|error| write_error(&target, &error))?;
+        write_synced(&target, &bytes).map_err(|error| write_error(&target, &error))?;
+
         let mut hasher = ChecksumHasher::default();
         hasher.update(&bytes);
         self.sums.add(path, hasher.finish());
@@ -124,8 +137,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
         }
 
         let target = self.dir.join(path);
-        let failed = |error: io::Error| write_error(&target, &error);
-        let mut file = File::create_new(&target).map_err(failed)?;
+        let mut file = File::create_new(&target).map_err(|error| write_error(&target, &error))?;
         let mut hasher = ChecksumHasher::default();
         let mut buffer = vec![0; BACKUP_PIECE_BYTES];
         loop {
@@ -133,17 +145,26 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
             if length == 0 {
                 break;
             }
-            let part = buffer.get(..length).unwrap_or_default();
+
+            let part = buffer.get(..length).ok_or_else(|| {
+                interrupted(io::Error::other("a read returned more bytes than were requested"))
+            })?;
             hasher.update(part);
-            file.write_all(part).map_err(failed)?;
+            file.write_all(part).map_err(|error| write_error(&target, &error))?;
             on_progress(UnpackProgress::Received(length as u64));
         }
         self.sums.add(path, hasher.finish());
 
         // Sync each file separately, because one large sync at the end would starve other users of
         // the disk.
-        file.sync_all().map_err(failed)
+        file.sync_all().map_err(|error| write_error(&target, &error))
     }
+}
+
+fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create_new(path)?;
+    file.write_all(bytes)?;
+    file.sync_all()
 }
 
 fn interrupted(error: io::Error) -> FatalError {

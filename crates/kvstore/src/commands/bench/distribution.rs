@@ -116,7 +116,9 @@ fn zeta_of_two() -> f64 {
 fn zeta(items: u64) -> f64 {
     let exact = items.min(EXACT_TERMS);
     let sum: f64 = (1..=exact).map(|item| (item as f64).powf(-THETA)).sum();
-    let (from, to) = (exact as f64, items as f64);
+
+    let from = exact as f64;
+    let to = items as f64;
     let integral = (to.powf(1.0 - THETA) - from.powf(1.0 - THETA)) / (1.0 - THETA);
     sum + integral + (to.powf(-THETA) - from.powf(-THETA)) / 2.0
 }

@@ -23,7 +23,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use kvstore_client::Client;
+use kvstore_client::{Client, Retries};
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
 use tokio_util::sync::CancellationToken;
 
@@ -161,8 +161,36 @@ struct BenchSession {
     records: Arc<BenchRecords>,
 }
 
+struct Measurement {
+    /// The results of the load phase, unless it was skipped.
+    load: Option<LoadReport>,
+    outcome: BenchOutcome,
+}
+
 impl BenchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        let mut session = self.start_session().await?;
+        let measured = self.measure(&mut session).await;
+        let cleanup = self.clean_up(&mut session).await;
+
+        match measured {
+            Ok(measured) => {
+                let exit = self.print_report(&session, measured)?;
+                cleanup?;
+                Ok(exit)
+            }
+            Err(error) => {
+                if let Err(cleanup_error) = cleanup {
+                    let message = format!("{cleanup_error:#}");
+                    writeln!(io::stderr(), "{}", escape_for_terminal(&message))?;
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// Checks the server and the prefix, and creates the clients.
+    async fn start_session(&self) -> anyhow::Result<BenchSession> {
         let client = self.server.client()?;
         check_connection(&client).await?;
 
@@ -176,44 +204,35 @@ impl BenchCommand {
 
         // Give each connection a separate client, so that each pool has exactly one connection.
         // Disable retries, because a retry would report a failure as high latency.
-        let client_without_retries =
-            |_| Ok(self.server.client()?.with_retries(kvstore_client::Retries::AtMost(0)));
-        let clients =
-            (0..self.connections).map(client_without_retries).collect::<anyhow::Result<_>>()?;
+        let mut clients = Vec::new();
+        for _ in 0..self.connections {
+            clients.push(self.server.client()?.with_retries(Retries::AtMost(0)));
+        }
+
         let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
-        let mut session = BenchSession {
+        Ok(BenchSession {
             signals,
             stop: CancellationToken::new(),
             aborted: false,
             client,
             clients,
             records,
-        };
-        let measured = self.measure(&mut session).await;
-        let deleted = if self.keep || self.no_load { Ok(()) } else { session.delete().await };
-        let deleted = deleted.with_context(|| {
+        })
+    }
+
+    /// Deletes the records, unless the options ask to keep them.
+    async fn clean_up(&self, session: &mut BenchSession) -> anyhow::Result<()> {
+        if self.keep || self.no_load {
+            return Ok(());
+        }
+
+        session.delete().await.with_context(|| {
             format!(
                 "benchmark records remain under {:?}; to delete them, run a short benchmark with \
                  --replace",
                 self.prefix
             )
-        });
-        match measured {
-            Ok(measured) => {
-                let exit = self.print_report(&session, measured)?;
-                deleted.map(|()| exit)
-            }
-            Err(error) => {
-                if let Err(cleanup_error) = deleted {
-                    writeln!(
-                        io::stderr(),
-                        "{}",
-                        escape_for_terminal(&format!("{cleanup_error:#}"))
-                    )?;
-                }
-                Err(error)
-            }
-        }
+        })
     }
 
     /// Checks that the benchmark will not overwrite any of the user's data.
@@ -244,36 +263,36 @@ impl BenchCommand {
 
     /// Loads the records and runs the workload. Returns `None` if a signal arrived before the
     /// workload started.
-    async fn measure(
-        &self,
-        session: &mut BenchSession,
-    ) -> anyhow::Result<Option<(Option<LoadReport>, BenchOutcome)>> {
+    async fn measure(&self, session: &mut BenchSession) -> anyhow::Result<Option<Measurement>> {
         let load = if self.no_load { None } else { Some(session.load(self.records).await?) };
         if session.stop.is_cancelled() {
             return Ok(None);
         }
+
+        let limit = match self.operations {
+            Some(operations) => RunLimit::Operations(operations),
+            None => RunLimit::Time(Duration::from_secs(self.seconds)),
+        };
         let plan = BenchPlan {
             workload: self.workload,
             chooser: KeyChooser::new(self.distribution, self.records),
             records: Arc::clone(&session.records),
-            limit: self
-                .operations
-                .map_or(RunLimit::Time(Duration::from_secs(self.seconds)), RunLimit::Operations),
+            limit,
             rate: self.rate.map(f64::from),
             seed: self.seed,
         };
 
         let outcome = session.run(&plan).await?;
-        Ok(Some((load, outcome)))
+        Ok(Some(Measurement { load, outcome }))
     }
 
     fn print_report(
         &self,
         session: &BenchSession,
-        measured: Option<(Option<LoadReport>, BenchOutcome)>,
+        measured: Option<Measurement>,
     ) -> anyhow::Result<Exit> {
         let interrupted = session.stop.is_cancelled();
-        let Some((load, outcome)) = measured else {
+        let Some(Measurement { load, outcome }) = measured else {
             writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
             return Ok(Exit::Interrupted);
         };
@@ -298,11 +317,11 @@ impl BenchCommand {
         } else {
             output::print(report.text().as_bytes())?;
         }
-        Ok(match (report.all_failed(), interrupted) {
-            (true, _) => Exit::Error,
-            (false, true) => Exit::Interrupted,
-            (false, false) => Exit::Ok,
-        })
+
+        if report.all_failed() {
+            return Ok(Exit::Error);
+        }
+        Ok(if interrupted { Exit::Interrupted } else { Exit::Ok })
     }
 }
 
@@ -310,8 +329,10 @@ impl BenchSession {
     async fn load(&mut self, records: u64) -> anyhow::Result<LoadReport> {
         let bar = bar::counted(records, "loading");
         let started = Instant::now();
-        let (stop, dataset, clients) =
-            (self.stop.clone(), Arc::clone(&self.records), self.clients.clone());
+        let stop = self.stop.clone();
+        let dataset = Arc::clone(&self.records);
+        let clients = self.clients.clone();
+
         let loaded = self.await_with_signals(dataset.load(&clients, &bar, &stop)).await;
         bar.finish_and_clear();
         Ok(LoadReport::new(loaded?, started.elapsed()))
@@ -319,7 +340,9 @@ impl BenchSession {
 
     async fn run(&mut self, plan: &BenchPlan) -> anyhow::Result<BenchOutcome> {
         let bar = bar::with_status_message();
-        let (stop, clients) = (self.stop.clone(), self.clients.clone());
+        let stop = self.stop.clone();
+        let clients = self.clients.clone();
+
         let outcome = self.await_with_signals(plan.run(&clients, &bar, &stop)).await;
         bar.finish_and_clear();
         outcome
@@ -357,7 +380,8 @@ impl BenchSession {
                 _ = self.signals.next() => {
                     if self.stop.is_cancelled() {
                         self.aborted = true;
-                        return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
+                        let error = FatalError::new(Exit::Interrupted, "aborted by a second signal");
+                        return Err(error.into());
                     }
 
                     self.stop.cancel();

@@ -20,6 +20,8 @@ use tokio::sync::Semaphore;
 
 /// How long after the time limit overdue operations may still be sent.
 const GRACE: Duration = Duration::from_secs(10);
+/// The longest time that the pacing thread sleeps at once.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RunLimit {
@@ -51,15 +53,21 @@ impl Pacer {
         rate: Option<f64>,
         workers: usize,
     ) -> anyhow::Result<Arc<Self>> {
-        let (start, due) = (Instant::now(), Semaphore::new(0));
-        let (next, released, started) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-        let pacer = Arc::new(Self { start, limit, rate, next, due, released, started });
+        let pacer = Arc::new(Self {
+            start: Instant::now(),
+            limit,
+            rate,
+            next: AtomicU64::new(0),
+            due: Semaphore::new(0),
+            released: AtomicU64::new(0),
+            started: AtomicU64::new(0),
+        });
+
         if let Some(rate) = rate {
             let pacer = Arc::clone(&pacer);
-            let release = move || pacer.release(rate, workers);
             thread::Builder::new()
                 .name("pace".into())
-                .spawn(release)
+                .spawn(move || pacer.release(rate, workers))
                 .context("failed to start the pacing thread")?;
         }
         Ok(pacer)
@@ -70,7 +78,8 @@ impl Pacer {
     pub(super) async fn next(&self) -> Option<Instant> {
         let Some(rate) = self.rate else {
             let number = self.next.fetch_add(1, Ordering::Relaxed);
-            return (!self.is_over(number, self.start.elapsed())).then(Instant::now);
+            let is_over = self.is_over(number, self.start.elapsed());
+            return if is_over { None } else { Some(Instant::now()) };
         };
 
         self.due.acquire().await.ok()?.forget();
@@ -122,7 +131,7 @@ impl Pacer {
             } else {
                 // The loop handles spurious wakeups. The cap on the sleep ensures that a stop is
                 // noticed promptly.
-                thread::park_timeout(remaining.min(Duration::from_millis(100)));
+                thread::park_timeout(remaining.min(SLEEP_MAX));
             }
         }
 

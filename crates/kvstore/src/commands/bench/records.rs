@@ -58,15 +58,15 @@ pub(super) enum PrefixContents {
 impl BenchRecords {
     pub(super) fn new(prefix: &str, loaded: u64, value_bytes: usize, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let letter =
-            |_| ALPHABET.get(random.random_range(0..ALPHABET.len())).copied().unwrap_or_default();
-        let random = (0..value_bytes + EXTRA_RANDOM_BYTES).map(letter).collect();
+        let random_bytes =
+            (0..value_bytes + EXTRA_RANDOM_BYTES).map(|_| random_letter(&mut random)).collect();
+
         Self {
             prefix: prefix.to_owned(),
             loaded,
             count: AtomicU64::new(loaded),
             value_bytes,
-            random_bytes: random,
+            random_bytes,
         }
     }
 
@@ -162,38 +162,56 @@ impl BenchRecords {
 
         let mut loaders = JoinSet::new();
         for client in clients.iter().take(BATCHES_IN_FLIGHT_MAX) {
-            let (client, records, next, bar, stop) =
-                (client.clone(), Arc::clone(self), Arc::clone(&next), bar.clone(), stop.clone());
+            let client = client.clone();
+            let records = Arc::clone(self);
+            let next = Arc::clone(&next);
+            let bar = bar.clone();
+            let stop = stop.clone();
             loaders.spawn(async move {
-                let mut stored = 0;
-                while !stop.is_cancelled() {
-                    let from = next.fetch_add(batch_size, Ordering::Relaxed);
-                    let to = records.loaded.min(from.saturating_add(batch_size));
-                    if from >= to {
-                        break;
-                    }
-                    records.store(&client, from, to).await?;
-                    stored += to - from;
-                    bar.inc(to - from);
-                }
-                Ok(stored)
+                records.load_batches(&client, &next, batch_size, &bar, &stop).await
             });
         }
 
         sum(loaders).await
     }
 
+    /// Claims and writes batches until none is left, and returns the number of records written.
+    /// All loaders share `next`, which is the number of the first unclaimed record.
+    async fn load_batches(
+        &self,
+        client: &Client,
+        next: &AtomicU64,
+        batch_size: u64,
+        bar: &ProgressBar,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<u64> {
+        let mut stored = 0;
+        while !stop.is_cancelled() {
+            let from = next.fetch_add(batch_size, Ordering::Relaxed);
+            let to = self.loaded.min(from.saturating_add(batch_size));
+            if from >= to {
+                break;
+            }
+
+            self.store(client, from, to).await?;
+            stored += to - from;
+            bar.inc(to - from);
+        }
+        Ok(stored)
+    }
+
     async fn store(&self, client: &Client, from: u64, to: u64) -> anyhow::Result<()> {
         let mut random = StdRng::seed_from_u64(from);
-        let item = |number| {
-            Ok(BatchItem {
+        let mut items = Vec::new();
+        for number in from..to {
+            items.push(BatchItem {
                 key: self.key(number)?,
                 value: self.value(&mut random),
                 ttl: None,
                 condition: None,
-            })
-        };
-        let items: Vec<_> = (from..to).map(item).collect::<Result<_, ClientError>>()?;
+            });
+        }
+
         // Retrying is safe, because writing the same records twice is harmless.
         let stored = with_retries(|| client.batch(&items, None)).await;
         stored.map(drop).map_err(|error| anyhow!("cannot load the records: {:#}", explain(error)))
@@ -214,6 +232,11 @@ impl BenchRecords {
         }
         Ok(())
     }
+}
+
+fn random_letter(random: &mut impl Rng) -> u8 {
+    let index = random.random_range(0..ALPHABET.len());
+    ALPHABET.get(index).copied().unwrap_or_default()
 }
 
 async fn next_page_with_retries(

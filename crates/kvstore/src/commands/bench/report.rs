@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::{
     distribution::RecordDistribution,
-    stats::{BenchOutcome, OperationStats},
-    workload::Workload,
+    stats::{BenchOutcome, BenchStats, OperationStats},
+    workload::{OperationKind, Workload},
 };
 use crate::terminal::escapes::escape_for_terminal;
 
@@ -112,18 +112,11 @@ impl LoadReport {
 impl WorkloadReport {
     pub(super) fn new(head: ReportHeader, outcome: &BenchOutcome) -> Self {
         let BenchOutcome { stats: tally, elapsed, unsent } = outcome;
-        let by_kind = || tally.by_kind();
-        let kinds = by_kind()
-            .map(|(kind, stats)| (kind.name(), KindReport::new(kind.name(), stats, *elapsed)))
+        let kinds = tally
+            .by_kind()
+            .map(|(kind, stats)| (kind.name(), KindReport::new(kind, stats, *elapsed)))
             .collect();
-        let first_errors = by_kind().flat_map(|(kind, stats)| {
-            stats.errors.iter().map(move |(error, errors)| {
-                // Escape the message, because it comes from the server and may contain data written
-                // by other users.
-                let first = escape_for_terminal(&errors.first);
-                format!("{} × {error} ({}), first: {first}", HumanCount(errors.count), kind.name())
-            })
-        });
+
         Self {
             head,
             seconds: rounded(elapsed.as_secs_f64()),
@@ -132,7 +125,7 @@ impl WorkloadReport {
             errors: tally.failed(),
             unsent: *unsent,
             kinds,
-            first_errors: first_errors.collect(),
+            first_errors: describe_first_errors(tally),
         }
     }
 
@@ -179,10 +172,11 @@ impl WorkloadReport {
     }
 
     fn headline(&self) -> String {
-        let pacing = self.head.rate.map_or_else(
-            || "as fast as they are answered".to_owned(),
-            |rate| format!("{rate} operations/s"),
-        );
+        let pacing = match self.head.rate {
+            Some(rate) => format!("{rate} operations/s"),
+            None => "as fast as they are answered".to_owned(),
+        };
+
         format!(
             "workload {} on {}: {} records of {} bytes, {}, {} connections, {pacing}, seed {}",
             self.head.workload.letter(),
@@ -247,44 +241,43 @@ impl WorkloadReport {
 }
 
 impl KindReport {
-    fn new(name: &str, stats: &OperationStats, elapsed: Duration) -> Self {
+    fn new(kind: OperationKind, stats: &OperationStats, elapsed: Duration) -> Self {
         let latencies = &stats.latencies;
-        let at = |quantile| latencies.value_at_quantile(quantile);
         let latency = LatencyPercentiles {
-            p50: at(0.5),
-            p95: at(0.95),
-            p99: at(0.99),
-            p999: at(0.999),
+            p50: latencies.value_at_quantile(0.5),
+            p95: latencies.value_at_quantile(0.95),
+            p99: latencies.value_at_quantile(0.99),
+            p999: latencies.value_at_quantile(0.999),
             max: latencies.max(),
         };
+
+        let buckets = stats
+            .log2_buckets()
+            .into_iter()
+            .map(|(from_us, count)| LatencyBucket { from_us, to_us: from_us * 2, count })
+            .collect();
+        let errors_by_kind =
+            stats.errors.iter().map(|(label, errors)| (label.clone(), errors.count)).collect();
+
         Self {
             count: latencies.len(),
             per_second: per_second(latencies.len(), elapsed),
             latency_us: (!latencies.is_empty()).then_some(latency),
-            buckets: stats
-                .log2_buckets()
-                .into_iter()
-                .map(|(from_us, count)| LatencyBucket { from_us, to_us: from_us * 2, count })
-                .collect(),
+            buckets,
             errors: stats.failed(),
-            errors_by_kind: stats
-                .errors
-                .iter()
-                .map(|(kind, errors)| (kind.clone(), errors.count))
-                .collect(),
-            retries: (name == "read-modify-write").then_some(stats.retries),
-            entries: (name == "scan").then_some(stats.entries),
+            errors_by_kind,
+            retries: (kind == OperationKind::ReadModifyWrite).then_some(stats.retries),
+            entries: (kind == OperationKind::Scan).then_some(stats.entries),
         }
     }
 
     /// Draws one bar per bucket. Returns `None` if no operation succeeded.
     fn histogram(&self, name: &str) -> Option<String> {
-        let max_count = self
-            .buckets
-            .iter()
-            .map(|bucket| bucket.count)
-            .max()
-            .filter(|max_count| *max_count > 0)?;
+        let max_count = self.buckets.iter().map(|bucket| bucket.count).max()?;
+        if max_count == 0 {
+            return None;
+        }
+
         let bars = self.buckets.iter().map(|bucket| {
             let columns = (bucket.count * BAR_COLUMNS).div_ceil(max_count);
             let percent = bucket.count as f64 * 100.0 / self.count.max(1) as f64;
@@ -296,12 +289,13 @@ impl KindReport {
     }
 
     fn row(&self, name: &str) -> Vec<String> {
-        let latencies = self
-            .latency_us
-            .as_ref()
-            .map(|latency| [latency.p50, latency.p95, latency.p99, latency.p999, latency.max]);
-        let latencies = latencies
-            .map_or_else(|| vec!["-".to_owned(); 5], |latency| latency.map(format_micros).to_vec());
+        let latencies = match self.latency_us {
+            Some(LatencyPercentiles { p50, p95, p99, p999, max }) => {
+                [p50, p95, p99, p999, max].map(format_micros)
+            }
+            None => ["-"; 5].map(str::to_owned),
+        };
+
         let mut row = vec![
             name.to_owned(),
             HumanCount(self.count).to_string(),
@@ -321,6 +315,21 @@ pub(super) fn format_micros(micros: u64) -> String {
         10_000..1_000_000 => format!("{:.0} ms", micros as f64 / 1_000.0),
         _ => format!("{:.2} s", micros as f64 / 1_000_000.0),
     }
+}
+
+/// Returns one line for each kind of error, with its count and its first message.
+fn describe_first_errors(tally: &BenchStats) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (kind, stats) in tally.by_kind() {
+        for (label, errors) in &stats.errors {
+            // Escape the message, because it comes from the server and may contain data written by
+            // other users.
+            let first = escape_for_terminal(&errors.first);
+            let count = HumanCount(errors.count);
+            lines.push(format!("{count} × {label} ({}), first: {first}", kind.name()));
+        }
+    }
+    lines
 }
 
 fn per_second(count: u64, elapsed: Duration) -> f64 {

@@ -52,7 +52,7 @@ impl BenchPlan {
         let mut workers = JoinSet::new();
         for (number, client) in (0_u64..).zip(clients) {
             let random = StdRng::seed_from_u64(self.seed.wrapping_add(number));
-            workers.spawn(work(
+            workers.spawn(run_connection(
                 self.clone(),
                 client.clone(),
                 Arc::clone(&pacer),
@@ -74,15 +74,15 @@ impl BenchPlan {
                     None => break,
                 },
                 _ = ticks.tick() => {
-                    let (done, p99) = stats.lock().take_recent();
-                    let rate = done as f64 / last_tick.elapsed().as_secs_f64().max(0.001);
+                    show_recent_rate(bar, &stats, last_tick);
                     last_tick = Instant::now();
-                    bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", format_micros(p99)));
                     self.show_position(bar, &pacer, &stats);
                 }
             }
         }
-        let (elapsed, unsent) = (pacer.elapsed(), pacer.unsent());
+
+        let elapsed = pacer.elapsed();
+        let unsent = pacer.unsent();
         let stats = stats.lock().clone();
         Ok(BenchOutcome { stats, elapsed, unsent })
     }
@@ -102,7 +102,14 @@ impl BenchPlan {
     }
 }
 
-async fn work(
+fn show_recent_rate(bar: &ProgressBar, stats: &Mutex<BenchStats>, last_tick: Instant) {
+    let (succeeded, p99) = stats.lock().take_recent();
+    let rate = succeeded as f64 / last_tick.elapsed().as_secs_f64().max(0.001);
+    bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", format_micros(p99)));
+}
+
+/// Performs operations on one connection until the pacer ends the run.
+async fn run_connection(
     plan: BenchPlan,
     client: Client,
     pacer: Arc<Pacer>,

@@ -82,11 +82,11 @@ impl BenchStats {
             }
             Err(failure) => {
                 kind_stats.retries += failure.retries;
-                kind_stats
+                let summary = kind_stats
                     .errors
                     .entry(failure.kind)
-                    .or_insert(ErrorSummary { count: 0, first: failure.text })
-                    .count += 1;
+                    .or_insert(ErrorSummary { count: 0, first: failure.text });
+                summary.count += 1;
             }
         }
     }
@@ -116,20 +116,18 @@ impl OperationStats {
     /// Groups the latencies into power-of-two buckets. Returns the lower bound in microseconds and
     /// the count of each bucket, in ascending order.
     pub(super) fn log2_buckets(&self) -> Vec<(u64, u64)> {
-        let mut log2_buckets = BTreeMap::new();
+        let mut counts = BTreeMap::new();
         for value in self.latencies.iter_recorded() {
-            *log2_buckets.entry(value.value_iterated_to().max(1).ilog2()).or_insert(0) +=
-                value.count_at_value();
+            let exponent = value.value_iterated_to().max(1).ilog2();
+            *counts.entry(exponent).or_insert(0) += value.count_at_value();
         }
-        let (Some((first, _)), Some((last, _))) =
-            (log2_buckets.first_key_value(), log2_buckets.last_key_value())
-        else {
-            return Vec::new();
-        };
+
+        let Some((first, _)) = counts.first_key_value() else { return Vec::new() };
+        let Some((last, _)) = counts.last_key_value() else { return Vec::new() };
+
+        // Include the empty buckets between the first and the last one.
         (*first..=*last)
-            .map(|exponent| {
-                (1 << exponent, log2_buckets.get(&exponent).copied().unwrap_or_default())
-            })
+            .map(|exponent| (1 << exponent, counts.get(&exponent).copied().unwrap_or_default()))
             .collect()
     }
 

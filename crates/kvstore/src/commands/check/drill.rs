@@ -8,14 +8,15 @@ use std::{
 };
 
 use indicatif::HumanBytes;
-use kvstore_archive::{RestoreRequest, format_time};
+use kvstore_archive::{HistoryId, RestoreRequest, format_time};
 use kvstore_embedded::{TokenPolicy, check_embedded};
 use kvstore_objects::ArchiveLocation;
-use kvstore_storage::{CheckFinding, CheckObserver as _, CheckSummary, Clock as _, SystemClock};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
+use kvstore_storage::{
+    CheckFinding, CheckObserver as _, CheckSummary, Clock as _, Position, SystemClock,
+};
 use serde_json::json;
 
-use super::report::{FindingPrinter, print_summary};
+use super::report::{FindingPrinter, exit_for, print_summary};
 use crate::{
     commands::{restore::download, temporary_dir::TemporaryDir},
     error::FatalError,
@@ -34,36 +35,54 @@ pub(super) async fn run(
     let downloaded =
         download(location, latest, &[], temporary.path(), &mut observer.progress).await?;
     let restored = downloaded.map_err(FatalError::from)?;
-    let position = restored
-        .sink
-        .finish(&restored.point, TokenPolicy::Drop)
-        .map_err(FatalError::from)?
-        .position;
+    let finished = restored.sink.finish(&restored.point, TokenPolicy::Drop);
+    let position = finished.map_err(FatalError::from)?.position;
+
     for description in restored.avoided_errors {
         observer.finding(CheckFinding { location: "the archive".into(), key: None, description });
     }
     for missing in restored.missing {
         observer.note(format!("the restored store does not contain {missing}"));
     }
-    observer.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
-    observer.processed = ProgressAmount::default();
+
+    observer.begin_record_phase();
     let checked = check_embedded(temporary.path(), kvstore_cluster::check_log, &mut observer);
-    observer.progress.end(observer.processed);
-    if let Some(error) = observer.output_error {
-        return Err(error.into());
-    }
-    let CheckSummary { items, bytes, .. } = checked.map_err(FatalError::from)?;
-    let (revision, last_write) = (position.revision, format_time(position.stamp));
-    let age = SystemClock::default()
-        .wall()
-        .whole_seconds()
-        .saturating_sub(position.stamp.whole_seconds())
-        .max(0);
-    let (findings, seconds) = (observer.findings, started.elapsed().as_secs_f64());
+    observer.finish()?;
+    let summary = checked.map_err(FatalError::from)?;
+
+    print_result(location, restored.history, position, &summary, &observer, started)?;
+    Ok(exit_for(observer.findings))
+}
+
+fn print_result(
+    location: &ArchiveLocation,
+    history: HistoryId,
+    position: Position,
+    summary: &CheckSummary,
+    observer: &FindingPrinter,
+    started: Instant,
+) -> anyhow::Result<()> {
+    let CheckSummary { items, bytes, .. } = *summary;
+    let findings = observer.findings;
+    let seconds = started.elapsed().as_secs_f64();
+
+    let revision = position.revision;
+    let last_write = format_time(position.stamp);
+    let now = SystemClock::default().wall();
+    let age = now.whole_seconds().saturating_sub(position.stamp.whole_seconds()).max(0);
+
     if observer.is_json {
         output::print_json_line(&json!({
-            "sound": findings == 0, "place": location.to_string(), "findings": findings, "records": items, "bytes": bytes, "seconds": seconds,
-            "history": restored.history.to_string(), "revision": revision.0, "last_write": last_write, "last_write_age_seconds": age,
+            "sound": findings == 0,
+            "place": location.to_string(),
+            "findings": findings,
+            "records": items,
+            "bytes": bytes,
+            "seconds": seconds,
+            "history": history.to_string(),
+            "revision": revision.0,
+            "last_write": last_write,
+            "last_write_age_seconds": age,
         }))?;
     } else {
         writeln!(
@@ -77,5 +96,5 @@ pub(super) async fn run(
             &format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes)),
         )?;
     }
-    Ok(if findings == 0 { Exit::Ok } else { Exit::Corrupt })
+    Ok(())
 }

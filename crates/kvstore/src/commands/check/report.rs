@@ -7,9 +7,9 @@ use std::{
 
 use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 use kvstore_text::escape;
-use kvstore_transfer::{ProgressAmount, ProgressTotal};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
-use crate::terminal::progress::TerminalProgress;
+use crate::{exit::Exit, terminal::progress::TerminalProgress};
 
 /// Prints each finding as soon as it is reported.
 pub(super) struct FindingPrinter {
@@ -22,6 +22,21 @@ pub(super) struct FindingPrinter {
 }
 
 impl FindingPrinter {
+    /// Restarts the progress display for the phase that checks records.
+    pub(super) fn begin_record_phase(&mut self) {
+        self.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
+        self.processed = ProgressAmount::default();
+    }
+
+    /// Ends the progress display, and fails if a finding or a note could not be printed.
+    pub(super) fn finish(&mut self) -> io::Result<()> {
+        self.progress.end(self.processed);
+        match self.output_error.take() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
+    }
+
     fn print_line(&mut self, line: &str) {
         if let Err(error) = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}")) {
             self.output_error.get_or_insert(error);
@@ -32,17 +47,20 @@ impl FindingPrinter {
 impl CheckObserver for FindingPrinter {
     fn finding(&mut self, CheckFinding { location: place, key, description }: CheckFinding) {
         self.findings += 1;
-        let (place, description) = (escape(place.as_bytes()), escape(description.as_bytes()));
+
+        let place = escape(place.as_bytes());
+        let description = escape(description.as_bytes());
         let key = key.map(|key| escape(&key));
-        if self.is_json {
-            self.print_line(
-                &serde_json::json!({"finding": {"place": place, "key": key, "what": description}})
-                    .to_string(),
-            );
-            return;
-        }
-        let key = key.map_or(String::new(), |key| format!(" \"{key}\""));
-        self.print_line(&format!("{place}{key}: {description}"));
+
+        let line = if self.is_json {
+            serde_json::json!({"finding": {"place": place, "key": key, "what": description}})
+                .to_string()
+        } else if let Some(key) = key {
+            format!("{place} \"{key}\": {description}")
+        } else {
+            format!("{place}: {description}")
+        };
+        self.print_line(&line);
     }
 
     fn note(&mut self, note: String) {
@@ -60,6 +78,11 @@ impl CheckObserver for FindingPrinter {
         self.progress.set_total(ProgressTotal::Items(progress.items_expected));
         self.progress.update(self.processed);
     }
+}
+
+/// Returns the exit code of a check that ran to its end.
+pub(super) fn exit_for(findings: u64) -> Exit {
+    if findings == 0 { Exit::Ok } else { Exit::Corrupt }
 }
 
 /// Prints the human-readable summary line.
