@@ -76,6 +76,7 @@ impl DeleteCommand {
                 output::print_message(&format!("deleted {key:?}"))?;
             }
         }
+
         self.syntax.ensure_found(&missing)?;
         Ok(Exit::Ok)
     }
@@ -88,6 +89,7 @@ impl DeleteCommand {
             let options = DeleteOptions { condition, idempotency };
             return Ok(vec![client.delete(key, &options).await.map_err(explain_write)?]);
         }
+
         ensure!(
             condition.is_none(),
             "--if-match needs exactly one key; use `kvstore batch` to give each key a precondition"

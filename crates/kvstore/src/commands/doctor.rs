@@ -80,6 +80,7 @@ impl DoctorCommand {
             let warnings = counted(warnings as u64, "warning", "warnings");
             writeln!(io::stdout(), "{problems}, {warnings}")?;
         }
+
         Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 }
@@ -91,12 +92,14 @@ fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)
 
 async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = diagnose_settings(settings, &unknown_variables);
+
     let (port, health) = port::diagnose(settings).await;
     let is_serving = health.is_some();
     diagnoses.push(port);
     diagnoses.extend(port::diagnose_redis(settings, is_serving));
     diagnoses.push(access::diagnose(settings));
     diagnoses.extend(tls::diagnose(settings));
+
     match settings.storage {
         StorageBackend::Embedded => {
             diagnoses.push(data_dir::diagnose(&settings.data_dir, is_serving));
@@ -108,8 +111,10 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
             diagnoses.extend(redis::diagnose(settings).await);
         }
     }
+
     diagnoses.push(files::diagnose(settings.max_connections));
     diagnoses.extend(budget::diagnose(settings.memory_mb));
+
     let last_write = match settings.storage {
         StorageBackend::Embedded => kvstore_embedded::last_write(&settings.data_dir),
         StorageBackend::Postgres => None,
@@ -126,10 +131,12 @@ fn diagnose_settings(settings: &ServerSettings, unknown_variables: &[String]) ->
         let advice = "check the spelling; `kvstore serve --help` lists the settings";
         diagnoses.push(Diagnosis::warning("settings", detail, advice));
     }
+
     for warning in settings.warnings() {
         let (detail, advice) = warning.rsplit_once("; ").unwrap_or((&warning, "correct it"));
         diagnoses.push(Diagnosis::warning("settings", detail, advice));
     }
+
     if diagnoses.is_empty() {
         diagnoses.push(Diagnosis::ok("settings", "they can be used"));
     }
@@ -142,6 +149,7 @@ fn format_diagnosis(diagnosis: &Diagnosis) -> String {
         DiagnosisLevel::Warning => "WARNING",
         DiagnosisLevel::Problem => "PROBLEM",
     };
+
     let detail = escape(diagnosis.detail.as_bytes());
     let mut lines = format!("{level:8} {:10} {detail}\n", diagnosis.check);
     if let Some(advice) = &diagnosis.advice {

@@ -62,6 +62,7 @@ impl ExpireCommand {
                 .map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))?;
             return self.expire_prefix(ttl).await;
         };
+
         let entry = self.request.send(key, &Edit::Keep, ttl).await?;
         if self.request.output_args.is_json() {
             output::print_json_line(&Entry { value: None, ..entry })?;
@@ -80,6 +81,7 @@ impl ExpireCommand {
             !prefix.is_empty(),
             "--prefix must not be empty, because that would change every key"
         );
+
         let query =
             PageQuery { prefix: Some(prefix.clone()), keys_only: true, ..PageQuery::default() };
         let (mut pages, mut total) = (client.pages(&query), 0);
@@ -104,6 +106,7 @@ impl ExpireCommand {
             )?;
             return Ok(Exit::Ok);
         }
+
         writeln!(io::stdout(), "changed the TTL of {}", counted(changed, "key", "keys"))?;
         if skipped > 0 {
             let keys = counted(skipped, "key", "keys");
@@ -135,12 +138,14 @@ impl ExpireCommand {
             ProgressTotal::Items(total),
             done,
         );
+
         while let Some(page) = pages.next_page().await.map_err(explain)? {
             let requests = page.iter().filter(|entry| self.selects(entry)).map(async |entry| {
                 let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
                 let options = PatchOptions { condition, idempotency: None };
                 client.patch(&entry.key, &Edit::Keep, ttl, &options).await
             });
+
             let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
             while let Some(result) = results.next().await {
                 match result {
@@ -152,6 +157,7 @@ impl ExpireCommand {
                 progress.update(done);
             }
         }
+
         progress.end(done);
         Ok((done.entries, skipped))
     }

@@ -141,8 +141,10 @@ impl ExportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let export = self.options();
         export.validate()?;
+
         let client = self.server.client()?;
         check_connection(&client).await?;
+
         let open_destination = export.open_destination(client.url())?;
         let after = open_destination.resume_key()?;
         if let Some(after) = &after {
@@ -214,9 +216,11 @@ impl ExportCommand {
             writeln!(io::stderr(), "interrupted; {}", suspend_and_describe())?;
             return Ok(Exit::Interrupted);
         }
+
         exported.publish()?;
         let done = if self.dry_run { "would be exported" } else { "exported" };
         self.print_summary(export, &format!("{} {done}", output::entries(exported.entries())))?;
+
         ensure!(
             !exported.has_skipped(),
             "the export is incomplete because it skipped unreadable data; recover that data from a \

@@ -98,6 +98,7 @@ impl GetCommand {
                 None => missing.push(key),
             }
         }
+
         self.syntax.ensure_found(&missing)?;
         Ok(Exit::Ok)
     }
@@ -150,6 +151,7 @@ impl GetCommand {
         if CollectionSummary::of(Some(any_collection.as_str()), value).is_none() {
             return Ok(false);
         }
+
         let entry = client.get(key).await.map_err(explain)?;
         let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
         Ok(CollectionSummary::of(entry.content_type.as_deref(), value).is_some())
@@ -173,6 +175,7 @@ impl GetCommand {
                 "the collection {key:?} changed while it was being read, so the output is \
                  incomplete; run the command again"
             );
+
             let lines: String =
                 page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
             match &mut file {
@@ -184,6 +187,7 @@ impl GetCommand {
                 }
                 None => output::print(lines.as_bytes())?,
             }
+
             cursor = page.next_cursor;
             if cursor.is_none() {
                 return Ok(());

@@ -54,6 +54,7 @@ impl HealthCommand {
             }
             HealthFormat::Json => output::print_document(&health.document)?,
         }
+
         Ok(if health.healthy { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 
@@ -66,6 +67,7 @@ impl HealthCommand {
             Ok(health) => return Ok(health),
             Err(error) => error,
         };
+
         let is_tls_error =
             matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
         match self.server.unverified_local_client().filter(|_| is_tls_error) {
@@ -79,6 +81,7 @@ impl HealthCommand {
 fn format_lines(document: &Value) -> String {
     let mut lines = Vec::new();
     flatten_into(document, "", &mut lines);
+
     let width = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
     lines
         .iter()

@@ -150,6 +150,7 @@ impl ImportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
         let source = import.open()?;
+
         if self.dry_run {
             let totals = import.dry_run(source, &frontend, kvstore_resp::supports_command).await?;
             report_dry_run(totals, &self.output_args)?;
@@ -159,6 +160,7 @@ impl ImportCommand {
                 Exit::Error
             });
         }
+
         let client = self.server.client()?;
         check_connection(&client).await?;
         self.finish(import.run(source, client, &frontend).await?)

@@ -41,6 +41,7 @@ impl IncrCommand {
         };
         let expiry = self.ttl.map_or(Expiry::Keep, |ttl| Expiry::Set(Some(ttl)));
         let entry = self.request.send(&self.key, &edit, expiry).await?;
+
         if self.request.output_args.is_json() {
             output::print_json_line(&entry)?;
         } else {

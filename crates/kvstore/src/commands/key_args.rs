@@ -87,6 +87,7 @@ impl KeySyntaxArgs {
             None if prefix != argument => "patterns are not supported, so omit the *".to_owned(),
             None => return None,
         };
+
         Some(escape_for_terminal(&format!("'{argument}' is matched literally; {advice}")))
     }
 

@@ -94,6 +94,7 @@ impl ListCommand {
             }
             OutputFormat::Json => print_lines(pages, limit, json_line).await?,
         };
+
         if shown == 0 && format != OutputFormat::Json {
             self.range.explain_no_match()?;
         }
@@ -182,6 +183,7 @@ fn row(entry: &Entry) -> Row {
         Some(entry.revision.to_string()),
         Some(escape(strip_fractional_seconds(&entry.updated_at).as_bytes())),
     ];
+
     let mut row = Row::from(cells.into_iter().flatten());
     row.max_height(1);
     row

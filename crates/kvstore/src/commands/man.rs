@@ -35,6 +35,7 @@ impl ManCommand {
         written.with_context(|| {
             format!("cannot write to {}; specify a writable directory", self.dir.display())
         })?;
+
         writeln!(
             io::stdout(),
             "manual pages are in {}; read them with `man -l {0}/kvstore.1`",
@@ -55,6 +56,7 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
     let page = Page::new(command.clone())
         .source(concat!("kvstore ", env!("CARGO_PKG_VERSION")))
         .manual("kvstore");
+
     let mut text = Vec::new();
     page.render_title(&mut text)?;
     page.render_name_section(&mut text)?;
@@ -64,10 +66,12 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
         page.render_subcommands_section(&mut text)?;
     }
     page.render_options_section(&mut text)?;
+
     let mut extra_sections = Roff::new();
     add_environment_section(command, &mut extra_sections);
     sections_from_help(command, &mut extra_sections);
     extra_sections.to_writer(&mut text)?;
+
     fs::write(dir.join(page.get_filename()), text)
 }
 
@@ -79,6 +83,7 @@ fn add_environment_section(command: &Command, roff: &mut Roff) {
         if at == 0 {
             roff.control("SH", ["ENVIRONMENT"]);
         }
+
         roff.control("TP", []);
         roff.text([bold(name.to_string_lossy())]);
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
@@ -95,6 +100,7 @@ fn sections_from_help(command: &Command, roff: &mut Roff) {
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let (codes, notes): (Vec<_>, Vec<_>) =
         after.lines().partition(|line| line.starts_with(EXIT_CODES));
+
     for line in codes {
         roff.control("SH", ["EXIT STATUS"]);
         let meanings = line.trim_start_matches(EXIT_CODES).trim_end_matches('.').split("; ");
@@ -104,10 +110,12 @@ fn sections_from_help(command: &Command, roff: &mut Roff) {
             roff.text([roman(meaning)]);
         }
     }
+
     if !notes.is_empty() {
         roff.control("SH", ["NOTES"]);
         roff.text([roman(notes.join("\n"))]);
     }
+
     let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
     for example in about.lines().filter_map(|line| line.strip_prefix(EXAMPLE)) {
         roff.control("SH", ["EXAMPLES"]);

@@ -42,14 +42,17 @@ impl MergeCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let patch = read_value(self.patch.as_deref(), self.file.as_deref())?;
         let patch = decode(&patch).context("cannot read the patch")?;
+
         // The client embeds the patch in a request body, so it must be exactly one document.
         Value::json(&patch).map_err(|reason| anyhow!("the patch is not valid JSON: {reason}"))?;
         ensure!(
             patch.trim_start().starts_with('{'),
             "the patch must be a JSON object; use `kvstore put --json` to replace the whole value"
         );
+
         let expiry = self.ttl.map_or(Expiry::Keep, |ttl| Expiry::Set(Some(ttl)));
         let entry = self.request.send(&self.key, &Edit::Merge(patch), expiry).await?;
+
         if self.request.output_args.is_json() {
             output::print_json_line(&entry)?;
         } else {

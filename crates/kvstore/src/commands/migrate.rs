@@ -53,12 +53,14 @@ impl MigrateCommand {
             ),
             StorageBackend::Postgres => {}
         }
+
         let (ran, distributed) = if self.distribute {
             let (ran, distributed) = database::distribute(&settings)?;
             (ran, Some(distributed))
         } else {
             (database::migrate(&settings)?, None)
         };
+
         let summary = match ran {
             0 => "the tables are up to date\n".to_owned(),
             1 => "1 migration ran\n".to_owned(),
@@ -70,6 +72,7 @@ impl MigrateCommand {
             Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
         output::print((summary + distribution_note).as_bytes())?;
+
         if let Some(state) = self.changes {
             database::switch_feed(&settings, state == FeedState::On)?;
             output::print(match state {

@@ -43,6 +43,7 @@ impl PatchArgs {
             condition: self.conditions.condition(),
             idempotency: self.conditions.idempotency_key(),
         };
+
         match self.server.client()?.patch(&key, edit, expiry, &options).await {
             Ok(response) => Ok(response.entry),
             Err(error) if is_problem(&error, ":key-not-found") => {
@@ -59,6 +60,7 @@ pub(super) fn explain_patch(error: ClientError) -> anyhow::Error {
     if !is_problem(&error, ":patch-does-not-fit") {
         return explain_write(error);
     }
+
     let message = error.to_string();
     let separator = if message.contains('\n') { "\n" } else { "; " };
     let advice =

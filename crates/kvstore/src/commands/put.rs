@@ -74,6 +74,7 @@ impl PutCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let key = self.syntax.key(&self.key)?;
         let client = self.server.client()?;
+
         let mut value = read_value(self.value.as_deref(), self.file.as_deref())?;
         let media_type = if self.is_json {
             value = decode(&value).context("cannot read the value")?.into();
@@ -87,11 +88,13 @@ impl PutCommand {
         let keeps_expiry = self.ttl == Some(Expiry::Keep);
         let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
         let response = client.put(&key, value, &options).await.map_err(explain_write)?;
+
         if self.output_args.is_json() {
             let entry = Entry { value: None, ..response.entry };
             output::print_json_line(&entry)?;
             return Ok(Exit::Ok);
         }
+
         print_write(if response.created { "created" } else { "updated" }, &response.entry)?;
         Ok(Exit::Ok)
     }
@@ -117,6 +120,7 @@ pub(super) fn read_value(argument: Option<&str>, file: Option<&Path>) -> anyhow:
                 "no value was given; pass it after the key, with --file, or through a pipe \
                      (`kvstore put KEY -` reads from the terminal)"
             );
+
             let bytes = read_to_end(io::stdin().lock()).context("cannot read stdin")?;
             // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be
             // stored as an empty one.

@@ -36,6 +36,7 @@ impl RedisCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let command: Vec<_> = self.command.iter().map(String::as_str).collect();
         let result = self.server.client()?.redis(&command).await.map_err(explain_write)?;
+
         if self.output_args.is_json() {
             output::print_json_line(&serde_json::json!({ "result": result }))?;
         } else {

@@ -124,7 +124,9 @@ impl RestoreCommand {
         if self.if_new && contains_store(&self.data_dir) {
             return block_on_multi_thread(self.keep_existing(&location));
         }
+
         check_not_nested(&self.data_dir)?;
+
         let has_restore_target = self.at.is_some() || self.history.is_some();
         match location.directory() {
             Some(dir) if BackupDir::is_backup(dir) => {
@@ -201,6 +203,7 @@ impl RestoreCommand {
             });
         progress.end(copied);
         let restored = restored.map_err(FatalError::from)?;
+
         let revision = restored.position.revision;
         let description = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
         self.report_success(
@@ -300,6 +303,7 @@ impl RestoreCommand {
             output::print_json_line(&fields)?;
             return Ok(Exit::Ok);
         }
+
         writeln!(io::stdout(), "restored {description} into {dir}")?;
         writeln!(
             io::stdout(),
@@ -321,6 +325,7 @@ impl RestoreCommand {
                  systemctl start kvstore"
             )?;
         }
+
         if archive.is_some() {
             writeln!(
                 io::stderr(),
@@ -399,6 +404,7 @@ pub(super) fn warn_about_point<S>(
         }
         _ => {}
     }
+
     if let Some(doubt) = &outcome.clock_doubt {
         warn(&format!(
             "{doubt}. If you did not expect that, the server's clock may have been wrong, and \

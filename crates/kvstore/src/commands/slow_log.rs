@@ -32,6 +32,7 @@ pub(super) struct SlowLogCommand {
 impl SlowLogCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let log = self.server.client()?.slow_log().await.map_err(explain)?;
+
         if self.output_args.is_json() {
             output::print_json_line(&log)?;
         } else if log.entries.is_empty() {

@@ -127,6 +127,7 @@ impl UndoCommand {
         let prefix = self.syntax.text(self.prefix.as_deref().unwrap_or_default())?;
         let into = self.into.as_deref().map(|into| self.syntax.text(into)).transpose()?;
         let mut selection = UndoSelection::new(&prefix, into.as_deref(), self.database)?;
+
         // Report a wrong URL or token before the download.
         let probe = PageQuery {
             prefix: Some(selection.into.clone()),
@@ -241,6 +242,7 @@ impl UndoCommand {
             .token_cache()
             .caller(None)
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
+
         let mut copy = PrefixCopy {
             source: service.enter(&caller, ResourceDemand::Control)?,
             target,
@@ -290,11 +292,13 @@ impl UndoCommand {
             );
             return Err(FatalError::new(Exit::NotFoundOrUnhealthy, message).into());
         }
+
         if self.output_args.is_json() {
             report.print_json(source, self.mode())?;
         } else {
             report.print_text(source, self.mode())?;
         }
+
         ensure!(
             report.failed == 0,
             "{} could not be copied; remove the cause, and copy each with --prefix KEY",

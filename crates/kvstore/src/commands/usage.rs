@@ -84,11 +84,13 @@ impl UsageCommand {
         };
         progress.end(done);
         keep_largest(&mut sum.folders, self.limit, |folder| folder.totals.bytes);
+
         if self.output_args.is_json() {
             output::print_json_line(&sum)?;
         } else {
             print_report(&sum)?;
         }
+
         if matches!(exit, Exit::Interrupted) {
             writeln!(io::stderr(), "warning: the scan was stopped, so the result is incomplete")?;
         } else if sum.totals.keys == 0 {
@@ -100,6 +102,7 @@ impl UsageCommand {
     fn add(&self, sum: &mut UsagePage, page: UsagePage) {
         sum.totals += page.totals;
         sum.next_cursor = page.next_cursor;
+
         for folder in page.folders {
             match sum.folders.last_mut() {
                 Some(last) if last.prefix == folder.prefix => last.totals += folder.totals,
@@ -112,6 +115,7 @@ impl UsageCommand {
                 }
             }
         }
+
         sum.largest.extend(page.largest);
         keep_largest(&mut sum.largest, USAGE_RANKED_KEYS_MAX, |key| key.bytes);
         sum.longest.extend(page.longest);
@@ -123,6 +127,7 @@ impl UsageCommand {
 
 fn keep_highest_of_each_type<T: Ord>(keys: &mut Vec<KeyUsage>, measure: fn(&KeyUsage) -> T) {
     keys.sort_by_key(|key| Reverse(measure(key)));
+
     let mut counts = HashMap::new();
     keys.retain(|key| {
         let count = counts.entry(key.type_name.clone()).or_insert(0);

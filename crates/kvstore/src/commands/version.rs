@@ -21,6 +21,7 @@ impl VersionCommand {
     pub(super) fn run(&self) -> anyhow::Result<Exit> {
         let version = env!("CARGO_PKG_VERSION");
         let commit = COMMIT.filter(|commit| !commit.is_empty());
+
         if self.output_args.is_json() {
             let formats = serde_json::json!({"data_directory": DATA_FORMAT, "api": "v1"});
             let document =
@@ -28,6 +29,7 @@ impl VersionCommand {
             writeln!(io::stdout(), "{document}")?;
             return Ok(Exit::Ok);
         }
+
         writeln!(io::stdout(), "kvstore {version}")?;
         writeln!(io::stdout(), "commit {}", commit.unwrap_or("unknown"))?;
         writeln!(io::stdout(), "data directory format {DATA_FORMAT}, API v1")?;

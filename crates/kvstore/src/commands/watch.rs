@@ -78,6 +78,7 @@ impl WatchCommand {
                 next = changes.next() => next,
                 closed = output::closed() => return Err(closed.into()),
             };
+
             match next {
                 Ok(batch) => {
                     if changes.is_reset() {

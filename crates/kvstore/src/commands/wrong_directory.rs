@@ -42,6 +42,7 @@ pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
             _ => format!("cannot list it: {error}"),
         },
     };
+
     FatalError::new(
         Exit::DataDir,
         format!("{} is not a kvstore {expected}: {reason}", dir.display()),
@@ -55,6 +56,7 @@ fn hint(dir: &Path, entries: &[PathBuf]) -> String {
     {
         return format!("it is inside a backup or archive; specify {} instead", root.display());
     }
+
     let mut inside: Vec<_> = entries
         .iter()
         .filter(|entry| is_restorable(entry))
@@ -62,6 +64,7 @@ fn hint(dir: &Path, entries: &[PathBuf]) -> String {
         .collect();
     // Scheduled backups are named by timestamp, so this puts the newest first.
     inside.sort_by(|one, other| other.cmp(one));
+
     match inside.len() {
         0 => match describe_entries(dir, &[]).ok().flatten() {
             None => "it is empty; check the path, or mount the directory".into(),

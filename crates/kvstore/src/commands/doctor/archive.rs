@@ -19,10 +19,12 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     if let Err(error) = crate::serve::archive::check_location(settings) {
         return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
     }
+
     let probed = match kvstore_objects::open(&location, &aws_settings()) {
         Ok(store) => probe_object(&*store).await,
         Err(error) => return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured)),
     };
+
     Some(match probed {
         Ok(true) => {
             let detail = format!(

@@ -27,12 +27,14 @@ fn evaluate_budget(budget: u64, limit: Option<MemoryLimit>) -> Diagnosis {
     let Some(MemoryLimit { bytes: limit, is_cgroup }) = limit else {
         return Diagnosis::ok(MEMORY_CHECK, "the amount of system memory is unknown");
     };
+
     let source = if is_cgroup { "the cgroup allows" } else { "this machine has" };
     let detail = format!(
         "the budget is {} of the {} that {source}",
         BinaryBytes(budget),
         BinaryBytes(limit)
     );
+
     let recommended_max = recommended_budget_max(limit);
     let advice = format!("set --memory-mb to at most {}", (recommended_max >> 20).max(1));
     if budget > limit {

@@ -44,6 +44,7 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
             "correct the clock first, because timestamps in the store never decrease",
         );
     }
+
     let behind = written_micros.map_or(0, |written| (written - now_micros) / 1_000_000);
     if behind > CLOCK_DOUBT_SECONDS.cast_signed() {
         let detail =
@@ -54,6 +55,7 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
             "check the clock; TTLs last up to twice as long until it catches up",
         );
     }
+
     match synchronized {
         Some(true) => Diagnosis::ok(CHECK, "the system clock is synchronized"),
         Some(false) => Diagnosis::warning(

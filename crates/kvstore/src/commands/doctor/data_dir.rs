@@ -19,6 +19,7 @@ const CHECK: &str = "data";
 pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let path = path.display();
+
     let metadata = match fs::metadata(dir) {
         Ok(metadata) => metadata,
         Err(error)
@@ -41,6 +42,7 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
             "choose another directory with --data-dir",
         );
     }
+
     if let Err(error) = writable(dir) {
         let (owner, uid) = (metadata.uid(), geteuid().as_raw());
         let detail =
@@ -97,6 +99,7 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
 fn diagnose_missing(dir: &Path) -> Diagnosis {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let parent = nearest_existing(&path);
+
     match writable(parent).and_then(|()| reject_pseudo_file_system(parent)) {
         Ok(()) => Diagnosis::ok(
             CHECK,

@@ -45,6 +45,7 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
     let skew = (SystemClock::default().now().as_micros() - facts.now_micros).unsigned_abs();
     // Allow for the time that has passed since the database clock was read.
     let skew = Duration::from_micros(skew).saturating_sub(facts.age);
+
     let mut diagnoses = vec![
         server(address, facts),
         tables(facts, settings.migrate),
@@ -95,6 +96,7 @@ fn worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
         let detail = format!("on {}, {}", worker.address, check.detail);
         faults.push(Diagnosis { check: WORKER, detail, ..check });
     }
+
     if faults.is_empty() {
         let detail = format!("the worker {} responds, and its commits are durable", worker.address);
         return vec![Diagnosis::ok(WORKER, detail)];
@@ -107,6 +109,7 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
         "PostgreSQL {} at {address} accepts the role {} and responds in {:.1?}",
         facts.server_version, facts.role, facts.round_trip
     );
+
     if !["UTF8", "SQL_ASCII"].contains(&&*facts.server_encoding) {
         let detail = format!(
             "{detail}; its encoding is {}, which cannot represent all keys",
@@ -136,6 +139,7 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
 
 fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
     let supported = facts.schema_supported;
+
     match &facts.schema {
         Err(error) => Diagnosis::problem(
             TABLES,
@@ -223,6 +227,7 @@ fn commits(fsync: &str, full_page_writes: &str, synchronous_commit: &str) -> Dia
             advice,
         );
     }
+
     if full_page_writes == "off" {
         let advice = "set full_page_writes = on, unless the file system prevents torn pages";
         return Diagnosis::warning(
@@ -231,6 +236,7 @@ fn commits(fsync: &str, full_page_writes: &str, synchronous_commit: &str) -> Dia
             advice,
         );
     }
+
     match synchronous_commit {
         "off" => {
             let advice = "set synchronous_commit = on, so that other programs that write here are \
@@ -250,6 +256,7 @@ fn commits(fsync: &str, full_page_writes: &str, synchronous_commit: &str) -> Dia
 fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     let wanted = i64::try_from(connections).unwrap_or(i64::MAX);
     let server_limit = facts.connections_max - facts.connections_reserved;
+
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
         let (role, used) = (&facts.role, facts.role_connections_used);
         let detail = format!(
@@ -259,6 +266,7 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
         let raise = format!("raise the limit of the role (ALTER ROLE {role} CONNECTION LIMIT ...)");
         return evaluate_pool(wanted, limit, limit - used, detail, &raise);
     }
+
     let detail = format!(
         "this node opens up to {wanted} of {} connections, of which {} are used and {} reserved \
          for superusers",
@@ -294,6 +302,7 @@ fn snapshots(transactions: i64, seconds: i64) -> Diagnosis {
     if transactions < SNAPSHOT_TRANSACTIONS_MAX && seconds < SNAPSHOT_SECONDS_MAX {
         return Diagnosis::ok(SNAPSHOTS, detail);
     }
+
     let advice = "queues get slower until it ends; look for long transactions in pg_stat_activity, \
         and for standbys with hot_standby_feedback";
     Diagnosis::warning(SNAPSHOTS, detail, advice)

@@ -49,6 +49,7 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
             );
         }
     };
+
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let (free_text, threshold_text) = (BinaryBytes(free), BinaryBytes(threshold));
     if free < threshold {
@@ -92,6 +93,7 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
             );
         }
     };
+
     let (name, class) = classify_file_system(kind);
     match class {
         FileSystemClass::Local if trims_synchronously(dir) => {
@@ -172,10 +174,12 @@ fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
         format_millis(median),
         format_millis(slowest)
     );
+
     if median > SLOW_SYNC_THRESHOLD {
         let advice = "each write waits for a sync, so use a disk with power-loss protection";
         return Diagnosis::warning(SYNC, detail, advice);
     }
+
     if median < IMPLAUSIBLY_FAST_SYNC {
         let detail = format!("{detail}, which is implausibly fast");
         return Diagnosis::warning(
@@ -184,6 +188,7 @@ fn evaluate_sync(median: Duration, slowest: Duration) -> Diagnosis {
             "check that this is not a RAM disk, and that no storage layer ignores syncs",
         );
     }
+
     Diagnosis::ok(SYNC, detail)
 }
 
@@ -196,6 +201,7 @@ fn format_millis(time: Duration) -> String {
 fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
     let flags = i32::try_from(OFlags::TMPFILE.bits()).map_err(io::Error::other)?;
     let mut file = OpenOptions::new().write(true).custom_flags(flags).mode(0o600).open(dir)?;
+
     let mut times = Vec::with_capacity(SYNC_SAMPLES);
     for _ in 0..SYNC_SAMPLES {
         file.write_all(&[0x5a; 4096])?;
@@ -203,6 +209,7 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
         file.sync_data()?;
         times.push(started.elapsed());
     }
+
     times.sort();
     Ok((
         times.get(SYNC_SAMPLES / 2).copied().unwrap_or_default(),

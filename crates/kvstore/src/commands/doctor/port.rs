@@ -24,6 +24,7 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, Option<He
         Ok(_) => return (Diagnosis::ok(CHECK, format!("{listen} is free")), None),
         Err(error) => error,
     };
+
     let diagnosis = match error.kind() {
         ErrorKind::AddrInUse => return diagnose_in_use(settings).await,
         ErrorKind::AddrNotAvailable => Diagnosis::problem(
@@ -52,14 +53,17 @@ pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Opt
         Ok(_) => return Some(Diagnosis::ok(REDIS_CHECK, format!("{address} is free"))),
         Err(error) => error,
     };
+
     let advice = "choose another address with --redis-listen";
     if error.kind() != ErrorKind::AddrInUse {
         let detail = format!("cannot listen on {address}: {error}");
         return Some(Diagnosis::problem(REDIS_CHECK, detail, advice));
     }
+
     let holder = proc::holder_of_port(address.port());
     let by = holder.as_ref().map_or(String::new(), |process| format!(" by {process}"));
     let detail = format!("{address} is in use{by}");
+
     // The port is fine if the process that listens on it is the running kvstore server. Another
     // user's process cannot be identified, so both lookups return `None` for that user's server.
     // This also counts as a match.

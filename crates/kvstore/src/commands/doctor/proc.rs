@@ -46,6 +46,7 @@ pub(super) fn holder_of_port(port: u16) -> Option<ProcessInfo> {
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].iter().filter_map(|path| fs::read_to_string(path).ok());
     let sockets: Vec<String> = tables.flat_map(|table| listening(&table, port)).collect();
+
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let mut ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     ids.find(|id| owns_any_socket(*id, &sockets)).map(ProcessInfo::from_pid)
@@ -55,6 +56,7 @@ pub(super) fn holder_of_port(port: u16) -> Option<ProcessInfo> {
 /// `/proc/<pid>/fd`.
 fn listening(table: &str, port: u16) -> Vec<String> {
     const LISTEN: &str = "0A";
+
     let sockets = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);

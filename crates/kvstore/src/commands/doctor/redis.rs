@@ -37,6 +37,7 @@ fn evaluate(facts: &RedisFacts) -> Diagnosis {
         "Redis {} may use {memory} ({}), and responds in {:.1?}",
         facts.version, facts.policy, facts.round_trip
     );
+
     let evicts = facts.memory_max > 0 && facts.policy != "noeviction";
     let major = facts.version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if facts.role != "master" {

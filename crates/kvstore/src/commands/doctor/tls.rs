@@ -19,6 +19,7 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
             return Some(Diagnosis::problem(CHECK, reason, advice));
         }
     };
+
     Some(match (identity.remaining(), identity.unknown_ca()) {
         (CertificateValidity::Unusable { reason }, _) => Diagnosis::problem(
             CHECK,

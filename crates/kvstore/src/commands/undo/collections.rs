@@ -39,6 +39,7 @@ pub(super) async fn copy_collection(
         options.last_id = page.last_id.filter(|_| cursor.is_none() || elements == b"[]");
         options.groups = page.groups;
         let length = target.append(serde_json::from_slice(&elements)?, &options).await?.length;
+
         if cursor.is_none() {
             ensure!(
                 length == page.length,

@@ -61,6 +61,7 @@ impl PrefixCopy<'_> {
             ..RangeQuery::of(KeyRange::prefix(&self.selection.prefix))
         };
         let mut done = ProgressAmount::default();
+
         loop {
             let mut page = self.source.read_range(&query, Consistency::Linearizable).await?.page;
             // A store that has been closed for a long time does not trust the clock at first.
@@ -82,6 +83,7 @@ impl PrefixCopy<'_> {
             self.find_existing(&mut copies).await?;
             self.copy_page(&copies).await?;
             progress.update(done);
+
             query.after = page.next;
             if query.after.is_none() {
                 progress.end(done);
@@ -96,6 +98,7 @@ impl PrefixCopy<'_> {
         let [start, end] =
             [missing.keys().min(), missing.keys().max()].map(|key| key.copied().cloned());
         let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
+
         let mut pages = self.target.pages(&query);
         while !missing.is_empty()
             && let Some(page) = pages.next_page().await.map_err(explain)?
@@ -111,9 +114,11 @@ impl PrefixCopy<'_> {
         let UndoMode { overwrites, is_dry_run } = self.mode;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
+
         for copy @ KeyCopy { entry, to, exists } in copies {
             let content_type = entry.media_type.as_ref().map(MediaType::as_str);
             let value = entry.value.as_deref().unwrap_or_default();
+
             if *exists && !overwrites {
                 self.report.keep(&to.key, entry);
             } else if is_dry_run {
@@ -133,6 +138,7 @@ impl PrefixCopy<'_> {
                 batch.push(copy);
             }
         }
+
         self.put(batch).await
     }
 
@@ -144,10 +150,12 @@ impl PrefixCopy<'_> {
             if part.is_empty() {
                 continue;
             }
+
             let mut items = EncodedItems::for_undo();
             for copy in &part {
                 items.push(&serde_json::to_vec(&copy.to_item(self.mode))?);
             }
+
             let request = ItemsRequest::Batch(&new_idempotency_key()?);
             match (send_items(self.target, &items, request).await, &*part) {
                 (Ok(_), _) => part.iter().for_each(|copy| self.count_as_copied(copy)),

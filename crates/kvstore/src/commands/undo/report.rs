@@ -76,6 +76,7 @@ impl UndoReport {
         };
         let names = Vec::from_iter(shown.map(|key| format!("{key:?}"))).join(", ");
         warn(&format!("these keys exist and keep their current values: {names}{more}"))?;
+
         if self.kept_collections > 0 {
             warn(
                 "to get the earlier elements of such a collection, copy it with --prefix KEY --into NEW_KEY",

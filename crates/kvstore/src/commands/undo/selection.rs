@@ -40,6 +40,7 @@ impl UndoSelection {
             database.is_none_or(|database| database == found),
             "the prefix {prefix:?} belongs to database {found}; change --prefix or --database"
         );
+
         Ok(Self { prefix, into, database, deleted: None })
     }
 
@@ -52,6 +53,7 @@ impl UndoSelection {
         if self.into == self.prefix {
             return Ok(key);
         }
+
         if key.redis_name.is_none() && is_shortened(key.key.as_str()) {
             let message = format!(
                 "the original name of {:?} is not stored, so its copy is named after that shortened key",
