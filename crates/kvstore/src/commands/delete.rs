@@ -62,10 +62,15 @@ impl DeleteCommand {
         if let Some(prefix) = &self.prefix {
             return self.delete_prefix(&client, prefix).await;
         }
-        let (mut keys, mut seen) = (self.syntax.keys(&self.keys)?, HashSet::new());
+
+        let mut keys = self.syntax.keys(&self.keys)?;
+        let mut seen = HashSet::new();
         keys.retain(|key| seen.insert(key.clone()));
+
+        let results = self.delete_keys(&client, &keys).await?;
+
         let mut missing = Vec::new();
-        for (key, existed) in keys.iter().zip(self.delete_keys(&client, &keys).await?) {
+        for (key, existed) in keys.iter().zip(results) {
             if !existed {
                 missing.push(key);
             } else if self.output_args.is_json() {
@@ -83,8 +88,8 @@ impl DeleteCommand {
 
     /// Deletes the keys, and returns for each one whether it existed.
     async fn delete_keys(&self, client: &Client, keys: &[Key]) -> anyhow::Result<Vec<bool>> {
-        let (condition, idempotency) =
-            (self.conditions.condition(), self.conditions.idempotency_key());
+        let condition = self.conditions.condition();
+        let idempotency = self.conditions.idempotency_key();
         if let [key] = keys {
             let options = DeleteOptions { condition, idempotency };
             return Ok(vec![client.delete(key, &options).await.map_err(explain_write)?]);
@@ -108,39 +113,56 @@ impl DeleteCommand {
             !prefix.is_empty(),
             "--prefix must not be empty, because that would delete every key"
         );
-        let mut total = 0;
-        let mut keys = client.prefix(prefix);
-        while let Some(count) = keys.count_next().await.map_err(explain)? {
-            total += count;
-        }
-        if total > 0 && !self.yes && !confirm_deletion(total, prefix)? {
+
+        let total = count_keys(client, prefix).await?;
+        let needs_confirmation = total > 0 && !self.yes;
+        if needs_confirmation && !confirm_deletion(total, prefix)? {
             writeln!(io::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
-        let mut progress = TerminalProgress::start(
-            ProgressMode::Auto,
-            ProgressUnit::Entries,
-            ProgressTotal::Items(total),
-            ProgressAmount::default(),
-        );
-        let (mut keys, mut done) = (client.prefix(prefix), ProgressAmount::default());
-        while let Some(count) = keys.delete_next().await.map_err(explain_write)? {
-            done.entries += count;
-            progress.update(done);
-        }
-        progress.end(done);
+
+        let deleted = delete_with_progress(client, prefix, total).await?;
+
         if self.output_args.is_json() {
-            output::print_json_line(
-                &serde_json::json!({"prefix": prefix, "deleted": done.entries}),
-            )?;
-        } else {
-            writeln!(io::stdout(), "deleted {}", counted(done.entries, "key", "keys"))?;
+            output::print_json_line(&serde_json::json!({"prefix": prefix, "deleted": deleted}))?;
+            return Ok(Exit::Ok);
         }
-        if done.entries == 0 && !self.output_args.is_json() {
+
+        writeln!(io::stdout(), "deleted {}", counted(deleted, "key", "keys"))?;
+        if deleted == 0 {
             self.syntax.explain_no_match(argument)?;
         }
         Ok(Exit::Ok)
     }
+}
+
+async fn count_keys(client: &Client, prefix: &str) -> anyhow::Result<u64> {
+    let mut total = 0;
+    let mut keys = client.prefix(prefix);
+    while let Some(count) = keys.count_next().await.map_err(explain)? {
+        total += count;
+    }
+    Ok(total)
+}
+
+/// Deletes all keys with the prefix, and returns their number.
+async fn delete_with_progress(client: &Client, prefix: &str, total: u64) -> anyhow::Result<u64> {
+    let mut done = ProgressAmount::default();
+    let mut progress = TerminalProgress::start(
+        ProgressMode::Auto,
+        ProgressUnit::Entries,
+        ProgressTotal::Items(total),
+        done,
+    );
+
+    let mut keys = client.prefix(prefix);
+    while let Some(count) = keys.delete_next().await.map_err(explain_write)? {
+        done.entries += count;
+        progress.update(done);
+    }
+
+    progress.end(done);
+    Ok(done.entries)
 }
 
 /// Asks the user to confirm the deletion.

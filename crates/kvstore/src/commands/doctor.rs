@@ -68,8 +68,9 @@ impl DoctorCommand {
                 )]
             }
         };
-        let count = |level| diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count();
-        let (problems, warnings) = (count(DiagnosisLevel::Problem), count(DiagnosisLevel::Warning));
+
+        let problems = count_level(&diagnoses, DiagnosisLevel::Problem);
+        let warnings = count_level(&diagnoses, DiagnosisLevel::Warning);
         if self.output == Some(DoctorFormat::Json) {
             output::print_document(
                 &json!({ "problems": problems, "warnings": warnings, "checks": diagnoses }),
@@ -83,6 +84,10 @@ impl DoctorCommand {
 
         Ok(if problems == 0 { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
+}
+
+fn count_level(diagnoses: &[Diagnosis], level: DiagnosisLevel) -> usize {
+    diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count()
 }
 
 fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)> {

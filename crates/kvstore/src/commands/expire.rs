@@ -52,6 +52,13 @@ pub(super) struct ExpireCommand {
     request: PatchArgs,
 }
 
+/// The numbers of keys that a change to a prefix has affected.
+struct ExpireTotals {
+    changed: u64,
+    /// The keys that another client wrote after they were listed.
+    skipped: u64,
+}
+
 impl ExpireCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let (Some(key), Some(ttl)) = (&self.key, self.ttl) else {
@@ -76,7 +83,8 @@ impl ExpireCommand {
 
     async fn expire_prefix(&self, ttl: Expiry) -> anyhow::Result<Exit> {
         let argument = self.prefix.as_deref().unwrap_or_default();
-        let (client, prefix) = (self.request.server.client()?, self.request.syntax.text(argument)?);
+        let client = self.request.server.client()?;
+        let prefix = self.request.syntax.text(argument)?;
         ensure!(
             !prefix.is_empty(),
             "--prefix must not be empty, because that would change every key"
@@ -84,22 +92,16 @@ impl ExpireCommand {
 
         let query =
             PageQuery { prefix: Some(prefix.clone()), keys_only: true, ..PageQuery::default() };
-        let (mut pages, mut total) = (client.pages(&query), 0);
-        while let Some(page) = pages.next_page().await.map_err(explain)? {
-            total += page.iter().filter(|entry| self.selects(entry)).count() as u64;
-        }
-        let action = format!(
-            "change the TTL of {} with the prefix {prefix:?}",
-            counted(total, "key", "keys")
-        );
-        let no_terminal = format!(
-            "this would {action}, but there is no terminal to ask for confirmation; add --yes to proceed"
-        );
-        if total > 0 && !self.yes && !confirm(&format!("{action}?"), &no_terminal)? {
+        let total = self.count_selected(&client, &query).await?;
+        let needs_confirmation = total > 0 && !self.yes;
+        if needs_confirmation && !confirm_change(total, &prefix)? {
             writeln!(io::stdout(), "nothing changed")?;
             return Ok(Exit::Ok);
         }
-        let (changed, skipped) = self.change_all(&client, &query, ttl, total).await?;
+
+        let ExpireTotals { changed, skipped } =
+            self.change_all(&client, &query, ttl, total).await?;
+
         if self.request.output_args.is_json() {
             output::print_json_line(
                 &serde_json::json!({"prefix": prefix, "changed": changed, "skipped": skipped}),
@@ -121,17 +123,27 @@ impl ExpireCommand {
         !self.if_no_ttl || entry.expires_at.is_none()
     }
 
-    /// Returns the numbers of changed and skipped keys. Each key gets its own request, because a
-    /// batch would fail as a whole whenever one of its keys is deleted.
+    async fn count_selected(&self, client: &Client, query: &PageQuery) -> anyhow::Result<u64> {
+        let mut total = 0;
+        let mut pages = client.pages(query);
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            total += page.iter().filter(|entry| self.selects(entry)).count() as u64;
+        }
+        Ok(total)
+    }
+
+    /// Changes the TTL of the selected keys. Each key gets its own request, because a batch would
+    /// fail as a whole whenever one of its keys is deleted.
     async fn change_all(
         &self,
         client: &Client,
         query: &PageQuery,
         ttl: Expiry,
         total: u64,
-    ) -> anyhow::Result<(u64, u64)> {
-        let (mut pages, mut done, mut skipped) =
-            (client.pages(query), ProgressAmount::default(), 0);
+    ) -> anyhow::Result<ExpireTotals> {
+        let mut pages = client.pages(query);
+        let mut done = ProgressAmount::default();
+        let mut skipped = 0;
         let mut progress = TerminalProgress::start(
             ProgressMode::Auto,
             ProgressUnit::Entries,
@@ -159,8 +171,18 @@ impl ExpireCommand {
         }
 
         progress.end(done);
-        Ok((done.entries, skipped))
+        Ok(ExpireTotals { changed: done.entries, skipped })
     }
+}
+
+fn confirm_change(total: u64, prefix: &str) -> anyhow::Result<bool> {
+    let keys = counted(total, "key", "keys");
+    let action = format!("change the TTL of {keys} with the prefix {prefix:?}");
+    let no_terminal_error = format!(
+        "this would {action}, but there is no terminal to ask for confirmation; add --yes to \
+         proceed"
+    );
+    confirm(&format!("{action}?"), &no_terminal_error)
 }
 
 fn parse_expiry(text: &str) -> Result<Expiry, String> {

@@ -155,9 +155,9 @@ impl ExportCommand {
                 "found no interrupted export for this file; starting from the beginning"
             )?;
         }
-        let (result, exported) = export
-            .run(open_destination, client, &TerminalFrontend(self.progress_mode(&export)))
-            .await?;
+
+        let frontend = TerminalFrontend(self.progress_mode(&export));
+        let (result, exported) = export.run(open_destination, client, &frontend).await?;
         self.finish(result, &exported, &export)
     }
 
@@ -191,29 +191,9 @@ impl ExportCommand {
         exported: &ExportOutput,
         export: &kvstore_transfer::ExportOptions,
     ) -> anyhow::Result<Exit> {
-        let suspend_and_describe = || exported.suspend();
-        let status = result
-            .as_ref()
-            .err()
-            .and_then(|error| error.downcast_ref())
-            .and_then(ClientError::status);
-        let advice = if status == Some(500) {
-            ". To save all readable data, add --skip-unreadable"
-        } else {
-            ""
-        };
-        let end = result.map_err(explain_transfer).map_err(|error| {
-            if is_closed_pipe(&error) {
-                error
-            } else {
-                RequestError::with_message(
-                    &error,
-                    format!("{error:#}; {}{advice}", suspend_and_describe()),
-                )
-            }
-        })?;
-        if end == PassOutcome::Interrupted {
-            writeln!(io::stderr(), "interrupted; {}", suspend_and_describe())?;
+        let outcome = result.map_err(|error| suspend_after_error(error, exported))?;
+        if outcome == PassOutcome::Interrupted {
+            writeln!(io::stderr(), "interrupted; {}", exported.suspend())?;
             return Ok(Exit::Interrupted);
         }
 
@@ -252,4 +232,19 @@ impl ExportCommand {
             self.progress
         }
     }
+}
+
+/// Suspends a failed export and adds its state to the error. A closed pipe is only passed on.
+fn suspend_after_error(error: anyhow::Error, exported: &ExportOutput) -> anyhow::Error {
+    let status = error.downcast_ref().and_then(ClientError::status);
+    let advice =
+        if status == Some(500) { ". To save all readable data, add --skip-unreadable" } else { "" };
+
+    let error = explain_transfer(error);
+    if is_closed_pipe(&error) {
+        return error;
+    }
+
+    let state = exported.suspend();
+    RequestError::with_message(&error, format!("{error:#}; {state}{advice}"))
 }

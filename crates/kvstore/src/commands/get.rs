@@ -90,8 +90,12 @@ impl GetCommand {
             "{} keys were given, but the limit is {READ_KEYS_MAX}; read them in several commands",
             keys.len()
         );
-        let (audience, mut missing) = (Audience::of_stdout(), Vec::new());
-        for (key, entry) in keys.iter().zip(client.read_many(keys).await.map_err(explain)?) {
+
+        let audience = Audience::of_stdout();
+        let entries = client.read_many(keys).await.map_err(explain)?;
+
+        let mut missing = Vec::new();
+        for (key, entry) in keys.iter().zip(entries) {
             match entry {
                 Some(entry) if self.is_json() => output::print_json_line(&entry)?,
                 Some(entry) => writeln!(io::stdout(), "{}", audience.line(&entry))?,
@@ -105,33 +109,21 @@ impl GetCommand {
 
     async fn get_one(&self, client: &Client, key: &Key) -> anyhow::Result<Exit> {
         if self.is_json() {
-            let entry = client
-                .get(key)
-                .await
-                .map_err(explain)?
-                .ok_or_else(|| self.syntax.not_found(key))?;
+            let entry = client.get(key).await.map_err(explain)?;
+            let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
             output::print_document(&entry)?;
             return Ok(Exit::Ok);
         }
-        let entry = client
-            .get_raw(key)
-            .await
-            .map_err(explain)?
-            .ok_or_else(|| self.syntax.not_found(key))?;
+
+        let entry = client.get_raw(key).await.map_err(explain)?;
+        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
+
         if self.output.is_none() && self.is_collection(client, key, &entry.value).await? {
             self.write_elements(client, key).await?;
         } else if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
         } else if output::stdout_is_terminal() && self.output.is_none() {
-            let mut text = escape_lines(&entry.value);
-            // A hash is stored as a JSON object.
-            if text.starts_with('{') {
-                text = show_binary(text);
-            }
-            if !text.ends_with('\n') {
-                text.push('\n');
-            }
-            output::print(text.as_bytes())?;
+            output::print(format_for_terminal(&entry.value).as_bytes())?;
         } else {
             output::print(&entry.value)?;
         }
@@ -165,7 +157,9 @@ impl GetCommand {
             }
             None => None,
         };
-        let (mut cursor, mut first_page) = (None, None);
+
+        let mut cursor = None;
+        let mut first_page = None;
         loop {
             let page = client.read_elements(key, cursor.as_deref(), ELEMENTS_MAX).await;
             let page = page.map_err(explain)?.ok_or_else(|| self.syntax.not_found(key))?;
@@ -194,4 +188,18 @@ impl GetCommand {
             }
         }
     }
+}
+
+/// Escapes control characters and binary bytes, and ends the text with a line break.
+fn format_for_terminal(value: &[u8]) -> String {
+    let mut text = escape_lines(value);
+    // A hash is stored as a JSON object.
+    if text.starts_with('{') {
+        text = show_binary(text);
+    }
+
+    if !text.ends_with('\n') {
+        text.push('\n');
+    }
+    text
 }

@@ -39,11 +39,10 @@ enum HealthFormat {
 impl HealthCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let health = self.fetch().await?;
-        match self.output.unwrap_or(if self.verbose || output::stdout_is_terminal() {
-            HealthFormat::Text
-        } else {
-            HealthFormat::Json
-        }) {
+
+        let prefers_text = self.verbose || output::stdout_is_terminal();
+        let default_format = if prefers_text { HealthFormat::Text } else { HealthFormat::Json };
+        match self.output.unwrap_or(default_format) {
             HealthFormat::Text if self.verbose => {
                 writeln!(io::stdout(), "{}", format_lines(&health.document))?
             }
@@ -70,10 +69,10 @@ impl HealthCommand {
 
         let is_tls_error =
             matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
-        match self.server.unverified_local_client().filter(|_| is_tls_error) {
-            Some(local_client) => local_client.health().await.map_err(|_| explain(error)),
-            None => Err(explain(error)),
+        if is_tls_error && let Some(local_client) = self.server.unverified_local_client() {
+            return local_client.health().await.map_err(|_| explain(error));
         }
+        Err(explain(error))
     }
 }
 
@@ -91,17 +90,22 @@ fn format_lines(document: &Value) -> String {
 }
 
 fn flatten_into(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
-    let child_path =
-        |part: &str| if name.is_empty() { part.to_owned() } else { format!("{name}.{part}") };
     match value {
-        Value::Object(fields) => fields.iter().for_each(|(part, value)| {
-            flatten_into(value, &child_path(&escape(part.as_bytes())), lines)
-        }),
-        Value::Array(elements) => elements
-            .iter()
-            .enumerate()
-            .for_each(|(at, value)| flatten_into(value, &child_path(&at.to_string()), lines)),
+        Value::Object(fields) => {
+            for (field, value) in fields {
+                flatten_into(value, &child_path(name, &escape(field.as_bytes())), lines);
+            }
+        }
+        Value::Array(elements) => {
+            for (index, value) in elements.iter().enumerate() {
+                flatten_into(value, &child_path(name, &index.to_string()), lines);
+            }
+        }
         Value::String(text) => lines.push((name.to_owned(), escape(text.as_bytes()))),
         other => lines.push((name.to_owned(), other.to_string())),
     }
+}
+
+fn child_path(parent: &str, child: &str) -> String {
+    if parent.is_empty() { child.to_owned() } else { format!("{parent}.{child}") }
 }

@@ -148,22 +148,20 @@ enum ImportFormatArg {
 
 impl ImportCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let (import, frontend) = (self.options(), TerminalFrontend(self.progress));
+        let import = self.options();
+        let frontend = TerminalFrontend(self.progress);
         let source = import.open()?;
 
         if self.dry_run {
             let totals = import.dry_run(source, &frontend, kvstore_resp::supports_command).await?;
             report_dry_run(totals, &self.output_args)?;
-            return Ok(if totals.skipped == 0 || self.skip_invalid {
-                Exit::Ok
-            } else {
-                Exit::Error
-            });
+            return Ok(if self.is_success(&totals) { Exit::Ok } else { Exit::Error });
         }
 
         let client = self.server.client()?;
         check_connection(&client).await?;
-        self.finish(import.run(source, client, &frontend).await?)
+        let report = import.run(source, client, &frontend).await?;
+        self.finish(report)
     }
 
     fn options(&self) -> kvstore_transfer::ImportOptions {
@@ -189,56 +187,62 @@ impl ImportCommand {
         }
     }
 
-    fn finish(
-        &self,
-        ImportReport { outcome, stored_totals: progress, can_resume }: ImportReport,
-    ) -> anyhow::Result<Exit> {
-        let stored = progress.entries;
-        let retry_hint = if can_resume {
+    const fn is_success(&self, totals: &ImportTotals) -> bool {
+        totals.skipped == 0 || self.skip_invalid
+    }
+
+    fn finish(&self, report: ImportReport) -> anyhow::Result<Exit> {
+        let retry_hint = if report.can_resume {
             "to continue, run the same command with --resume"
         } else {
             "it is safe to run the import again"
         };
-        let stopped = |error| {
-            RequestError::with_message(
-                &error,
-                format!(
-                    "{error:#}; the import stopped after {} stored; {retry_hint}",
-                    entries_were(stored)
-                ),
-            )
-        };
-        match outcome.map_err(explain_transfer).map_err(stopped)? {
-            ImportOutcome::Done(totals) => {
-                if self.output_args.is_json() {
-                    let ImportTotals { lines, entries, skipped, expired } = totals;
-                    let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired});
-                    output::print_json_line(&document)?;
-                } else {
-                    writeln!(io::stdout(), "{}", summary(&totals))?;
-                }
-                if totals.skipped == 0 || self.skip_invalid {
-                    return Ok(Exit::Ok);
-                }
-                writeln!(
-                    io::stderr(),
-                    "some of the input could not be stored; use --skip-invalid to ignore such \
-                     entries"
-                )?;
-                Ok(Exit::Error)
-            }
-            ImportOutcome::Interrupted(totals) => {
-                let message = format!(
-                    "interrupted after {} stored; {retry_hint}",
-                    entries_were(totals.entries)
-                );
-                if self.output_args.is_json() {
-                    return Err(FatalError::new(Exit::Interrupted, message).into());
-                }
-                writeln!(io::stderr(), "{message}")?;
-                Ok(Exit::Interrupted)
+
+        match report.outcome {
+            Ok(ImportOutcome::Done(totals)) => self.report_done(totals),
+            Ok(ImportOutcome::Interrupted(totals)) => self.report_interrupted(totals, retry_hint),
+            Err(error) => {
+                let error = explain_transfer(error);
+                let stored = entries_were(report.stored_totals.entries);
+                let message =
+                    format!("{error:#}; the import stopped after {stored} stored; {retry_hint}");
+                Err(RequestError::with_message(&error, message))
             }
         }
+    }
+
+    fn report_done(&self, totals: ImportTotals) -> anyhow::Result<Exit> {
+        if self.output_args.is_json() {
+            output::print_json_line(&serde_json::json!({
+                "lines": totals.lines,
+                "entries": totals.entries,
+                "skipped": totals.skipped,
+                "expired": totals.expired,
+            }))?;
+        } else {
+            writeln!(io::stdout(), "{}", summary(&totals))?;
+        }
+
+        if self.is_success(&totals) {
+            return Ok(Exit::Ok);
+        }
+
+        writeln!(
+            io::stderr(),
+            "some of the input could not be stored; use --skip-invalid to ignore such entries"
+        )?;
+        Ok(Exit::Error)
+    }
+
+    fn report_interrupted(&self, totals: ImportTotals, retry_hint: &str) -> anyhow::Result<Exit> {
+        let stored = entries_were(totals.entries);
+        let message = format!("interrupted after {stored} stored; {retry_hint}");
+        if self.output_args.is_json() {
+            return Err(FatalError::new(Exit::Interrupted, message).into());
+        }
+
+        writeln!(io::stderr(), "{message}")?;
+        Ok(Exit::Interrupted)
     }
 }
 
@@ -260,13 +264,16 @@ fn summary(totals: &ImportTotals) -> String {
 }
 
 /// Prints the totals of a dry run.
-fn report_dry_run(
-    totals @ ImportTotals { lines, entries, skipped, expired }: ImportTotals,
-    output_args: &OutputArgs,
-) -> anyhow::Result<()> {
+fn report_dry_run(totals: ImportTotals, output_args: &OutputArgs) -> anyhow::Result<()> {
+    let ImportTotals { lines, entries, skipped, expired } = totals;
     if output_args.is_json() {
-        let document = serde_json::json!({"lines": lines, "entries": entries, "skipped": skipped, "expired": expired, "dry_run": true});
-        output::print_json_line(&document)?;
+        output::print_json_line(&serde_json::json!({
+            "lines": lines,
+            "entries": entries,
+            "skipped": skipped,
+            "expired": expired,
+            "dry_run": true,
+        }))?;
     } else {
         let read = totals.entries_read();
         writeln!(

@@ -92,8 +92,16 @@ impl KeySyntaxArgs {
     }
 
     fn escape_hint(&self, argument: &str) -> Option<&'static str> {
-        (!self.escaped && argument.contains('\\') && unescape(argument).is_ok())
-            .then_some("add --escaped if the backslashes start escape sequences")
+        let looks_escaped = !self.escaped && argument.contains('\\') && unescape(argument).is_ok();
+        looks_escaped.then_some("add --escaped if the backslashes start escape sequences")
+    }
+
+    fn optional_key(&self, argument: Option<&str>) -> anyhow::Result<Option<Key>> {
+        argument.map(|argument| self.key(argument)).transpose()
+    }
+
+    pub(super) fn optional_text(&self, argument: Option<&str>) -> anyhow::Result<Option<String>> {
+        argument.map(|argument| self.text(argument)).transpose()
     }
 }
 
@@ -132,24 +140,31 @@ pub(super) struct KeyRangeArgs {
 
 impl KeyRangeArgs {
     pub(super) fn query(&self) -> anyhow::Result<PageQuery> {
-        let key = |key: &Option<String>| key.as_deref().map(|key| self.syntax.key(key)).transpose();
-        let text = |text: Option<&str>| text.map(|text| self.syntax.text(text)).transpose();
-        let start = key(&self.start).context("--start is invalid")?;
-        let end = key(&self.end).context("--end is invalid")?;
+        let start =
+            self.syntax.optional_key(self.start.as_deref()).context("--start is invalid")?;
+        let end = self.syntax.optional_key(self.end.as_deref()).context("--end is invalid")?;
+
         // Check this here, so that the error refers to the flags instead of the API parameters.
         ensure!(
             start.is_none() || end.is_none() || start <= end,
             "--start is greater than --end; swap them, and use `list --reverse` to read the range \
              backward"
         );
-        let (prefix, contains) = (text(self.prefix())?, text(self.contains.as_deref())?);
+
+        let prefix = self.syntax.optional_text(self.prefix())?;
+        let contains = self.syntax.optional_text(self.contains.as_deref())?;
         Ok(PageQuery { start, end, prefix, contains, ..PageQuery::default() })
     }
 
     /// See [`KeySyntaxArgs::explain_no_match`].
     pub(super) fn explain_no_match(&self) -> io::Result<()> {
-        let mut arguments = self.prefix().into_iter().chain(self.contains.as_deref());
-        arguments.try_for_each(|argument| self.syntax.explain_no_match(argument))
+        if let Some(prefix) = self.prefix() {
+            self.syntax.explain_no_match(prefix)?;
+        }
+        if let Some(contains) = &self.contains {
+            self.syntax.explain_no_match(contains)?;
+        }
+        Ok(())
     }
 
     fn prefix(&self) -> Option<&str> {

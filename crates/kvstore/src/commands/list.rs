@@ -4,7 +4,7 @@
 use std::io::{self, BufWriter, Write};
 
 use clap::Args;
-use comfy_table::{CellAlignment, ColumnConstraint, Row, Width};
+use comfy_table::{CellAlignment, ColumnConstraint, Row, Table, Width};
 use kvstore_client::{Entry, PageQuery, Pages};
 use kvstore_text::{escape, escape_json};
 use kvstore_types::limits;
@@ -66,25 +66,22 @@ fn parse_limit(text: &str) -> Result<usize, String> {
 impl ListCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let range = self.range.query()?;
-        let format = self.output.unwrap_or(if output::stdout_is_terminal() {
-            OutputFormat::Table
-        } else {
-            OutputFormat::Plain
-        });
-        let limit = self.limit.unwrap_or(if format == OutputFormat::Table {
-            TABLE_ENTRIES
-        } else {
-            usize::MAX
-        });
+        let default_format =
+            if output::stdout_is_terminal() { OutputFormat::Table } else { OutputFormat::Plain };
+        let format = self.output.unwrap_or(default_format);
+        let is_table = format == OutputFormat::Table;
+        let limit = self.limit.unwrap_or(if is_table { TABLE_ENTRIES } else { usize::MAX });
+
         // For table output, request one extra entry to find out whether there are more.
-        let requested = if format == OutputFormat::Table { limit.saturating_add(1) } else { limit };
-        let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
+        let requested = if is_table { limit.saturating_add(1) } else { limit };
         let pages = self.server.client()?.pages(&PageQuery {
             page_entries_max: Some(requested.clamp(1, limits::PAGE_ENTRIES_MAX)),
             reverse: self.reverse,
             keys_only: self.keys_only,
             ..range
         });
+
+        let columns = if self.keys_only { &["KEY"][..] } else { &["KEY", "VALUE"] };
         let audience = Audience::of_stdout();
         let shown = match format {
             OutputFormat::Table => print_table(pages, limit, columns).await?,
@@ -138,26 +135,13 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     {
         rows.extend(entries.iter().map(row));
     }
-    let more = rows.len() > limit;
+
+    let has_more = rows.len() > limit;
     rows.truncate(limit);
     let shown = rows.len();
-    let mut table = output::table(&[columns, METADATA_COLUMNS].concat());
-    // Disable wrapping at word boundaries, so that values are truncated exactly at the column edge.
-    table.set_delimiter('\0').add_rows(rows);
-    // Never truncate keys, so that they can be copied. A long key makes the lines wider, and the
-    // value column keeps a minimum width.
-    for (column, constraint) in table.column_iter_mut().zip([
-        ColumnConstraint::ContentWidth,
-        ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN)),
-    ]) {
-        column.set_constraint(constraint);
-    }
-    for column in table.column_iter_mut().skip(columns.len()) {
-        column.set_constraint(ColumnConstraint::ContentWidth);
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    writeln!(io::stdout(), "{}", table.trim_fmt())?;
-    if more {
+
+    writeln!(io::stdout(), "{}", build_table(columns, rows).trim_fmt())?;
+    if has_more {
         writeln!(
             io::stderr(),
             "showing only the first {shown} entries; use --limit, --start or a pipe to see more"
@@ -166,19 +150,30 @@ async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow
     Ok(shown)
 }
 
+fn build_table(columns: &[&str], rows: Vec<Row>) -> Table {
+    let mut table = output::table(&[columns, METADATA_COLUMNS].concat());
+    // Disable wrapping at word boundaries, so that values are truncated exactly at the column edge.
+    table.set_delimiter('\0').add_rows(rows);
+
+    // Never truncate keys, so that they can be copied. A long key makes the lines wider, and the
+    // value column keeps a minimum width.
+    table.set_constraints([
+        ColumnConstraint::ContentWidth,
+        ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN)),
+    ]);
+
+    for column in table.column_iter_mut().skip(columns.len()) {
+        column.set_constraint(ColumnConstraint::ContentWidth);
+        column.set_cell_alignment(CellAlignment::Right);
+    }
+    table
+}
+
 /// Formats an entry as a table row that is exactly one line high.
 fn row(entry: &Entry) -> Row {
-    let value = entry.value.as_deref().map(|value| {
-        if let Some(description) = describe_collection(entry) {
-            return description;
-        }
-        // Escape only the start of a large value, because the rest is truncated anyway.
-        let head = value.get(..TABLE_VALUE_CHARS * 4).unwrap_or(value);
-        output::shorten(&Audience::Person.value(entry, head), TABLE_VALUE_CHARS)
-    });
     let cells = [
         Some(Audience::Person.key(&entry.key)),
-        value,
+        entry.value.as_deref().map(|value| value_cell(entry, value)),
         Some(entry.version.to_string()),
         Some(entry.revision.to_string()),
         Some(escape(strip_fractional_seconds(&entry.updated_at).as_bytes())),
@@ -187,6 +182,16 @@ fn row(entry: &Entry) -> Row {
     let mut row = Row::from(cells.into_iter().flatten());
     row.max_height(1);
     row
+}
+
+fn value_cell(entry: &Entry, value: &[u8]) -> String {
+    if let Some(description) = describe_collection(entry) {
+        return description;
+    }
+
+    // Escape only the start of a large value, because the rest is truncated anyway.
+    let head = value.get(..TABLE_VALUE_CHARS * char::MAX.len_utf8()).unwrap_or(value);
+    output::shorten(&Audience::Person.value(entry, head), TABLE_VALUE_CHARS)
 }
 
 /// Removes the fractional seconds from a timestamp.

@@ -69,7 +69,7 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
 
     let mut extra_sections = Roff::new();
     add_environment_section(command, &mut extra_sections);
-    sections_from_help(command, &mut extra_sections);
+    add_sections_from_help(command, &mut extra_sections);
     extra_sections.to_writer(&mut text)?;
 
     fs::write(dir.join(page.get_filename()), text)
@@ -79,8 +79,8 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
 fn add_environment_section(command: &Command, roff: &mut Roff) {
     let variables =
         command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
-    for (at, (name, argument)) in variables.enumerate() {
-        if at == 0 {
+    for (index, (name, argument)) in variables.enumerate() {
+        if index == 0 {
             roff.control("SH", ["ENVIRONMENT"]);
         }
 
@@ -96,7 +96,7 @@ fn add_environment_section(command: &Command, roff: &mut Roff) {
 }
 
 /// Converts parts of the help text to the standard EXIT STATUS, NOTES and EXAMPLES sections.
-fn sections_from_help(command: &Command, roff: &mut Roff) {
+fn add_sections_from_help(command: &Command, roff: &mut Roff) {
     let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
     let (codes, notes): (Vec<_>, Vec<_>) =
         after.lines().partition(|line| line.starts_with(EXIT_CODES));

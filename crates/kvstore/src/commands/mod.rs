@@ -119,15 +119,13 @@ enum CliSubcommand {
 
 /// Returns whether JSON output was requested, in which case errors are also printed as JSON.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
-    let Some((_, subcommand)) =
-        matches.subcommand_matches("archive").unwrap_or(matches).subcommand()
-    else {
-        return false;
-    };
+    let parent = matches.subcommand_matches("archive").unwrap_or(matches);
+    let Some((_, subcommand)) = parent.subcommand() else { return false };
+
     let format =
         subcommand.try_get_raw("output").ok().flatten().and_then(|mut formats| formats.next());
-    format.is_some_and(|format| format == "json")
-        || subcommand.try_get_one::<bool>("json").is_ok_and(|json| json == Some(&true))
+    let has_json_flag = matches!(subcommand.try_get_one::<bool>("json"), Ok(Some(true)));
+    format.is_some_and(|format| format == "json") || has_json_flag
 }
 
 /// Builds the command-line parser for the current environment. It ignores variables that are empty
@@ -189,7 +187,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
 }
 
 impl Cli {
-    /// Returns `None` if the command has its own signal handlers, or if their default action is enough.
+    /// Returns `None` if the command has its own signal handlers, or if their default action is
+    /// enough.
     pub(crate) fn interruption(&self) -> Option<Interruption> {
         let resume = "run it again, with --resume if it has left a state file";
         Some(match &self.command {

@@ -82,11 +82,14 @@ impl PutCommand {
         } else {
             self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value))
         };
-        let (condition, idempotency) =
-            (self.conditions.condition(), self.conditions.idempotency_key());
-        let ttl = if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None };
-        let keeps_expiry = self.ttl == Some(Expiry::Keep);
-        let options = PutOptions { ttl, keeps_expiry, media_type, condition, idempotency };
+
+        let options = PutOptions {
+            ttl: if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None },
+            keeps_expiry: self.ttl == Some(Expiry::Keep),
+            media_type,
+            condition: self.conditions.condition(),
+            idempotency: self.conditions.idempotency_key(),
+        };
         let response = client.put(&key, value, &options).await.map_err(explain_write)?;
 
         if self.output_args.is_json() {
@@ -154,7 +157,11 @@ fn guess_media_type(file: &Path, value: &[u8]) -> Option<MediaType> {
         str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
     let is_generic = guess.starts_with("text/")
         || [MediaType::JSON, "application/octet-stream"].contains(&guess);
-    MediaType::new(guess).ok().filter(|_| !is_text && !is_generic)
+    if is_text || is_generic {
+        return None;
+    }
+
+    MediaType::new(guess).ok()
 }
 
 fn parse_media_type(text: &str) -> Result<MediaType, String> {

@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::ensure;
+use anyhow::{bail, ensure};
 use clap::Args;
 use indicatif::HumanBytes;
 use kvstore_archive::{
-    ArchiveError, HistoryId, PointInTime, RestoreRequest, format_time, is_archive, shell_quote,
-    writes_after,
+    ArchiveError, ArchiveRestoreOutcome, HistoryId, PointInTime, RestoreRequest, format_time,
+    is_archive, shell_quote, writes_after,
 };
 use kvstore_embedded::{
     ArchiveRestore, DeletionFilter, RestoredStore, StorageEngine, TokenPolicy, archive_names,
@@ -111,10 +111,10 @@ pub(super) struct RestoreCommand {
 /// Parses an argument as an archive location. A path that is not valid UTF-8 is treated as a
 /// directory.
 pub(super) fn parse_location(argument: &Path) -> anyhow::Result<ArchiveLocation> {
-    Ok(argument
-        .to_str()
-        .filter(|text| !text.trim().is_empty())
-        .map_or_else(|| Ok(argument.into()), str::parse)?)
+    match argument.to_str() {
+        Some(text) if !text.trim().is_empty() => Ok(text.parse()?),
+        _ => Ok(argument.into()),
+    }
 }
 
 impl RestoreCommand {
@@ -128,6 +128,7 @@ impl RestoreCommand {
         check_not_nested(&self.data_dir)?;
 
         let has_restore_target = self.at.is_some() || self.history.is_some();
+        let expects_archive = has_restore_target || self.if_new;
         match location.directory() {
             Some(dir) if BackupDir::is_backup(dir) => {
                 ensure!(
@@ -138,13 +139,11 @@ impl RestoreCommand {
                 self.restore_backup()
             }
             // An empty directory may be an archive that has not been written to yet.
-            Some(dir)
-                if !is_archive(dir)
-                    && !((has_restore_target || self.if_new) && is_effectively_empty(dir)) =>
-            {
-                Err(wrong_directory::error_for(dir, "backup or archive").into())
+            Some(dir) if is_archive(dir) || (expects_archive && is_effectively_empty(dir)) => {
+                block_on_multi_thread(self.restore_archive(&location))
             }
-            _ => block_on_multi_thread(self.restore_archive(&location)),
+            Some(dir) => Err(wrong_directory::error_for(dir, "backup or archive").into()),
+            None => block_on_multi_thread(self.restore_archive(&location)),
         }
     }
 
@@ -154,41 +153,46 @@ impl RestoreCommand {
 
     /// Accepts the existing store unless the archive shows that it is stale.
     async fn keep_existing(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
-        let dir = self.data_dir.display();
-        let end =
-            last_record(&self.data_dir).filter(|_| location.directory().is_none_or(is_archive));
-        if let Some((end, store)) = end.zip(archive_names(&self.data_dir).first()) {
-            let comparison = async {
-                anyhow::Ok(
-                    writes_after(
-                        &archive::open_for_reading(location)?,
-                        store,
-                        end,
-                        restore_point(&self.data_dir),
-                    )
-                    .await?,
-                )
-            };
-            match tokio::time::timeout(STALENESS_CHECK_MAX, comparison)
-                .await
-                .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            {
-                Ok(missing) => missing.map_or(Ok(()), |missing| {
-                    Err(anyhow::anyhow!(
-                        "{dir} is stale, because it does not contain {missing} in {location}. \
-                         Move the directory away and run this command again. To continue without \
-                         those writes instead, start `kvstore serve` without running this command"
-                    ))
-                })?,
-                Err(error) => warn(&format!("could not compare {dir} with the archive: {error}"))?,
-            }
+        self.ensure_not_stale(location).await?;
+        self.report_skipped(&format!("{} has a store", self.data_dir.display()))
+    }
+
+    /// Fails if the archive has writes that the existing store lacks. A failed comparison only
+    /// causes a warning.
+    async fn ensure_not_stale(&self, location: &ArchiveLocation) -> anyhow::Result<()> {
+        let Some(end) = last_record(&self.data_dir) else { return Ok(()) };
+        if location.directory().is_some_and(|dir| !is_archive(dir)) {
+            return Ok(());
         }
-        self.report_skipped(&format!("{dir} has a store"))
+
+        let names = archive_names(&self.data_dir);
+        let Some(store) = names.first() else { return Ok(()) };
+
+        let comparison = async {
+            let archive = archive::open_for_reading(location)?;
+            anyhow::Ok(writes_after(&archive, store, end, restore_point(&self.data_dir)).await?)
+        };
+        let compared = tokio::time::timeout(STALENESS_CHECK_MAX, comparison)
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+
+        let dir = self.data_dir.display();
+        match compared {
+            Ok(None) => Ok(()),
+            Ok(Some(missing)) => bail!(
+                "{dir} is stale, because it does not contain {missing} in {location}. Move the \
+                 directory away and run this command again. To continue without those writes \
+                 instead, start `kvstore serve` without running this command"
+            ),
+            Err(error) => Ok(warn(&format!("could not compare {dir} with the archive: {error}"))?),
+        }
     }
 
     fn restore_backup(&self) -> anyhow::Result<Exit> {
         let backup = BackupDir::open(&self.from).map_err(FatalError::from)?;
-        let (files, bytes) = (backup.manifest().files.len(), backup.manifest().bytes());
+        let files = backup.manifest().files.len();
+        let bytes = backup.manifest().bytes();
+
         let mut progress = TerminalProgress::start(
             self.progress,
             ProgressUnit::BytesOnly,
@@ -222,45 +226,44 @@ impl RestoreCommand {
             ProgressTotal::Unknown,
             ProgressAmount::default(),
         );
-        let downloaded = match download(
-            location,
-            RestoreRequest { at: self.at, history: self.history, replays_from: None },
-            &[],
-            &self.data_dir,
-            &mut progress,
-        )
-        .await?
-        {
+        let request = RestoreRequest { at: self.at, history: self.history, replays_from: None };
+        let result = download(location, request, &[], &self.data_dir, &mut progress).await?;
+
+        let downloaded = match result {
             Err(ArchiveError::Empty(location)) if self.if_new => {
                 return self.report_skipped(&format!("{location} holds no archive yet"));
             }
-            downloaded => downloaded.map_err(FatalError::from)?,
+            result => result.map_err(FatalError::from)?,
         };
         warn_about_point(self.at, &downloaded)?;
-        let kvstore_archive::ArchiveRestoreOutcome {
-            sink,
-            history,
-            point,
-            files,
-            records,
-            bytes,
-            ..
-        } = downloaded;
+
+        let ArchiveRestoreOutcome { sink, history, point, files, records, bytes, .. } = downloaded;
         let restored = sink.finish(&point, self.token_policy()).map_err(FatalError::from)?;
-        let (revision, time) = (point.position.revision, format_time(point.position.stamp));
+
+        let revision = point.position.revision;
+        let time = format_time(point.position.stamp);
         let description = format!(
             "revision {revision} of {time} ({files} files and {records} records of log, {})",
             HumanBytes(bytes)
         );
-        let fields = json!({"revision": revision.0, "files": files, "bytes": bytes, "records": records, "time": time, "history": history.to_string()});
+        let fields = json!({
+            "revision": revision.0,
+            "files": files,
+            "bytes": bytes,
+            "records": records,
+            "time": time,
+            "history": history.to_string(),
+        });
         self.report_success(&description, fields, &restored, &point.store, Some(location))
     }
 
     fn report_skipped(&self, reason: &str) -> anyhow::Result<Exit> {
         if self.output_args.is_json() {
-            output::print_json_line(
-                &json!({"restored": false, "reason": reason, "directory": self.data_dir.display().to_string()}),
-            )?;
+            output::print_json_line(&json!({
+                "restored": false,
+                "reason": reason,
+                "directory": self.data_dir.display().to_string(),
+            }))?;
         } else {
             writeln!(io::stdout(), "nothing to restore: {reason}")?;
         }
@@ -276,22 +279,14 @@ impl RestoreCommand {
         source_identity: &str,
         archive: Option<&ArchiveLocation>,
     ) -> anyhow::Result<Exit> {
-        let (dir, identity) = (self.data_dir.display(), &restored.identity);
-        let tokens = restored
-            .access_document
-            .as_deref()
-            .filter(|_| !self.keep_tokens)
-            .map_or(Some(0), count_tokens);
-        if tokens != Some(0) {
-            let dropped = tokens.map_or("the API tokens were".into(), |count| {
-                counted(count as u64, "API token was", "API tokens were")
-            });
-            warn(&format!(
-                "{dropped} dropped; to keep the existing tokens valid, restore again with \
-                 --keep-tokens"
-            ))?;
-        }
-        if let Some(object) = fields.as_object_mut().filter(|_| self.output_args.is_json()) {
+        let dir = self.data_dir.display();
+        let identity = &restored.identity;
+        let tokens = self.count_dropped_tokens(restored);
+        warn_about_dropped_tokens(tokens)?;
+
+        if self.output_args.is_json()
+            && let Some(object) = fields.as_object_mut()
+        {
             let more = [
                 ("directory", json!(dir.to_string())),
                 ("identity", json!(identity)),
@@ -309,14 +304,28 @@ impl RestoreCommand {
             io::stdout(),
             "it is a store of its own, {identity}, made from {source_identity}"
         )?;
-        if fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw() {
+        self.print_start_instructions(archive)?;
+        Ok(Exit::Ok)
+    }
+
+    /// Returns `None` if the tokens were dropped but cannot be counted.
+    fn count_dropped_tokens(&self, restored: &RestoredStore) -> Option<usize> {
+        match restored.access_document.as_deref() {
+            Some(document) if !self.keep_tokens => count_tokens(document),
+            _ => Some(0),
+        }
+    }
+
+    fn print_start_instructions(&self, archive: Option<&ArchiveLocation>) -> io::Result<()> {
+        let is_owner = fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw();
+        if is_owner {
             let archive = archive
                 .map(|location| format!(" --archive {}", shell_quote(&location.to_string())))
                 .unwrap_or_default();
             writeln!(
                 io::stdout(),
                 "start it with: kvstore serve --data-dir {}{archive}",
-                shell_quote(&dir.to_string())
+                shell_quote(&self.data_dir.display().to_string())
             )?;
         } else {
             writeln!(
@@ -333,7 +342,7 @@ impl RestoreCommand {
                  be stopped. To run a copy alongside the original, omit --archive"
             )?;
         }
-        Ok(Exit::Ok)
+        Ok(())
     }
 }
 
@@ -347,21 +356,19 @@ pub(super) async fn download(
     data_dir: &Path,
     progress: &mut TerminalProgress,
 ) -> anyhow::Result<
-    Result<
-        kvstore_archive::ArchiveRestoreOutcome<ArchiveRestore<impl StorageEngine + use<>>>,
-        ArchiveError,
-    >,
+    Result<ArchiveRestoreOutcome<ArchiveRestore<impl StorageEngine + use<>>>, ArchiveError>,
 > {
-    let (archive, mut copied) = (archive::open_for_reading(location)?, ProgressAmount::default());
-    let open = || {
-        let mut sink = begin_restore(data_dir).map_err(FatalError::from)?;
-        sink.deletions = DeletionFilter::new(omitted_deletions.iter().copied());
-        anyhow::Ok(sink)
-    };
+    let archive = archive::open_for_reading(location)?;
+
+    let mut copied = ProgressAmount::default();
     let restored = kvstore_archive::restore(
         &archive,
         (wanted, SystemClock::default().wall()),
-        open,
+        || {
+            let mut sink = begin_restore(data_dir).map_err(FatalError::from)?;
+            sink.deletions = DeletionFilter::new(omitted_deletions.iter().copied());
+            anyhow::Ok(sink)
+        },
         &mut |update| {
             copied.bytes = update.bytes;
             progress.set_total(ProgressTotal::Bytes(update.bytes_expected));
@@ -370,15 +377,19 @@ pub(super) async fn download(
     )
     .await;
     progress.end(copied);
-    restored.map_or_else(|error| error.downcast().map(Err), |restored| Ok(Ok(restored)))
+
+    match restored {
+        Ok(outcome) => Ok(Ok(outcome)),
+        Err(error) => error.downcast::<ArchiveError>().map(Err),
+    }
 }
 
 /// Warns if a download found corruption, or ended at another point than `at`.
 pub(super) fn warn_about_point<S>(
     at: Option<PointInTime>,
-    outcome: &kvstore_archive::ArchiveRestoreOutcome<S>,
+    outcome: &ArchiveRestoreOutcome<S>,
 ) -> io::Result<()> {
-    let kvstore_archive::ArchiveRestoreOutcome { point, missing, avoided_errors, .. } = outcome;
+    let ArchiveRestoreOutcome { point, missing, avoided_errors, .. } = outcome;
     for error in avoided_errors {
         warn(&format!("{error}; the restore did not need that object, and no data is missing"))?;
     }
@@ -388,7 +399,9 @@ pub(super) fn warn_about_point<S>(
                  use --history"
         ))?;
     }
-    let (revision, time) = (point.position.revision, format_time(point.position.stamp));
+
+    let revision = point.position.revision;
+    let time = format_time(point.position.stamp);
     match at {
         Some(PointInTime::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
             warn(&format!(
@@ -419,17 +432,30 @@ pub(super) fn warn(message: &str) -> io::Result<()> {
     writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
 }
 
+fn warn_about_dropped_tokens(count: Option<usize>) -> io::Result<()> {
+    let dropped = match count {
+        Some(0) => return Ok(()),
+        Some(count) => counted(count as u64, "API token was", "API tokens were"),
+        None => "the API tokens were".into(),
+    };
+    warn(&format!(
+        "{dropped} dropped; to keep the existing tokens valid, restore again with --keep-tokens"
+    ))
+}
+
 /// Returns whether a directory is missing, or contains only entries created by the file system or
 /// by a first server startup.
 fn is_effectively_empty(dir: &Path) -> bool {
-    fs::read_dir(dir).into_iter().flatten().flatten().all(|file| {
-        // The archive's marker file and its probe objects are regular files whose names start with
-        // `kvstore-`. A directory with that prefix is a scheduled backup.
-        let is_kvstore_file = |name: &str| name.starts_with("kvstore-") && file.path().is_file();
-        file.file_name().to_str().is_some_and(|name| {
-            name.starts_with('.')
-                || is_kvstore_file(name)
-                || ["lost+found", "files"].contains(&name)
-        })
-    })
+    let Ok(entries) = fs::read_dir(dir) else { return true };
+    entries.flatten().all(|entry| is_ignorable(&entry))
+}
+
+fn is_ignorable(entry: &fs::DirEntry) -> bool {
+    let name = entry.file_name();
+    let Some(name) = name.to_str() else { return false };
+
+    // The archive's marker file and its probe objects are regular files whose names start with
+    // `kvstore-`. A directory with that prefix is a scheduled backup.
+    let is_kvstore_file = name.starts_with("kvstore-") && entry.path().is_file();
+    name.starts_with('.') || is_kvstore_file || ["lost+found", "files"].contains(&name)
 }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use clap::Args;
+use kvstore_client::SlowLogEntry;
 use kvstore_text::escape;
 
 use crate::{
@@ -42,25 +43,30 @@ impl SlowLogCommand {
                 "this node has logged no request that took {threshold:?} or longer"
             )?;
         } else {
-            let rows = log.entries.into_iter().map(|entry| {
-                let others =
-                    (entry.commands > 1).then(|| format!(" and {} more", entry.commands - 1));
-                [
-                    entry.time,
-                    format!("{:.1?}", Duration::from_micros(entry.duration_micros)),
-                    format!("{} {}{}", entry.protocol, entry.operation, others.unwrap_or_default()),
-                    entry.key.unwrap_or_default(),
-                    entry.client.unwrap_or_default(),
-                    entry.client_name.unwrap_or_default(),
-                    entry.token,
-                ]
-                .map(|cell| show_binary(escape(cell.as_bytes())))
-            });
             output::print_rows(
                 ["TIME", "DURATION", "OPERATION", "KEY", "CLIENT", "NAME", "TOKEN"],
-                rows,
+                log.entries.into_iter().map(row),
             )?;
         }
         Ok(Exit::Ok)
     }
+}
+
+fn row(entry: SlowLogEntry) -> [String; 7] {
+    let others = if entry.commands > 1 {
+        format!(" and {} more", entry.commands - 1)
+    } else {
+        String::new()
+    };
+
+    let cells = [
+        entry.time,
+        format!("{:.1?}", Duration::from_micros(entry.duration_micros)),
+        format!("{} {}{others}", entry.protocol, entry.operation),
+        entry.key.unwrap_or_default(),
+        entry.client.unwrap_or_default(),
+        entry.client_name.unwrap_or_default(),
+        entry.token,
+    ];
+    cells.map(|cell| show_binary(escape(cell.as_bytes())))
 }

@@ -109,89 +109,91 @@ struct TokenRevokeCommand {
 
 impl TokenCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let mut out = io::stdout();
         match self.action {
-            TokenSubcommand::Create(TokenCreateCommand {
-                name,
-                rights,
-                prefix,
-                grant,
-                ttl,
-                rate,
-                server,
-            }) => {
-                let rights = rights.into_iter().map(PermissionArg::name).collect();
-                let token =
-                    NewToken { name, rights, prefixes: prefix, ttl, requests_per_second: rate };
-                let created = server
-                    .client()?
-                    .create_token_with_grants(&token, &grant)
-                    .await
-                    .map_err(explain)?;
-                writeln!(out, "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
-            }
-            TokenSubcommand::List(server) => {
-                for token in server.client()?.tokens().await.map_err(explain)? {
-                    let grants = if token.grants.is_empty() {
-                        vec![Grant { rights: token.rights, prefixes: token.prefixes }]
-                    } else {
-                        token.grants
-                    };
-                    writeln!(
-                        out,
-                        "{}",
-                        format_token(
-                            token.name,
-                            &grants,
-                            token.expires_at,
-                            token.requests_per_second
-                        )
-                    )?;
-                }
-            }
-            TokenSubcommand::Show(server) => {
-                let access = server.client()?.access().await.map_err(explain)?;
-                writeln!(
-                    out,
-                    "{}",
-                    format_token(
-                        access.name,
-                        &access.grants,
-                        access.expires_at,
-                        access.requests_per_second
-                    )
-                )?;
-            }
-            TokenSubcommand::Revoke(TokenRevokeCommand { name, server }) => {
-                server.client()?.revoke_token(&name).await.map_err(explain)?;
-                writeln!(out, "{} is revoked", escape(name.as_bytes()))?;
-            }
+            TokenSubcommand::Create(command) => command.run().await?,
+            TokenSubcommand::List(server) => list_tokens(&server).await?,
+            TokenSubcommand::Show(server) => show_token(&server).await?,
+            TokenSubcommand::Revoke(command) => command.run().await?,
         }
         Ok(Exit::Ok)
     }
 }
 
+impl TokenCreateCommand {
+    async fn run(self) -> anyhow::Result<()> {
+        let token = NewToken {
+            name: self.name,
+            rights: self.rights.into_iter().map(PermissionArg::name).collect(),
+            prefixes: self.prefix,
+            ttl: self.ttl,
+            requests_per_second: self.rate,
+        };
+
+        let client = self.server.client()?;
+        let created =
+            client.create_token_with_grants(&token, &self.grant).await.map_err(explain)?;
+        writeln!(io::stdout(), "{}", escape(created.token.unwrap_or_default().as_bytes()))?;
+        Ok(())
+    }
+}
+
+impl TokenRevokeCommand {
+    async fn run(self) -> anyhow::Result<()> {
+        self.server.client()?.revoke_token(&self.name).await.map_err(explain)?;
+        writeln!(io::stdout(), "{} is revoked", escape(self.name.as_bytes()))?;
+        Ok(())
+    }
+}
+
+async fn list_tokens(server: &ServerArgs) -> anyhow::Result<()> {
+    let tokens = server.client()?.tokens().await.map_err(explain)?;
+
+    for token in tokens {
+        let grants = if token.grants.is_empty() {
+            vec![Grant { rights: token.rights, prefixes: token.prefixes }]
+        } else {
+            token.grants
+        };
+        let line = format_token(token.name, &grants, token.expires_at, token.requests_per_second);
+        writeln!(io::stdout(), "{line}")?;
+    }
+    Ok(())
+}
+
+async fn show_token(server: &ServerArgs) -> anyhow::Result<()> {
+    let access = server.client()?.access().await.map_err(explain)?;
+    let line =
+        format_token(access.name, &access.grants, access.expires_at, access.requests_per_second);
+    writeln!(io::stdout(), "{line}")?;
+    Ok(())
+}
+
 fn parse_grant(text: &str) -> Result<Grant, String> {
-    let (rights, prefix) =
-        text.split_once('=').map_or((text, None), |(rights, prefix)| (rights, Some(prefix)));
+    let (rights, prefix) = match text.split_once('=') {
+        Some((rights, prefix)) => (rights, Some(prefix)),
+        None => (text, None),
+    };
+
     // An empty prefix may come from an unset shell variable, so it must not grant access to all
     // keys.
     if prefix == Some("") {
         return Err("the prefix is empty; to grant access to all keys, omit the =".to_owned());
     }
-    let unknown = |name: &str| {
-        format!(
-            "{name:?} is not one of read, write, admin, metrics or reserve; a grant looks like \
-             read,write=team/"
-        )
-    };
-    let rights = rights.split(',').map(|name| {
-        PermissionArg::from_str(name, false).map(PermissionArg::name).map_err(|_| unknown(name))
-    });
+
     Ok(Grant {
-        rights: rights.collect::<Result<_, _>>()?,
+        rights: rights.split(',').map(parse_permission).collect::<Result<_, _>>()?,
         prefixes: prefix.map(str::to_owned).into_iter().collect(),
     })
+}
+
+fn parse_permission(name: &str) -> Result<String, String> {
+    match PermissionArg::from_str(name, false) {
+        Ok(permission) => Ok(permission.name()),
+        Err(_) => Err(format!(
+            "{name:?} is not one of read, write, admin, metrics or reserve; a grant looks like \
+             read,write=team/"
+        )),
+    }
 }
 
 /// Formats a token as tab-separated fields. Additional grants come last, so that the first five
@@ -204,8 +206,9 @@ fn format_token(
 ) -> String {
     let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
     let [rights, prefixes] = grants.next().unwrap_or_default();
-    let [expires_at, rate] = [expires_at, rate.map(|rate| rate.to_string())]
-        .map(|field| field.unwrap_or_else(|| "-".to_owned()));
+    let expires_at = expires_at.unwrap_or_else(|| "-".to_owned());
+    let rate = rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string());
+
     let fields = [name, rights, prefixes, expires_at, rate].into_iter().chain(grants.flatten());
     fields.map(|field| escape(field.as_bytes())).collect::<Vec<_>>().join("\t")
 }

@@ -19,6 +19,7 @@ use kvstore_client::{Client, PageQuery};
 use kvstore_embedded::{
     EmbeddedConfig, RestoredStore, TokenPolicy, open_embedded, restore_embedded,
 };
+use kvstore_objects::ArchiveLocation;
 use kvstore_service::{ResourceDemand, Service, ServiceLimits};
 use kvstore_storage::{BackupDir, Position, SystemClock};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
@@ -125,7 +126,7 @@ impl UndoCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let prefix = self.syntax.text(self.prefix.as_deref().unwrap_or_default())?;
-        let into = self.into.as_deref().map(|into| self.syntax.text(into)).transpose()?;
+        let into = self.syntax.optional_text(self.into.as_deref())?;
         let mut selection = UndoSelection::new(&prefix, into.as_deref(), self.database)?;
 
         // Report a wrong URL or token before the download.
@@ -174,61 +175,79 @@ impl UndoCommand {
         selection: &mut UndoSelection,
     ) -> anyhow::Result<RestoredStore> {
         let location = parse_location(&self.from)?;
-        let restored = match location.directory() {
+        match location.directory() {
             Some(dir) if BackupDir::is_backup(dir) => {
                 ensure!(
                     self.at.is_none() && self.deleted_at.is_empty() && self.history.is_none(),
-                    "{location} is a backup, which contains a single point in time; omit --at, --deleted-at and --history"
+                    "{location} is a backup, which contains a single point in time; omit --at, \
+                     --deleted-at and --history"
                 );
-                let backup = BackupDir::open(dir).map_err(FatalError::from)?;
-                let (mut progress, mut copied) =
-                    (self.start_progress(ProgressUnit::BytesOnly), ProgressAmount::default());
-                let restored = restore_embedded(&backup, into, TokenPolicy::Drop, &mut |bytes| {
-                    copied.bytes += bytes;
-                    progress.update(copied);
-                });
-                progress.end(copied);
-                restored.map_err(FatalError::from)
+                self.restore_backup(dir, into)
             }
             Some(dir) if !is_archive(dir) => {
-                return Err(wrong_directory::error_for(dir, "backup or archive").into());
+                Err(wrong_directory::error_for(dir, "backup or archive").into())
             }
-            _ => {
-                ensure!(
-                    self.at.is_some() || !self.deleted_at.is_empty(),
-                    "an archive also contains the mistake; add --at with an earlier time, or \
-                     --deleted-at with the revisions that the server logged as `deleted_at`"
-                );
-                let deletions = Vec::from_iter(self.deleted_at.iter().copied().map(Revision));
-                let wanted = RestoreRequest {
-                    at: self.at.or(deletions.iter().max().copied().map(PointInTime::Revision)),
-                    history: self.history,
-                    replays_from: deletions.iter().min().copied(),
-                };
-                let mut progress = self.start_progress(ProgressUnit::BytesOnly);
-                let mut outcome = download(&location, wanted, &deletions, into, &mut progress)
-                    .await?
-                    .map_err(FatalError::from)?;
-                let end = outcome.point.position;
-                // Stale values would be hard to repair, because a second run keeps existing keys.
-                ensure!(
-                    outcome.point.abandoned.is_some()
-                        || !matches!(self.at, Some(PointInTime::Time(at)) if at > end.stamp),
-                    "the archive ends at {}, before --at, so nothing was copied. Wait for the next \
-                     upload (--archive-every) and try again, or use --at {} to copy its last state. \
-                     If the server's clock was behind, give --at a revision instead",
-                    format_time(end.stamp),
-                    end.revision
-                );
-                warn_about_point(self.at, &outcome)?;
-                if !deletions.is_empty() {
-                    let deleted = std::mem::take(&mut outcome.sink.deletions).into_keys();
-                    selection.deleted = Some(deleted.map_err(anyhow::Error::msg)?);
-                }
-                outcome.sink.finish(&outcome.point, TokenPolicy::Drop).map_err(FatalError::from)
-            }
+            _ => self.restore_archive(&location, into, selection).await,
+        }
+    }
+
+    fn restore_backup(&self, dir: &Path, into: &Path) -> anyhow::Result<RestoredStore> {
+        let backup = BackupDir::open(dir).map_err(FatalError::from)?;
+
+        let mut progress = self.start_progress(ProgressUnit::BytesOnly);
+        let mut copied = ProgressAmount::default();
+        let restored = restore_embedded(&backup, into, TokenPolicy::Drop, &mut |bytes| {
+            copied.bytes += bytes;
+            progress.update(copied);
+        });
+        progress.end(copied);
+
+        Ok(restored.map_err(FatalError::from)?)
+    }
+
+    /// With `--deleted-at`, also narrows `selection` to the keys that those revisions deleted.
+    async fn restore_archive(
+        &self,
+        location: &ArchiveLocation,
+        into: &Path,
+        selection: &mut UndoSelection,
+    ) -> anyhow::Result<RestoredStore> {
+        ensure!(
+            self.at.is_some() || !self.deleted_at.is_empty(),
+            "an archive also contains the mistake; add --at with an earlier time, or --deleted-at \
+             with the revisions that the server logged as `deleted_at`"
+        );
+
+        let deletions = Vec::from_iter(self.deleted_at.iter().copied().map(Revision));
+        let last_deletion = deletions.iter().max().copied();
+        let wanted = RestoreRequest {
+            at: self.at.or(last_deletion.map(PointInTime::Revision)),
+            history: self.history,
+            replays_from: deletions.iter().min().copied(),
         };
-        Ok(restored?)
+        let mut progress = self.start_progress(ProgressUnit::BytesOnly);
+        let downloaded = download(location, wanted, &deletions, into, &mut progress).await?;
+        let mut outcome = downloaded.map_err(FatalError::from)?;
+
+        // Stale values would be hard to repair, because a second run keeps existing keys.
+        let end = outcome.point.position;
+        let ends_too_early = outcome.point.abandoned.is_none()
+            && matches!(self.at, Some(PointInTime::Time(at)) if at > end.stamp);
+        ensure!(
+            !ends_too_early,
+            "the archive ends at {}, before --at, so nothing was copied. Wait for the next upload \
+             (--archive-every) and try again, or use --at {} to copy its last state. If the \
+             server's clock was behind, give --at a revision instead",
+            format_time(end.stamp),
+            end.revision
+        );
+        warn_about_point(self.at, &outcome)?;
+
+        if !deletions.is_empty() {
+            let deleted = std::mem::take(&mut outcome.sink.deletions).into_keys();
+            selection.deleted = Some(deleted.map_err(anyhow::Error::msg)?);
+        }
+        Ok(outcome.sink.finish(&outcome.point, TokenPolicy::Drop).map_err(FatalError::from)?)
     }
 
     async fn copy(
@@ -250,25 +269,30 @@ impl UndoCommand {
             mode: self.mode(),
             report: UndoReport::default(),
         };
-        let result = async {
-            if self.overwrite && !self.dry_run {
-                copy.mode.is_dry_run = true;
-                copy.run(&mut self.start_progress(ProgressUnit::Entries)).await?;
-                copy.mode.is_dry_run = false;
-                if let count @ 1.. = std::mem::take(&mut copy.report).overwritten {
-                    warn(&format!(
-                        "--overwrite replaces {}",
-                        counted(count, "existing key", "existing keys")
-                    ))?;
-                }
-            }
-            copy.run(&mut self.start_progress(ProgressUnit::Entries)).await
+
+        if self.overwrite && !self.dry_run {
+            self.warn_about_overwrites(&mut copy).await?;
         }
-        .await;
-        if result.is_err() && copy.report.copied > 0 && !copy.mode.is_dry_run {
+
+        let result = copy.run(&mut self.start_progress(ProgressUnit::Entries)).await;
+        if result.is_err() && copy.report.copied > 0 && !self.dry_run {
             warn(INCOMPLETE)?;
         }
         result.map(|()| copy.report)
+    }
+
+    /// Counts the keys that the copy would overwrite in a dry run, and then resets its report.
+    async fn warn_about_overwrites(&self, copy: &mut PrefixCopy<'_>) -> anyhow::Result<()> {
+        copy.mode.is_dry_run = true;
+        copy.run(&mut self.start_progress(ProgressUnit::Entries)).await?;
+        copy.mode.is_dry_run = false;
+
+        let dry_run = std::mem::take(&mut copy.report);
+        if dry_run.overwritten > 0 {
+            let keys = counted(dry_run.overwritten, "existing key", "existing keys");
+            warn(&format!("--overwrite replaces {keys}"))?;
+        }
+        Ok(())
     }
 
     const fn mode(&self) -> UndoMode {
@@ -277,20 +301,7 @@ impl UndoCommand {
 
     fn report(&self, source: Position, report: &UndoReport) -> anyhow::Result<Exit> {
         if report.copied + report.kept + report.failed == 0 {
-            let prefix = self.prefix.as_deref().unwrap_or_default();
-            let database =
-                self.database.map(|number| format!(" in database {number}")).unwrap_or_default();
-            let advice = self
-                .syntax
-                .literal_hint(prefix)
-                .unwrap_or("check the prefix, or choose another point in time".into());
-            let message = format!(
-                "revision {} of {} has no unexpired {}key with the prefix {prefix:?}{database}; {advice}",
-                source.revision,
-                format_time(source.stamp),
-                if self.deleted_at.is_empty() { "" } else { "deleted " },
-            );
-            return Err(FatalError::new(Exit::NotFoundOrUnhealthy, message).into());
+            return Err(self.no_keys_error(source).into());
         }
 
         if self.output_args.is_json() {
@@ -305,5 +316,24 @@ impl UndoCommand {
             counted(report.failed, "key", "keys")
         );
         Ok(Exit::Ok)
+    }
+
+    fn no_keys_error(&self, source: Position) -> FatalError {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let deleted = if self.deleted_at.is_empty() { "" } else { "deleted " };
+        let database =
+            self.database.map(|number| format!(" in database {number}")).unwrap_or_default();
+        let advice = self
+            .syntax
+            .literal_hint(prefix)
+            .unwrap_or("check the prefix, or choose another point in time".into());
+
+        let message = format!(
+            "revision {} of {} has no unexpired {deleted}key with the prefix {prefix:?}{database}; \
+             {advice}",
+            source.revision,
+            format_time(source.stamp),
+        );
+        FatalError::new(Exit::NotFoundOrUnhealthy, message)
     }
 }

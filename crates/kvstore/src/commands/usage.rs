@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
-use kvstore_client::{KeyUsage, UsagePage, UsageTotals};
+use kvstore_client::{Client, KeyUsage, UsagePage, UsageTotals};
 use kvstore_service::USAGE_RANKED_KEYS_MAX;
 use kvstore_text::escape;
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
@@ -60,35 +60,18 @@ pub(super) struct UsageCommand {
 impl UsageCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let argument = self.prefix.as_deref().unwrap_or_default();
-        let (client, prefix) = (self.server.client()?, self.syntax.text(argument)?);
-        let (mut signals, mut sum, mut done) =
-            (ShutdownSignals::register()?, UsagePage::default(), ProgressAmount::default());
-        let mut progress = TerminalProgress::start(
-            self.progress,
-            ProgressUnit::Entries,
-            ProgressTotal::Unknown,
-            done,
-        );
-        let exit = loop {
-            let page = client.usage(&prefix, self.delimiter.as_deref(), sum.next_cursor.as_deref());
-            let page = tokio::select! {
-                page = page => page.map_err(explain)?,
-                _ = signals.next() => break Exit::Interrupted,
-            };
-            self.add(&mut sum, page);
-            (done.entries, done.bytes) = (sum.totals.keys, sum.totals.bytes);
-            progress.update(done);
-            if sum.next_cursor.is_none() {
-                break Exit::Ok;
-            }
-        };
-        progress.end(done);
+        let client = self.server.client()?;
+        let prefix = self.syntax.text(argument)?;
+        let mut signals = ShutdownSignals::register()?;
+
+        let (mut sum, exit) = self.scan(&client, &prefix, &mut signals).await?;
         keep_largest(&mut sum.folders, self.limit, |folder| folder.totals.bytes);
 
         if self.output_args.is_json() {
             output::print_json_line(&sum)?;
         } else {
-            print_report(&sum)?;
+            print_folders(&sum)?;
+            print_rankings(&sum)?;
         }
 
         if matches!(exit, Exit::Interrupted) {
@@ -97,6 +80,41 @@ impl UsageCommand {
             self.syntax.explain_no_match(argument)?;
         }
         Ok(exit)
+    }
+
+    /// Adds up the pages until the last one has been read or a signal arrives.
+    async fn scan(
+        &self,
+        client: &Client,
+        prefix: &str,
+        signals: &mut ShutdownSignals,
+    ) -> anyhow::Result<(UsagePage, Exit)> {
+        let mut sum = UsagePage::default();
+        let mut done = ProgressAmount::default();
+        let mut progress = TerminalProgress::start(
+            self.progress,
+            ProgressUnit::Entries,
+            ProgressTotal::Unknown,
+            done,
+        );
+
+        let exit = loop {
+            let page = client.usage(prefix, self.delimiter.as_deref(), sum.next_cursor.as_deref());
+            let page = tokio::select! {
+                page = page => page.map_err(explain)?,
+                _ = signals.next() => break Exit::Interrupted,
+            };
+
+            self.add(&mut sum, page);
+            done = ProgressAmount { entries: sum.totals.keys, bytes: sum.totals.bytes };
+            progress.update(done);
+            if sum.next_cursor.is_none() {
+                break Exit::Ok;
+            }
+        };
+
+        progress.end(done);
+        Ok((sum, exit))
     }
 
     fn add(&self, sum: &mut UsagePage, page: UsagePage) {
@@ -141,7 +159,7 @@ fn keep_largest<T>(items: &mut Vec<T>, count: usize, measure: fn(&T) -> u64) {
     items.truncate(count);
 }
 
-fn print_report(sum: &UsagePage) -> io::Result<()> {
+fn print_folders(sum: &UsagePage) -> io::Result<()> {
     let mut rest = sum.totals;
     let mut folders: Vec<(&str, UsageTotals)> = Vec::new();
     for folder in &sum.folders {
@@ -150,8 +168,13 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
         rest.keys_without_ttl -= folder.totals.keys_without_ttl;
         folders.push((&folder.prefix, folder.totals));
     }
-    folders.extend((rest.keys > 0 && !folders.is_empty()).then_some(("(other keys)", rest)));
-    let rows = folders.into_iter().chain([("(total)", sum.totals)]).map(|(name, totals)| {
+
+    if rest.keys > 0 && !folders.is_empty() {
+        folders.push(("(other keys)", rest));
+    }
+    folders.push(("(total)", sum.totals));
+
+    let rows = folders.into_iter().map(|(name, totals)| {
         [
             show_binary(escape(name.as_bytes())),
             HumanBytes(totals.bytes).to_string(),
@@ -160,20 +183,10 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
             HumanCount(totals.keys_without_ttl).to_string(),
         ]
     });
-    output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)?;
-    let row = |key: &KeyUsage| {
-        let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
-        let length = match key.pending {
-            Some(pending @ 1..) => format!("{length} ({} pending)", HumanCount(pending)),
-            _ => length,
-        };
-        [
-            show_binary(escape(key.key.as_bytes())),
-            key.type_name.clone(),
-            HumanBytes(key.bytes).to_string(),
-            length,
-        ]
-    };
+    output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)
+}
+
+fn print_rankings(sum: &UsagePage) -> io::Result<()> {
     for (title, keys) in [
         ("LARGEST KEYS", &sum.largest),
         ("LONGEST COLLECTIONS", &sum.longest),
@@ -181,8 +194,23 @@ fn print_report(sum: &UsagePage) -> io::Result<()> {
     ] {
         if !keys.is_empty() {
             writeln!(io::stdout())?;
-            output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(row))?;
+            output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(key_row))?;
         }
     }
     Ok(())
+}
+
+fn key_row(key: &KeyUsage) -> [String; 4] {
+    let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
+    let length = match key.pending {
+        Some(pending @ 1..) => format!("{length} ({} pending)", HumanCount(pending)),
+        _ => length,
+    };
+
+    [
+        show_binary(escape(key.key.as_bytes())),
+        key.type_name.clone(),
+        HumanBytes(key.bytes).to_string(),
+        length,
+    ]
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
-use kvstore_client::{Change, Retries};
+use kvstore_client::{Change, Changes, ClientError, Retries};
 use kvstore_text::escape_json;
 use kvstore_types::{Key, Revision};
 
@@ -53,25 +53,9 @@ enum WatchFormat {
 
 impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let prefix = self.prefix.as_deref().map(|prefix| self.syntax.text(prefix)).transpose()?;
-        // Print the hint before the watch starts. A pattern is matched literally, so the watch
-        // would otherwise wait forever without any output.
-        if let Some(hint) = self.prefix.and_then(|prefix| self.syntax.literal_hint(&prefix))
-            && self.output == WatchFormat::Plain
-        {
-            writeln!(io::stderr(), "hint: {hint}")?;
-        }
+        let mut changes = self.open_feed()?;
         let audience = Audience::of_stdout();
-        // Disable retries so that every failure can be reported here. After a failure, the next
-        // call backs off automatically.
-        let mut changes = self.server.client()?.with_retries(Retries::AtMost(0)).changes(
-            prefix,
-            self.keys_only,
-            None,
-        );
-        if self.initial {
-            changes = changes.from_beginning();
-        }
+
         let mut is_disconnected = false;
         loop {
             let next = tokio::select! {
@@ -82,45 +66,44 @@ impl WatchCommand {
             match next {
                 Ok(batch) => {
                     if changes.is_reset() {
-                        self.output.notice(
-                            "reset",
-                            "some changes were missed; listing all entries again",
-                        )?;
+                        let detail = "some changes were missed; listing all entries again";
+                        self.output.notice("reset", detail)?;
                     }
-                    if std::mem::take(&mut is_disconnected) {
-                        let missed =
-                            if changes.is_reset() { "" } else { "; no changes were missed" };
-                        self.output
-                            .notice("connected", &format!("reconnected to the server{missed}"))?;
+                    if is_disconnected {
+                        is_disconnected = false;
+                        self.output.notice_reconnection(&changes)?;
                     }
-                    let mut out = io::stdout().lock();
-                    for change in &batch {
-                        writeln!(out, "{}", self.output.line(change, audience)?)?;
-                    }
-                    out.flush()?;
+                    self.output.print(&batch, audience)?;
                 }
-                // Retry only if the server has responded at least once. Otherwise, the address is
-                // probably wrong.
-                Err(error)
-                    if (changes.cursor().is_some() || error.status().is_some())
-                        && error.is_retryable() =>
-                {
-                    if !std::mem::replace(&mut is_disconnected, true) {
-                        self.output.notice(
-                            "disconnected",
-                            &format!("{error}; retrying until the server responds"),
-                        )?;
+                Err(error) if should_retry(&changes, &error) => {
+                    if !is_disconnected {
+                        is_disconnected = true;
+                        let detail = format!("{error}; retrying until the server responds");
+                        self.output.notice("disconnected", &detail)?;
                     }
                 }
-                Err(error) if error.status() == Some(410) => {
-                    let text = "some changes were missed because the server no longer retains \
-                        them or now serves a different store; list the keys and start watching \
-                        again";
-                    return Err(RequestError::from_client_error(&error, text.to_owned()));
-                }
-                Err(error) => return Err(explain(error)),
+                Err(error) => return Err(explain_feed_error(error)),
             }
         }
+    }
+
+    fn open_feed(&self) -> anyhow::Result<Changes> {
+        let prefix = self.syntax.optional_text(self.prefix.as_deref())?;
+
+        // Print the hint before the watch starts. A pattern is matched literally, so the watch
+        // would otherwise wait forever without any output.
+        if self.output == WatchFormat::Plain
+            && let Some(argument) = &self.prefix
+            && let Some(hint) = self.syntax.literal_hint(argument)
+        {
+            writeln!(io::stderr(), "hint: {hint}")?;
+        }
+
+        // Disable retries so that every failure can be reported here. After a failure, the next
+        // call backs off automatically.
+        let client = self.server.client()?.with_retries(Retries::AtMost(0));
+        let changes = client.changes(prefix, self.keys_only, None);
+        Ok(if self.initial { changes.from_beginning() } else { changes })
     }
 }
 
@@ -135,30 +118,65 @@ impl WatchFormat {
         Ok(writeln!(io::stderr(), "{line}")?)
     }
 
-    fn line(self, change: &Change, audience: Audience) -> anyhow::Result<String> {
-        if self == Self::Plain {
-            return Ok(match change {
-                Change::Put(entry) => {
-                    let value = entry.value.as_ref().map_or(String::new(), |value| {
-                        format!("\t{}", audience.value(entry, value))
-                    });
-                    format!("put\t{}{value}", audience.key(&entry.key))
-                }
-                Change::Deleted(key, _) => format!("delete\t{}", audience.key(key)),
-                Change::Expired(key, _) => format!("expire\t{}", audience.key(key)),
-            });
-        }
-        let removal_json = |kind, key: &Key, revision: &Revision| {
-            serde_json::to_string(key.as_str())
-                .map(|key| format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
-        };
-        let line = match change {
-            Change::Put(entry) => {
-                serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1)
-            }
-            Change::Deleted(key, revision) => removal_json("delete", key, revision)?,
-            Change::Expired(key, revision) => removal_json("expire", key, revision)?,
-        };
-        Ok(if output::stdout_is_terminal() { escape_json(&line) } else { line })
+    fn notice_reconnection(self, changes: &Changes) -> anyhow::Result<()> {
+        let missed = if changes.is_reset() { "" } else { "; no changes were missed" };
+        self.notice("connected", &format!("reconnected to the server{missed}"))
     }
+
+    fn print(self, batch: &[Change], audience: Audience) -> anyhow::Result<()> {
+        let mut out = io::stdout().lock();
+        for change in batch {
+            let line = match self {
+                Self::Plain => plain_line(change, audience),
+                Self::Json => json_line(change)?,
+            };
+            writeln!(out, "{line}")?;
+        }
+        Ok(out.flush()?)
+    }
+}
+
+fn should_retry(changes: &Changes, error: &ClientError) -> bool {
+    // Retry only if the server has responded at least once. Otherwise, the address is probably
+    // wrong.
+    let has_responded = changes.cursor().is_some() || error.status().is_some();
+    has_responded && error.is_retryable()
+}
+
+fn explain_feed_error(error: ClientError) -> anyhow::Error {
+    if error.status() != Some(410) {
+        return explain(error);
+    }
+
+    let text = "some changes were missed because the server no longer retains them or now serves a \
+        different store; list the keys and start watching again";
+    RequestError::from_client_error(&error, text.to_owned())
+}
+
+fn plain_line(change: &Change, audience: Audience) -> String {
+    match change {
+        Change::Put(entry) => {
+            let key = audience.key(&entry.key);
+            match &entry.value {
+                Some(value) => format!("put\t{key}\t{}", audience.value(entry, value)),
+                None => format!("put\t{key}"),
+            }
+        }
+        Change::Deleted(key, _) => format!("delete\t{}", audience.key(key)),
+        Change::Expired(key, _) => format!("expire\t{}", audience.key(key)),
+    }
+}
+
+fn json_line(change: &Change) -> serde_json::Result<String> {
+    let line = match change {
+        Change::Put(entry) => serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1),
+        Change::Deleted(key, revision) => removal_json("delete", key, *revision)?,
+        Change::Expired(key, revision) => removal_json("expire", key, *revision)?,
+    };
+    Ok(if output::stdout_is_terminal() { escape_json(&line) } else { line })
+}
+
+fn removal_json(kind: &str, key: &Key, revision: Revision) -> serde_json::Result<String> {
+    let key = serde_json::to_string(key.as_str())?;
+    Ok(format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
 }

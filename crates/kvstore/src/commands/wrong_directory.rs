@@ -23,10 +23,10 @@ const DEPTH_MAX: usize = 2;
 /// archive".
 pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
     let reason = match fs::read_dir(dir) {
-        Ok(entries) => hint(
-            dir,
-            &entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect::<Vec<_>>(),
-        ),
+Ok(entries) => {
+let paths: Vec<_> = entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect();
+hint(dir, &paths)
+}
         Err(error) => match error.kind() {
             ErrorKind::PermissionDenied => {
                 return permissions::permission_error(dir, dir.to_owned()).into();
@@ -51,9 +51,8 @@ pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
 
 fn hint(dir: &Path, entries: &[PathBuf]) -> String {
     let real = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    if let Some(root) =
-        real.ancestors().skip(1).take(DEPTH_MAX).find(|ancestor| is_restorable(ancestor))
-    {
+    let mut parents = real.ancestors().skip(1).take(DEPTH_MAX);
+    if let Some(root) = parents.find(|parent| is_restorable(parent)) {
         return format!("it is inside a backup or archive; specify {} instead", root.display());
     }
 

@@ -380,8 +380,8 @@ impl BenchSession {
                 _ = self.signals.next() => {
                     if self.stop.is_cancelled() {
                         self.aborted = true;
-                        let error = FatalError::new(Exit::Interrupted, "aborted by a second signal");
-                        return Err(error.into());
+                        let message = "aborted by a second signal";
+                        return Err(FatalError::new(Exit::Interrupted, message).into());
                     }
 
                     self.stop.cancel();

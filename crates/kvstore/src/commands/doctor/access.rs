@@ -9,7 +9,9 @@ const TOKEN_CHARS_MIN: usize = 16;
 
 pub(super) fn diagnose(settings: &ServerSettings) -> Diagnosis {
     let exposed = settings.exposed_address();
-    let (is_local, address) = (exposed.is_none(), exposed.unwrap_or(settings.listen));
+    let is_local = exposed.is_none();
+    let address = exposed.unwrap_or(settings.listen);
+
     match &settings.token {
         Some(token) if token.len() < TOKEN_CHARS_MIN => {
             let detail = format!("the token has {} characters and can be guessed", token.len());

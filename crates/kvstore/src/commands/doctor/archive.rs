@@ -15,7 +15,8 @@ const PART_BYTES: usize = 8 << 20;
 const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
 pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
-    let (location, started) = (settings.archive_location().ok()??, Instant::now());
+    let location = settings.archive_location().ok()??;
+    let started = Instant::now();
     if let Err(error) = crate::serve::archive::check_location(settings) {
         return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
     }
@@ -31,10 +32,10 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
                 "an object was written, listed, read and deleted in {location}, in {:.0?}",
                 started.elapsed()
             );
-            store_conflict(settings).await.map_or_else(
-                || Diagnosis::ok(CHECK, detail),
-                |conflict| problem(&conflict, StorageErrorKind::Misconfigured),
-            )
+            match store_conflict(settings).await {
+                Some(conflict) => problem(&conflict, StorageErrorKind::Misconfigured),
+                None => Diagnosis::ok(CHECK, detail),
+            }
         }
         Ok(false) => {
             let detail =
@@ -48,9 +49,12 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
 /// Returns the error that the first startup with this location would report. Clusters are not
 /// checked, because the cluster ID is not in the identity file.
 async fn store_conflict(settings: &ServerSettings) -> Option<String> {
-    let archive = crate::serve::archive::from_settings(settings)
-        .ok()?
-        .filter(|_| matches!(settings.cluster_node_urls(), Ok(None)))?;
+    let archive = crate::serve::archive::from_settings(settings).ok()??;
+    let is_standalone = matches!(settings.cluster_node_urls(), Ok(None));
+    if !is_standalone {
+        return None;
+    }
+
     let names = kvstore_embedded::archive_names(&settings.data_dir);
     kvstore_archive::validate_location(&archive, &names).await.err().map(|error| error.to_string())
 }
@@ -60,20 +64,21 @@ async fn store_conflict(settings: &ServerSettings) -> Option<String> {
 async fn probe_object(store: &dyn ObjectStore) -> object_store::Result<bool> {
     let name = Path::from(format!("kvstore-doctor-{:016x}", rand::random::<u64>()));
     store.put(&name, CONTENT.into()).await?;
-    let verified = async {
-        let is_listed = store
-            .list_with_delimiter(None)
-            .await?
-            .objects
-            .iter()
-            .any(|object| object.location == name);
-        let is_intact = store.get(&name).await?.bytes().await? == CONTENT;
-        try_multipart_upload(store, &name).await?;
-        Ok(is_intact && is_listed)
-    };
-    let verified = verified.await;
+
+    let verified = verify_object(store, &name).await;
     let deleted = store.delete(&name).await;
-    verified.and_then(|is_verified| deleted.map(|()| is_verified))
+
+    let is_verified = verified?;
+    deleted?;
+    Ok(is_verified)
+}
+
+async fn verify_object(store: &dyn ObjectStore, name: &Path) -> object_store::Result<bool> {
+    let listing = store.list_with_delimiter(None).await?;
+    let is_listed = listing.objects.iter().any(|object| object.location == *name);
+    let is_intact = store.get(name).await?.bytes().await? == CONTENT;
+    try_multipart_upload(store, name).await?;
+    Ok(is_intact && is_listed)
 }
 
 /// Uploads one full-size part, which reveals a request size limit that small objects do not reach.
@@ -89,13 +94,13 @@ async fn try_multipart_upload(store: &dyn ObjectStore, name: &Path) -> object_st
 /// Builds a diagnosis from an error message. Any text after the first semicolon is used as the
 /// advice.
 fn problem(message: &str, kind: StorageErrorKind) -> Diagnosis {
-    let (detail, advice) = message.split_once("; ").unwrap_or(match kind {
-        StorageErrorKind::Misconfigured => {
-            (message, "correct --archive or the setting in the message")
-        }
+    let default_advice = match kind {
+        StorageErrorKind::Misconfigured => "correct --archive or the setting in the message",
         StorageErrorKind::Unreachable => {
-            (message, "check the network, the storage service and AWS_ENDPOINT_URL")
+            "check the network, the storage service and AWS_ENDPOINT_URL"
         }
-    });
+    };
+
+    let (detail, advice) = message.split_once("; ").unwrap_or((message, default_advice));
     Diagnosis::problem(CHECK, detail, advice)
 }

@@ -14,12 +14,12 @@ const SWAP_CHECK: &str = "swap";
 const SWAPPED_MAX: u64 = 256 << 20;
 
 pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
-    let machine = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let swap_total = meminfo_bytes(&meminfo, "SwapTotal:");
+    let swap_free = meminfo_bytes(&meminfo, "SwapFree:");
+
     let mut diagnoses = vec![evaluate_budget(budget_mb << 20, MemoryLimit::of_this_process())];
-    diagnoses.extend(evaluate_swap(
-        meminfo_bytes(&machine, "SwapTotal:"),
-        meminfo_bytes(&machine, "SwapFree:"),
-    ));
+    diagnoses.extend(evaluate_swap(swap_total, swap_free));
     diagnoses
 }
 
@@ -52,19 +52,14 @@ fn evaluate_budget(budget: u64, limit: Option<MemoryLimit>) -> Diagnosis {
 
 fn evaluate_swap(total: Option<u64>, free: Option<u64>) -> Option<Diagnosis> {
     let used = total?.saturating_sub(free?);
-    Some(if used > SWAPPED_MAX {
-        let detail = format!(
-            "{} are swapped out, so this machine may be short of memory",
-            BinaryBytes(used)
-        );
-        Diagnosis::warning(
-            SWAP_CHECK,
-            detail,
-            "lower --memory-mb or add memory, because swapping makes the cache slow",
-        )
-    } else {
-        Diagnosis::ok(SWAP_CHECK, "little or no memory is swapped out")
-    })
+    if used <= SWAPPED_MAX {
+        return Some(Diagnosis::ok(SWAP_CHECK, "little or no memory is swapped out"));
+    }
+
+    let detail =
+        format!("{} are swapped out, so this machine may be short of memory", BinaryBytes(used));
+    let advice = "lower --memory-mb or add memory, because swapping makes the cache slow";
+    Some(Diagnosis::warning(SWAP_CHECK, detail, advice))
 }
 
 #[cfg(test)]

@@ -19,9 +19,10 @@ const LATEST_MICROS: i64 = 4_102_444_800_000_000;
 pub(super) fn diagnose(last_write: Option<Timestamp>, health: Option<&Health>) -> Diagnosis {
     let now = SystemClock::default().now().as_micros();
     let diagnosis = evaluate(now, synchronized(), last_write.map(Timestamp::as_micros));
-    match health
-        .and_then(|health| health.document.pointer("/storage/clock_ahead_seconds")?.as_i64())
-    {
+
+    let store_clock_skew =
+        health.and_then(|health| health.document.pointer("/storage/clock_ahead_seconds")?.as_i64());
+    match store_clock_skew {
         Some(seconds) if diagnosis.level != DiagnosisLevel::Problem => Diagnosis::warning(
             CHECK,
             format!(

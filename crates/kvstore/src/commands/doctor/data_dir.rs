@@ -1,7 +1,7 @@
 //! Checks the data directory's owner, that it is writable, and that it contains a store that this
 //! version can read.
 
-use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{fmt::Display, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use kvstore_embedded::identify;
 use kvstore_storage::OpenError;
@@ -13,6 +13,7 @@ use rustix::{
 use super::{diagnosis::Diagnosis, proc};
 
 const CHECK: &str = "data";
+const CHOOSE_ANOTHER: &str = "choose another directory with --data-dir";
 
 /// `is_serving` means that a kvstore server responds at the configured address, in which case the
 /// directory is expected to be locked.
@@ -31,48 +32,33 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
             return Diagnosis::problem(
                 CHECK,
                 format!("cannot access {path}: {error}"),
-                "choose another directory with --data-dir",
+                CHOOSE_ANOTHER,
             );
         }
     };
     if !metadata.is_dir() {
-        return Diagnosis::problem(
-            CHECK,
-            format!("{path} is not a directory"),
-            "choose another directory with --data-dir",
-        );
+        return Diagnosis::problem(CHECK, format!("{path} is not a directory"), CHOOSE_ANOTHER);
     }
 
     if let Err(error) = writable(dir) {
-        let (owner, uid) = (metadata.uid(), geteuid().as_raw());
+        let owner = metadata.uid();
+        let uid = geteuid().as_raw();
         let detail =
             format!("{path} can't be written by user {uid}: {error}; it belongs to user {owner}");
-        return Diagnosis::problem(
-            CHECK,
-            detail,
-            format!("run the server as user {owner}, or chown the directory to {uid}"),
-        );
+        let advice = format!("run the server as user {owner}, or chown the directory to {uid}");
+        return Diagnosis::problem(CHECK, detail, advice);
     }
+
+    diagnose_contents(dir, &path, is_serving)
+}
+
+/// Checks the contents of a writable directory. `path` is its name in messages.
+fn diagnose_contents(dir: &Path, path: &impl Display, is_serving: bool) -> Diagnosis {
     match identify(dir) {
         Ok(identity) => {
             Diagnosis::ok(CHECK, format!("{path} holds the store {identity} and is writable"))
         }
-        Err(OpenError::InUse(_)) => {
-            let holder = proc::holder_of_lock(&dir.join("LOCK"))
-                .map_or("another process".to_owned(), |process| process.to_string());
-            if is_serving {
-                Diagnosis::ok(CHECK, format!("{path} is in use by {holder}"))
-            } else {
-                let detail = format!(
-                    "{path} is in use by {holder}, but no server responds at the listen address"
-                );
-                Diagnosis::problem(
-                    CHECK,
-                    detail,
-                    "stop that process, or choose another directory with --data-dir",
-                )
-            }
-        }
+        Err(OpenError::InUse(_)) => diagnose_locked(dir, path, is_serving),
         Err(OpenError::NotPermitted { file, owner, user, remedy: advice }) => Diagnosis::problem(
             CHECK,
             format!(
@@ -90,10 +76,21 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
         Err(error @ OpenError::Newer { .. }) => {
             Diagnosis::problem(CHECK, error.to_string(), "use a newer kvstore")
         }
-        Err(error) => {
-            Diagnosis::problem(CHECK, error.to_string(), "choose another directory with --data-dir")
-        }
+        Err(error) => Diagnosis::problem(CHECK, error.to_string(), CHOOSE_ANOTHER),
     }
+}
+
+fn diagnose_locked(dir: &Path, path: &impl Display, is_serving: bool) -> Diagnosis {
+    let holder = proc::holder_of_lock(&dir.join("LOCK"))
+        .map_or("another process".to_owned(), |process| process.to_string());
+    if is_serving {
+        return Diagnosis::ok(CHECK, format!("{path} is in use by {holder}"));
+    }
+
+    let detail =
+        format!("{path} is in use by {holder}, but no server responds at the listen address");
+    let advice = "stop that process, or choose another directory with --data-dir";
+    Diagnosis::problem(CHECK, detail, advice)
 }
 
 fn diagnose_missing(dir: &Path) -> Diagnosis {
@@ -156,11 +153,8 @@ fn reject_pseudo_file_system(dir: &Path) -> io::Result<()> {
 }
 
 fn is_empty(dir: &Path) -> bool {
-    fs::read_dir(dir).is_ok_and(|files| {
-        files.flatten().all(|file| {
-            ["LOCK", "IDENTITY.new", "lost+found"]
-                .iter()
-                .any(|expected| file.file_name() == *expected)
-        })
-    })
+    const IGNORED: [&str; 3] = ["LOCK", "IDENTITY.new", "lost+found"];
+
+    let Ok(files) = fs::read_dir(dir) else { return false };
+    files.flatten().all(|file| IGNORED.iter().any(|ignored| file.file_name() == *ignored))
 }

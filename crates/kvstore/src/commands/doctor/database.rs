@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvstore_postgres::{CitusWorker, DatabaseFacts, HIDDEN_ROWS_ADVICE};
+use kvstore_postgres::{CitusWorker, DatabaseFacts, HIDDEN_ROWS_ADVICE, WorkerFacts};
 use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::{Diagnosis, DiagnosisLevel};
@@ -73,25 +73,7 @@ fn worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
     let mut faults = Vec::from_iter(problem);
     let Ok(facts) = &worker.facts else { return faults };
 
-    let mut checks = vec![
-        commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
-        snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
-    ];
-    if ![&*coordinator.synchronous_commit, "off"].contains(&&*facts.synchronous_commit) {
-        let detail =
-            "synchronous_commit differs from the coordinator's setting, which kvstore uses";
-        checks.push(Diagnosis::warning(WORKER, detail, "use the same setting on all servers"));
-    }
-    if facts.clock_skew > CLOCK_SKEW_MAX {
-        let detail =
-            format!("the clock differs from the coordinator's by {:.1?}", facts.clock_skew);
-        checks.push(Diagnosis::warning(
-            WORKER,
-            detail,
-            "synchronize both clocks, or keys expire early or late",
-        ));
-    }
-
+    let checks = worker_checks(facts, coordinator);
     for check in checks.into_iter().filter(|check| check.level != DiagnosisLevel::Ok) {
         let detail = format!("on {}, {}", worker.address, check.detail);
         faults.push(Diagnosis { check: WORKER, detail, ..check });
@@ -102,6 +84,30 @@ fn worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
         return vec![Diagnosis::ok(WORKER, detail)];
     }
     faults
+}
+
+fn worker_checks(facts: &WorkerFacts, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
+    let mut checks = vec![
+        commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
+        snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
+    ];
+
+    // The check of the commits already reports the value `off`.
+    if facts.synchronous_commit != coordinator.synchronous_commit
+        && facts.synchronous_commit != "off"
+    {
+        let detail =
+            "synchronous_commit differs from the coordinator's setting, which kvstore uses";
+        checks.push(Diagnosis::warning(WORKER, detail, "use the same setting on all servers"));
+    }
+
+    if facts.clock_skew > CLOCK_SKEW_MAX {
+        let detail =
+            format!("the clock differs from the coordinator's by {:.1?}", facts.clock_skew);
+        let advice = "synchronize both clocks, or keys expire early or late";
+        checks.push(Diagnosis::warning(WORKER, detail, advice));
+    }
+    checks
 }
 
 fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
@@ -164,36 +170,49 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
                 0 => "the tables do not exist yet".to_owned(),
                 found => format!("found schema {found}, but this version needs {supported}"),
             };
-            match (migrate, facts.may_create) {
-                (MigrateSetting::Check, _) => Diagnosis::problem(
-                    TABLES,
-                    detail,
-                    "run `kvstore migrate`, because --migrate check disables migration at startup",
-                ),
-                (MigrateSetting::Run, false) => {
-                    let advice = "let a role that may create tables run `kvstore migrate`, or \
-                        grant CREATE on the schema";
-                    Diagnosis::problem(
-                        TABLES,
-                        format!("{detail}, and the role cannot create tables"),
-                        advice,
-                    )
-                }
-                (MigrateSetting::Run, true) => {
-                    Diagnosis::ok(TABLES, format!("{detail}; the server migrates at startup"))
-                }
-            }
+            pending_migration(detail, facts, migrate)
         }
     }
 }
 
+/// Checks whether the server can migrate a missing or outdated schema, which `detail` describes.
+fn pending_migration(detail: String, facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
+    match migrate {
+        MigrateSetting::Check => Diagnosis::problem(
+            TABLES,
+            detail,
+            "run `kvstore migrate`, because --migrate check disables migration at startup",
+        ),
+        MigrateSetting::Run if facts.may_create => {
+            Diagnosis::ok(TABLES, format!("{detail}; the server migrates at startup"))
+        }
+        MigrateSetting::Run => Diagnosis::problem(
+            TABLES,
+            format!("{detail}, and the role cannot create tables"),
+            "let a role that may create tables run `kvstore migrate`, or grant CREATE on the \
+             schema",
+        ),
+    }
+}
+
 fn permissions(facts: &DatabaseFacts) -> Diagnosis {
+    let role = &facts.role;
     if !facts.hidden_by.is_empty() {
-        let (role, causes) = (&facts.role, facts.hidden_by.join(", "));
+        let causes = facts.hidden_by.join(", ");
         let detail = format!("stored data is hidden from the role {role} because of {causes}");
         return Diagnosis::problem(PERMISSIONS, detail, HIDDEN_ROWS_ADVICE);
     }
-    if facts.missing_privileges.is_empty() && !facts.public_readers.is_empty() {
+
+    if !facts.missing_privileges.is_empty() {
+        let detail = format!("the role {role} lacks {}", facts.missing_privileges.join(", "));
+        let advice = format!(
+            "GRANT these privileges, or make the role the owner of the tables: {}",
+            facts.grant_statements()
+        );
+        return Diagnosis::problem(PERMISSIONS, detail, advice);
+    }
+
+    if !facts.public_readers.is_empty() {
         return Diagnosis::warning(
             PERMISSIONS,
             format!("every stored value can be read by {}", facts.public_readers.join(", ")),
@@ -201,21 +220,8 @@ fn permissions(facts: &DatabaseFacts) -> Diagnosis {
              may use",
         );
     }
-    if facts.missing_privileges.is_empty() {
-        return Diagnosis::ok(
-            PERMISSIONS,
-            format!("the role {} has the required privileges", facts.role),
-        );
-    }
-    let missing = facts.missing_privileges.join(", ");
-    Diagnosis::problem(
-        PERMISSIONS,
-        format!("the role {} lacks {missing}", facts.role),
-        format!(
-            "GRANT these privileges, or make the role the owner of the tables: {}",
-            facts.grant_statements()
-        ),
-    )
+
+    Diagnosis::ok(PERMISSIONS, format!("the role {role} has the required privileges"))
 }
 
 fn commits(fsync: &str, full_page_writes: &str, synchronous_commit: &str) -> Diagnosis {
@@ -258,7 +264,8 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     let server_limit = facts.connections_max - facts.connections_reserved;
 
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
-        let (role, used) = (&facts.role, facts.role_connections_used);
+        let role = &facts.role;
+        let used = facts.role_connections_used;
         let detail = format!(
             "this node opens up to {wanted} of the {limit} connections that the role {role} may \
              have, of which {used} are used"
@@ -272,13 +279,8 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
          for superusers",
         facts.connections_max, facts.connections_used, facts.connections_reserved
     );
-    evaluate_pool(
-        wanted,
-        server_limit,
-        server_limit - facts.connections_used,
-        detail,
-        "raise max_connections",
-    )
+    let free = server_limit - facts.connections_used;
+    evaluate_pool(wanted, server_limit, free, detail, "raise max_connections")
 }
 
 fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -> Diagnosis {

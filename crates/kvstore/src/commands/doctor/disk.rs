@@ -22,6 +22,9 @@ use crate::settings::ServerSettings;
 const SPACE: &str = "space";
 const FILE_SYSTEM: &str = "filesystem";
 const SYNC: &str = "sync";
+/// Free space below this multiple of the threshold for rejecting writes causes a warning.
+const LOW_SPACE_FACTOR: u64 = 4;
+const FREE_INODES_MIN: u64 = 10_000;
 const SYNC_SAMPLES: usize = 32;
 /// Every durable write waits for a sync, so a higher sync latency is noticeable.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(20);
@@ -51,16 +54,18 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
     };
 
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    let (free_text, threshold_text) = (BinaryBytes(free), BinaryBytes(threshold));
+    let free_text = BinaryBytes(free);
+    let threshold_text = BinaryBytes(threshold);
+
     if free < threshold {
         let detail = format!(
             "{free_text} are free, below the threshold of {threshold_text}, so new data is rejected"
         );
         Diagnosis::problem(SPACE, detail, "free disk space, or move the data to a larger disk")
-    } else if free < threshold.saturating_mul(4) {
+    } else if free < threshold.saturating_mul(LOW_SPACE_FACTOR) {
         let detail = format!("{free_text} are free; new data is rejected below {threshold_text}");
         Diagnosis::warning(SPACE, detail, "free disk space soon, because compaction needs it")
-    } else if disk.f_files > 0 && disk.f_favail < 10_000 {
+    } else if disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN {
         let detail = format!("{free_text} are free, but only {} inodes remain", disk.f_favail);
         Diagnosis::warning(SPACE, detail, "remove small files elsewhere on this file system")
     } else {
@@ -211,10 +216,9 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
     }
 
     times.sort();
-    Ok((
-        times.get(SYNC_SAMPLES / 2).copied().unwrap_or_default(),
-        times.last().copied().unwrap_or_default(),
-    ))
+    let median = times.get(SYNC_SAMPLES / 2).copied().unwrap_or_default();
+    let slowest = times.last().copied().unwrap_or_default();
+    Ok((median, slowest))
 }
 
 #[cfg(test)]

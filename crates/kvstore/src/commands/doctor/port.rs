@@ -78,45 +78,36 @@ async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, Option<Health
     let listen = settings.listen;
     let holder =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
-    let health = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await.ok();
-    match health {
-        Some(Ok(health)) if health.healthy => {
-            let text = |pointer| health.document.pointer(pointer)?.as_str();
-            let diagnosis = if text("/status") == Some("degraded") {
-                let detail = format!("a degraded kvstore is running at {listen}{holder}");
-                Diagnosis::warning(
-                    CHECK,
-                    detail,
-                    text("/storage/problem").unwrap_or("run `kvstore health`"),
-                )
-            } else {
-                Diagnosis::ok(CHECK, format!("a healthy kvstore is running at {listen}{holder}"))
-            };
-            (diagnosis, Some(health))
-        }
-        Some(Ok(health)) => {
-            let detail = format!("an unhealthy kvstore is running at {listen}{holder}");
-            (
-                Diagnosis::problem(
-                    CHECK,
-                    detail,
-                    "check the server's log, and run `kvstore health`",
-                ),
-                Some(health),
-            )
-        }
-        Some(Err(_)) | None => {
-            let detail = format!("{listen} is in use by another program{holder}");
-            (
-                Diagnosis::problem(
-                    CHECK,
-                    detail,
-                    "stop that process, or choose another address with --listen",
-                ),
-                None,
-            )
-        }
+
+    let Ok(Ok(health)) = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await else {
+        let detail = format!("{listen} is in use by another program{holder}");
+        let advice = "stop that process, or choose another address with --listen";
+        return (Diagnosis::problem(CHECK, detail, advice), None);
+    };
+
+    let diagnosis = evaluate_health(&health, &format!("{listen}{holder}"));
+    (diagnosis, Some(health))
+}
+
+/// `location` names the address of the running server and, if it is known, its process.
+fn evaluate_health(health: &Health, location: &str) -> Diagnosis {
+    if !health.healthy {
+        let detail = format!("an unhealthy kvstore is running at {location}");
+        let advice = "check the server's log, and run `kvstore health`";
+        return Diagnosis::problem(CHECK, detail, advice);
     }
+
+    if text_at(health, "/status") == Some("degraded") {
+        let detail = format!("a degraded kvstore is running at {location}");
+        let advice = text_at(health, "/storage/problem").unwrap_or("run `kvstore health`");
+        return Diagnosis::warning(CHECK, detail, advice);
+    }
+
+    Diagnosis::ok(CHECK, format!("a healthy kvstore is running at {location}"))
+}
+
+fn text_at<'a>(health: &'a Health, pointer: &str) -> Option<&'a str> {
+    health.document.pointer(pointer)?.as_str()
 }
 
 /// Requests the health of the server at the configured address.
@@ -125,7 +116,12 @@ async fn health(settings: &ServerSettings) -> Result<Health, ClientError> {
     let options =
         ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
     let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
-    match async { Client::with_options(&url, &options)?.health().await }.await {
+
+    let verified = match Client::with_options(&url, &options) {
+        Ok(client) => client.health().await,
+        Err(error) => Err(error),
+    };
+    match verified {
         // After a rejected renewal, the file no longer contains the certificate that is in use.
         Err(_) if options.certificate.is_some() => {
             Client::unverified(&url, RESPONSE_TIMEOUT)?.health().await

@@ -35,10 +35,11 @@ pub(super) fn holder_of_lock(path: &Path) -> Option<ProcessInfo> {
 /// is the process ID and 5678 is the inode.
 fn lock_holder(locks: &str, inode: u64) -> Option<u32> {
     locks.lines().find_map(|line| {
-        let mut fields = line.split_whitespace().skip(1);
-        let (kind, process, file) = (fields.next()?, fields.nth(2)?, fields.next()?);
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let [_, "FLOCK", _, _, process, file, ..] = fields[..] else { return None };
+
         let locked_inode = file.rsplit(':').next()?.parse::<u64>().ok()?;
-        (kind == "FLOCK" && locked_inode == inode).then(|| process.parse().ok())?
+        if locked_inode == inode { process.parse().ok() } else { None }
     })
 }
 
@@ -59,7 +60,10 @@ fn listening(table: &str, port: u16) -> Vec<String> {
 
     let sockets = table.lines().skip(1).filter_map(|line| {
         let fields: Vec<_> = line.split_whitespace().collect();
-        let (local, state, inode) = (fields.get(1)?, fields.get(3)?, fields.get(9)?);
+        let local = fields.get(1)?;
+        let state = fields.get(3)?;
+        let inode = fields.get(9)?;
+
         let is_same_port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()? == port;
         (is_same_port && *state == LISTEN).then(|| format!("socket:[{inode}]"))
     });

@@ -1,5 +1,5 @@
-//! Copies a paged collection. That takes several writes, so the server builds a hidden copy, which a
-//! last request moves to the key. The hidden copy expires if the command is interrupted.
+//! Copies a paged collection. That takes several writes, so the server builds a hidden copy, which
+//! a last request moves to the key. The hidden copy expires if the command is interrupted.
 
 use anyhow::{Context as _, ensure};
 use kvstore_client::{AppendOptions, Client};
@@ -21,12 +21,7 @@ pub(super) async fn copy_collection(
     let kind = CollectionKind::of(head.media_type.as_ref()).context("not a collection")?;
     let target = AppendTarget { client, key: &to.key, kind, has_written: &false.into() };
     let stage = new_idempotency_key()?;
-    let new_options = || {
-        let mut options = AppendOptions::default();
-        options.idempotency = Some(new_idempotency_key()?);
-        options.stage = Some(stage.as_str().into());
-        anyhow::Ok(options)
-    };
+
     let mut cursor = None;
     loop {
         let page =
@@ -34,9 +29,12 @@ pub(super) async fn copy_collection(
         let ElementsOutcome::Page(page) = page.await? else { return Ok(false) };
         let elements = Vec::from_iter(page.json_chunks()).concat();
         cursor = page.next.or(page.groups_cursor);
-        let mut options = new_options()?;
+
+        let mut options = staged_options(&stage)?;
         // The last ID must be set after the entries and before the groups.
-        options.last_id = page.last_id.filter(|_| cursor.is_none() || elements == b"[]");
+        if cursor.is_none() || elements == b"[]" {
+            options.last_id = page.last_id;
+        }
         options.groups = page.groups;
         let length = target.append(serde_json::from_slice(&elements)?, &options).await?.length;
 
@@ -49,7 +47,8 @@ pub(super) async fn copy_collection(
             break;
         }
     }
-    let mut options = new_options()?;
+
+    let mut options = staged_options(&stage)?;
     options.commit = true;
     options.replace = overwrites;
     options.redis_name.clone_from(&to.redis_name);
@@ -60,4 +59,12 @@ pub(super) async fn copy_collection(
 
 pub(super) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
     Ok(IdempotencyKey::new(&format!("undo-{:032x}", rand::random::<u128>()))?)
+}
+
+/// Returns the options for one request to the hidden copy that `stage` identifies.
+fn staged_options(stage: &IdempotencyKey) -> anyhow::Result<AppendOptions> {
+    let mut options = AppendOptions::default();
+    options.idempotency = Some(new_idempotency_key()?);
+    options.stage = Some(stage.as_str().into());
+    Ok(options)
 }

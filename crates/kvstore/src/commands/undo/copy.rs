@@ -1,5 +1,5 @@
-//! Copies the selected keys from a local store to a server. Every write is conditional, so a key that
-//! an application creates during the copy is kept too.
+//! Copies the selected keys from a local store to a server. Every write is conditional, so a key
+//! that an application creates during the copy is kept too.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,9 @@ use kvstore_transfer::{
     IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, ItemsRequest, NamedKey, ProgressAmount,
     send_items,
 };
-use kvstore_types::{Consistency, Entry, Key, KeyRange, MediaType, Projection, RangeQuery, escape};
+use kvstore_types::{
+    Consistency, Entry, Key, KeyRange, MediaType, Page, Projection, RangeQuery, escape,
+};
 
 use super::{
     collections::{copy_collection, new_idempotency_key},
@@ -64,22 +66,7 @@ impl PrefixCopy<'_> {
 
         loop {
             let mut page = self.source.read_range(&query, Consistency::Linearizable).await?.page;
-            // A store that has been closed for a long time does not trust the clock at first.
-            let now = SystemClock::default().wall();
-            page.entries
-                .retain(|entry| entry.header.is_live(now) && self.selection.includes(&entry.key));
-            let names: HashMap<_, _> =
-                self.source.names_on_page(&mut page).await?.into_iter().collect();
-            let mut copies = Vec::new();
-            for entry in page.entries {
-                done.entries += 1;
-                done.bytes += entry.header.value_len;
-                let redis_name = names.get(&entry.key).map(|name| escape::to_text(name).into());
-                match self.selection.destination(NamedKey { key: entry.key.clone(), redis_name }) {
-                    Ok(to) => copies.push(KeyCopy { entry, to, exists: false }),
-                    Err(reason) => self.fail(&entry.key, &reason)?,
-                }
-            }
+            let mut copies = self.plan_copies(&mut page, &mut done).await?;
             self.find_existing(&mut copies).await?;
             self.copy_page(&copies).await?;
             progress.update(done);
@@ -92,20 +79,50 @@ impl PrefixCopy<'_> {
         }
     }
 
+    /// Takes the selected entries out of `page`, adds them to `done` and chooses their
+    /// destinations. An entry without a valid destination counts as failed.
+    async fn plan_copies(
+        &mut self,
+        page: &mut Page,
+        done: &mut ProgressAmount,
+    ) -> anyhow::Result<Vec<KeyCopy>> {
+        // A store that has been closed for a long time does not trust the clock at first.
+        let now = SystemClock::default().wall();
+        page.entries
+            .retain(|entry| entry.header.is_live(now) && self.selection.includes(&entry.key));
+        let names: HashMap<_, _> = self.source.names_on_page(page).await?.into_iter().collect();
+
+        let mut copies = Vec::new();
+        for entry in std::mem::take(&mut page.entries) {
+            done.entries += 1;
+            done.bytes += entry.header.value_len;
+
+            let redis_name = names.get(&entry.key).map(|name| escape::to_text(name).into());
+            match self.selection.destination(NamedKey { key: entry.key.clone(), redis_name }) {
+                Ok(to) => copies.push(KeyCopy { entry, to, exists: false }),
+                Err(reason) => self.fail(&entry.key, &reason)?,
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Marks the copies whose destinations already exist on the server.
     async fn find_existing(&self, copies: &mut [KeyCopy]) -> anyhow::Result<()> {
         let mut missing: HashMap<_, _> =
             copies.iter_mut().map(|copy| (&copy.to.key, &mut copy.exists)).collect();
-        let [start, end] =
-            [missing.keys().min(), missing.keys().max()].map(|key| key.copied().cloned());
+        let start = missing.keys().min().copied().cloned();
+        let end = missing.keys().max().copied().cloned();
         let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
 
         let mut pages = self.target.pages(&query);
         while !missing.is_empty()
             && let Some(page) = pages.next_page().await.map_err(explain)?
         {
-            page.iter()
-                .filter_map(|entry| missing.remove::<Key>(&entry.key))
-                .for_each(|exists| *exists = true);
+            for entry in &page {
+                if let Some(exists) = missing.remove::<Key>(&entry.key) {
+                    *exists = true;
+                }
+            }
         }
         Ok(())
     }
@@ -158,7 +175,11 @@ impl PrefixCopy<'_> {
 
             let request = ItemsRequest::Batch(&new_idempotency_key()?);
             match (send_items(self.target, &items, request).await, &*part) {
-                (Ok(_), _) => part.iter().for_each(|copy| self.count_as_copied(copy)),
+                (Ok(_), _) => {
+                    for copy in &part {
+                        self.count_as_copied(copy);
+                    }
+                }
                 (Err(error), [copy]) => self.skip(copy, error)?,
                 (Err(error), _) if concerns_some_keys(&error) => {
                     parts.extend(part.rchunks(part.len().div_ceil(2)).map(<[_]>::to_vec));
@@ -171,7 +192,9 @@ impl PrefixCopy<'_> {
 
     fn count_as_copied(&mut self, copy: &KeyCopy) {
         self.report.copied += 1;
-        self.report.overwritten += u64::from(copy.exists);
+        if copy.exists {
+            self.report.overwritten += 1;
+        }
     }
 
     /// Records a rejected key, or returns the error if it would affect the other keys too.

@@ -49,9 +49,14 @@ impl UndoReport {
 
     pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {
         output::print_json_line(&json!({
-            "revision": source.revision.0, "time": format_time(source.stamp), "dry_run": mode.is_dry_run,
-            "copied": self.copied, "kept": self.kept, "overwritten": self.overwritten,
-            "failed": self.failed, "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
+            "revision": source.revision.0,
+            "time": format_time(source.stamp),
+            "dry_run": mode.is_dry_run,
+            "copied": self.copied,
+            "kept": self.kept,
+            "overwritten": self.overwritten,
+            "failed": self.failed,
+            "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
         }))
     }
 
@@ -66,9 +71,14 @@ impl UndoReport {
             if mode.overwrites { "overwriting" } else { "keeping" },
             counted(self.kept + self.overwritten, "existing key", "existing keys"),
         )?;
-        if self.kept == 0 {
-            return Ok(());
+
+        if self.kept > 0 {
+            self.warn_about_kept_keys()?;
         }
+        Ok(())
+    }
+
+    fn warn_about_kept_keys(&self) -> io::Result<()> {
         let shown = self.kept_keys.iter().take(UNDO_KEPT_KEYS_SHOWN_MAX);
         let more = match self.kept - shown.len() as u64 {
             0 => String::new(),
@@ -79,7 +89,8 @@ impl UndoReport {
 
         if self.kept_collections > 0 {
             warn(
-                "to get the earlier elements of such a collection, copy it with --prefix KEY --into NEW_KEY",
+                "to get the earlier elements of such a collection, copy it with --prefix KEY \
+                 --into NEW_KEY",
             )?;
         }
         Ok(())

@@ -28,13 +28,16 @@ impl UndoSelection {
         into: Option<&str>,
         database: Option<u8>,
     ) -> anyhow::Result<Self> {
-        let in_database = |prefix: &str| match split_database(prefix) {
-            (0, _) => [database.and_then(database_prefix).unwrap_or_default(), prefix].concat(),
-            _ => prefix.to_owned(),
+        let into = if database.is_some()
+            && let Some(into) = into
+            && let Some(in_database_0) = into.strip_prefix("db0:")
+        {
+            in_database_0.to_owned()
+        } else {
+            qualify_prefix(into.unwrap_or(prefix), database)
         };
-        let in_database_0 = database.and(into).and_then(|into| into.strip_prefix("db0:"));
-        let into = in_database_0.map_or_else(|| in_database(into.unwrap_or(prefix)), str::to_owned);
-        let prefix = in_database(prefix);
+
+        let prefix = qualify_prefix(prefix, database);
         let (found, _) = split_database(&prefix);
         ensure!(
             database.is_none_or(|database| database == found),
@@ -56,11 +59,20 @@ impl UndoSelection {
 
         if key.redis_name.is_none() && is_shortened(key.key.as_str()) {
             let message = format!(
-                "the original name of {:?} is not stored, so its copy is named after that shortened key",
+                "the original name of {:?} is not stored, so its copy is named after that \
+                 shortened key",
                 key.key
             );
             warn(&message).map_err(|error| error.to_string())?;
         }
         key.with_prefix(&self.prefix, &self.into)
+    }
+}
+
+/// Adds the prefix of `database` to `prefix`, unless `prefix` already names a database.
+fn qualify_prefix(prefix: &str, database: Option<u8>) -> String {
+    match split_database(prefix) {
+        (0, _) => [database.and_then(database_prefix).unwrap_or_default(), prefix].concat(),
+        _ => prefix.to_owned(),
     }
 }
