@@ -64,6 +64,7 @@ impl AllowedHosts {
             )
             .close());
         }
+
         match host {
             None if version >= Version::HTTP_11 => {
                 return Err(ApiProblem::new(
@@ -82,6 +83,7 @@ impl AllowedHosts {
         if self.allows(host) {
             return Ok(());
         }
+
         let detail = "The host in the Host header is not allowed. To allow it, add it to \
             KVSTORE_ALLOWED_HOSTS.";
         Err(ApiProblem::new(ProblemKind::WrongHost, detail).close())
@@ -103,6 +105,7 @@ impl AllowedHosts {
         {
             return true;
         }
+
         self.patterns.iter().any(|pattern| pattern.matches_host(name, port))
     }
 }

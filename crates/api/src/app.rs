@@ -104,9 +104,11 @@ impl HttpApp {
         {
             return upgrade;
         }
+
         let Some(cors) = &self.cors else {
             return handle(&self.api, self.peer, Delivery::Direct, request).await;
         };
+
         let inner = tower::service_fn(async |request| {
             Ok::<_, Infallible>(handle(&self.api, self.peer, Delivery::Direct, request).await)
         });
@@ -145,8 +147,10 @@ async fn handle(
         client_request_id: request_id::from_headers(request.headers()),
         log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
+
     let is_redis = request.uri().path().starts_with(REDIS)
         || (route.is_err() && urls::is_meant_for_redis(&request));
+
     let result = catch_panic(check_and_dispatch(api, peer, delivery, &trace, route, request)).await;
     trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
 }
@@ -195,6 +199,7 @@ impl RequestTrace {
                 problem_response(problem, self.operation, self.client_request_id.clone())
             }
         };
+
         self.record_metrics(api, response.status());
         if let Some(log_entry) = &self.log_entry {
             log_entry.log_response(self.operation, &response, self.started);
@@ -208,6 +213,7 @@ impl RequestTrace {
                 .entry(header::CACHE_CONTROL)
                 .or_insert(HeaderValue::from_static("no-store"));
         }
+
         response
     }
 }
@@ -276,9 +282,11 @@ fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProbl
         )
         .close());
     }
+
     if request.extensions().get::<ProbesOnly>().is_some() && !operation.is_probe() {
         return Err(ApiProblem::from(RejectionReason::TooManyConnections).close());
     }
+
     if request.headers().len() > HEADERS_MAX {
         let detail = format!(
             "The request has {} header fields; the limit is {HEADERS_MAX}.",
@@ -286,6 +294,7 @@ fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProbl
         );
         return Err(ApiProblem::new(ProblemKind::HeadersTooLarge, detail).close());
     }
+
     Ok(())
 }
 
@@ -370,6 +379,7 @@ fn problem_response(
     let id = client_request_id.unwrap_or_else(request_id::new);
     let id_text = id.to_str().unwrap_or_default();
     problem.log(id_text, operation.name());
+
     let mut response = problem.into_response(id_text, operation.is_write());
     response.headers_mut().insert(X_REQUEST_ID, id);
     response

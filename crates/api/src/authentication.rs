@@ -63,6 +63,7 @@ impl ApiState {
         } else {
             tokens.caller(None)
         };
+
         match (caller, SignedUrl::parse(target, needs_verification)) {
             (Ok(caller), Some(signed_url)) if method == Method::GET || method == Method::HEAD => {
                 Ok((caller, signed_url))
@@ -89,6 +90,7 @@ fn unauthorized(reason: AuthenticationFailure) -> ApiProblem {
     if reason == AuthenticationFailure::Unreadable {
         return RejectionReason::TokensUnreadable.into();
     }
+
     let detail = match reason {
         AuthenticationFailure::NoToken => "Send a token as \"Authorization: Bearer <token>\".",
         AuthenticationFailure::Unknown | AuthenticationFailure::Unreadable => {
@@ -99,6 +101,7 @@ fn unauthorized(reason: AuthenticationFailure) -> ApiProblem {
              the node with KVSTORE_TOKEN set."
         }
     };
+
     let problem = ApiProblem::new(ProblemKind::Unauthorized, detail);
     problem.header(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"kvstore\""))
 }

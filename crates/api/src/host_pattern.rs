@@ -116,6 +116,7 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     } else {
         authority.find(':').unwrap_or(authority.len())
     };
+
     match authority.split_at_checked(end)? {
         ("", _) => None,
         (name, "") => Some((name, None)),

@@ -88,6 +88,7 @@ impl HyperFallback<'_> {
             });
             let pending_response =
                 pending_response.lock().unwrap_or_else(PoisonError::into_inner).take();
+
             async move {
                 let mut response = match pending_response {
                     Some(response) => {
@@ -96,6 +97,7 @@ impl HyperFallback<'_> {
                     }
                     None => app.handle(request).await,
                 };
+
                 // hyper skips the rest of a dropped body if it has already arrived, and otherwise
                 // closes the connection. Let hyper decide before it writes the response, so that it
                 // can send `Connection: close` and the client does not reuse the connection.
@@ -125,6 +127,7 @@ impl HyperFallback<'_> {
                 )
             }
         });
+
         let connection = http.serve_connection(TokioIo::new(io), service);
         let mut until_fast_path = UntilFastPath { connection, tracker };
         let end = closer
@@ -229,12 +232,14 @@ where
         if !self.tracker.is_handoff_pending() {
             return Poll::Pending;
         }
+
         // Between requests, a graceful shutdown completes immediately. `set_keep_open` prevents it
         // from closing the socket.
         self.tracker.set_keep_open(true);
         Pin::new(&mut self.connection).graceful_shutdown();
         let ended = Pin::new(&mut self.connection).poll(cx);
         self.tracker.set_keep_open(false);
+
         if ended.is_pending() {
             self.tracker.set_between_requests(false);
             cx.waker().wake_by_ref();

@@ -82,6 +82,7 @@ impl Modify for DescribeRecordTypes {
     fn modify(&self, model: &mut Model) {
         let record = model.components.as_mut().and_then(|all| all.schemas.get_mut("GroupRecord"));
         let Some(RefOr::T(Schema::OneOf(record))) = record else { return };
+
         for variant in &mut record.items {
             if let RefOr::T(Schema::Object(variant)) = variant
                 && let Some(RefOr::T(Schema::Object(tag))) = variant.properties.get_mut("type")
@@ -104,6 +105,7 @@ impl Modify for AddTokenScheme {
             .scheme(HttpAuthScheme::Bearer)
             .description(Some(description))
             .build();
+
         components.add_security_scheme("token", SecurityScheme::Http(scheme));
     }
 }
@@ -120,6 +122,7 @@ impl Modify for AddKeyInQuery {
             item.post = item.post.map(with_key_in_query);
             model.paths.paths.insert(ELEMENTS.to_owned(), item);
         }
+
         let Some(key_path) = model.paths.paths.get("/kv-store/v1/kv/{key}/").cloned() else {
             return;
         };
@@ -133,6 +136,7 @@ fn with_key_in_query(mut operation: Operation) -> Operation {
     operation.operation_id = operation.operation_id.map(|id| format!("{id}_by_query"));
     operation.summary =
         operation.summary.map(|summary| format!("{summary} (key in the query string)"));
+
     for parameter in operation.parameters.iter_mut().flatten() {
         if let RefOr::T(parameter) = parameter
             && parameter.name == "key"
@@ -140,6 +144,7 @@ fn with_key_in_query(mut operation: Operation) -> Operation {
             parameter.parameter_in = ParameterIn::Query;
         }
     }
+
     operation
 }
 
@@ -177,6 +182,7 @@ impl Modify for AddCommonResponses {
                 shared.extract_from(operation);
             }
         }
+
         let components = model.components.get_or_insert_with(Default::default);
         problems::add_components(components);
         headers::add_components(components);

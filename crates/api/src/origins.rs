@@ -55,6 +55,7 @@ impl AllowedOrigins {
         if is_same_origin || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
             return Ok(());
         }
+
         let detail = "This request came from a page of another origin. Allow the origin with \
             KVSTORE_CORS_ORIGINS, or set KVSTORE_TOKEN.";
         Err(ApiProblem::new(ProblemKind::CrossOrigin, detail).close())
@@ -71,6 +72,7 @@ impl AllowedOrigins {
         if self.patterns.is_empty() && !self.allows_all && !self.allows_null {
             return None;
         }
+
         let origins = self.clone();
         let allowed = if self.allows_all {
             AllowOrigin::any()
@@ -138,6 +140,7 @@ fn origin_matches_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool
         return false;
     };
     let Some((scheme, authority)) = origin.split_once("://") else { return false };
+
     // An origin omits the default port, but a client may include it in `Host`.
     let host = host.strip_suffix(if scheme == "https" { ":443" } else { ":80" }).unwrap_or(host);
     authority.eq_ignore_ascii_case(host)

@@ -32,6 +32,7 @@ pub(crate) fn upgrade_response(
     if protocol != PROTOCOL {
         return None;
     }
+
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("upgrade"));

@@ -26,6 +26,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<HeaderValue> {
 pub(crate) fn new() -> HeaderValue {
     static PREFIX: LazyLock<u64> = LazyLock::new(|| RandomState::new().build_hasher().finish());
     static COUNT: AtomicU64 = AtomicU64::new(1);
+
     let text = format!("{:016x}-{}", *PREFIX, COUNT.fetch_add(1, Ordering::Relaxed));
     HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static("-"))
 }

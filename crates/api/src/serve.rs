@@ -86,6 +86,7 @@ pub fn serve(
         .map(|config| ListenerTls { config, handshake_timeout: options.header_timeout });
     let listener_options =
         ListenerOptions { connections: options.connections.clone(), drain: options.drain, tls };
+
     Box::pin(async move {
         Ok(listen(listener, HttpProtocol::new(app, &options), listener_options, shutdown).await)
     })
@@ -112,6 +113,7 @@ impl HttpProtocol {
             .header_read_timeout(options.header_timeout)
             .max_header_size(HEADER_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX);
+
         let stall_timeout = Duration::from_secs(EVENTS_UNREAD_SECONDS_MAX);
         Self {
             http_once: http.clone().keep_alive(false).clone(),
@@ -144,8 +146,10 @@ impl ListenerProtocol for HttpProtocol {
             buffers.resize(bytes)
         })
         .with_handoff(fast_path::can_handle);
+
         let mut fast_path = FastPath::new(app, &tracker, closer);
         let mut timer = pin!(tokio::time::sleep(self.idle_timeout));
+
         loop {
             let mut response = None;
             if allowed_requests == AllowedRequests::All {

@@ -96,6 +96,7 @@ impl SignedUrl {
         if !response.status().is_success() {
             return;
         }
+
         let headers = response.headers_mut();
         // Only raw values have `Accept-Ranges`. Other responses are JSON and must not be saved with
         // the extension of an image or an archive, for example.
@@ -105,6 +106,7 @@ impl SignedUrl {
         if let Some(disposition) = filename.as_deref().and_then(disposition) {
             headers.insert(header::CONTENT_DISPOSITION, disposition);
         }
+
         if self.is_verified {
             headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
         }
@@ -132,11 +134,13 @@ fn disposition(filename: &str) -> Option<HeaderValue> {
         |character: char| !character.is_ascii() || matches!(character, '"' | '%' | ';'),
         "_",
     );
+
     let utf8_parameter = if ascii == name {
         String::new()
     } else {
         format!("; filename*=UTF-8''{}", utf8_percent_encode(&name, ENCODED))
     };
+
     HeaderValue::try_from(format!("inline; filename=\"{ascii}\"{utf8_parameter}")).ok()
 }
 

@@ -34,6 +34,7 @@ pub(crate) fn key_of(operation: Operation, uri: &Uri) -> Option<Key> {
     if let Some(rest) = rest.filter(|rest| !rest.is_empty() && operation != Operation::Batch) {
         return key::from_path(rest).ok();
     }
+
     let mut parameters = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     let (_, text) = parameters.find(|(name, _)| ["key", "prefix", "start"].contains(name))?;
     Key::from_bytes(&percent_decode(&text.replace('+', " ")).ok()?).ok()

@@ -110,6 +110,7 @@ pub(crate) fn asset_response(
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type));
     }
+
     let headers = response.headers_mut();
     headers.insert(header::ETAG, etag.clone());
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));

@@ -32,6 +32,7 @@ pub(crate) enum NoRoute {
 pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute> {
     let path = route_template(method, uri.path()).ok_or(NoRoute::Path)?;
     let found = ROUTES.iter().find(|route| route.path == path && route.method == *method);
+
     match found.map(|route| route.operation) {
         Some(Operation::ReadRange) if query::has_key_parameter(uri.query()) => {
             Ok(Operation::ReadValue)
@@ -56,6 +57,7 @@ pub(crate) fn is_meant_for_redis<B>(request: &Request<B>) -> bool {
         Some("redis" | "get" | "set") => true,
         Some(_) => matches!(segments.next_back(), Some("redis" | "pipeline" | "multi-exec")),
     };
+
     has_redis_path || request.headers().keys().any(|name| name.as_str().starts_with("upstash-"))
 }
 
@@ -85,9 +87,11 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
             _ => VALUE,
         });
     }
+
     if path.strip_prefix(ELEMENTS).is_some_and(|key| !key.is_empty()) {
         return Some(COLLECTION);
     }
+
     let path = path.strip_suffix('/').unwrap_or(path);
     for (prefix, template) in [(MEMBERS, MEMBER), (TOKENS, TOKEN)] {
         if path.strip_prefix(prefix).is_some_and(|id| !id.is_empty() && !id.contains('/')) {
@@ -97,6 +101,7 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
     if path.strip_prefix(ASSETS_PATH).is_some_and(|name| static_files::find(name).is_some()) {
         return Some(ASSET);
     }
+
     let mut known = ROUTES.iter().map(|route| route.path).filter(|known| !known.contains('{'));
     known.find(|known| known.strip_suffix('/').unwrap_or(known) == path)
 }

@@ -42,10 +42,12 @@ impl http_body::Body for WatchedRequestBody {
         } else {
             self.tracker.state.clear_stalled();
         }
+
         if matches!(frame, Poll::Ready(None)) {
             self.tracker.set_body_unread(false);
             self.tracker.set_between_requests(self.keeps_alive);
         }
+
         frame
     }
 

@@ -74,9 +74,11 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
     let is_kv = route.operation.can_be_shed() && route.operation != Operation::ReadUsage;
     let is_write = route.operation.is_write();
+
     // A DELETE returns 200 only for a range delete, which does not support idempotency keys.
     let is_range_delete = route.method == Method::DELETE && status == 200;
     let is_single_key = route.has_key() && !is_range_delete;
+
     // The operations on elements have no ETags, byte ranges or stale reads.
     let is_entry = !route.path.starts_with(ELEMENTS);
     let is_entry_read = is_kv && !is_write && is_entry;
@@ -104,6 +106,7 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
         (is_entry_read && is_single_key && matches!(status, 200 | 206), &["Accept-Ranges"]),
         (matches!(status, 206 | 416), &["Content-Range"]),
     ];
+
     groups
         .into_iter()
         .filter(|(applies, _)| *applies)

@@ -85,6 +85,7 @@ impl<'a> Endpoint<'a> {
         let method = line.split(' ').skip_while(|word| *word != "-X").nth(1).unwrap_or("GET");
         let Some((_, rest)) = line.split_once("http://") else { return false };
         let url = rest.split([' ', '?', '\'', '"']).next().unwrap_or_default();
+
         let mut segments = self.path.split('/').zip(url.split('/')).skip(1);
         line.starts_with("curl ")
             && method == self.method
@@ -102,6 +103,7 @@ impl<'a> Endpoint<'a> {
         let access = if is_public { " (needs no token)" } else { "" };
         let summary = text(&operation["summary"]);
         let heading = format!("### {summary}\n\n`{} {}`{access}", self.method, self.path);
+
         if let Some(original) = summary.strip_suffix(" (key in the query string)") {
             return format!(
                 "{heading}\n\nThis is the same as {}, but `key` is a query parameter.",
@@ -150,6 +152,7 @@ fn responses(document: &Value, responses: &Value) -> String {
             }
         }
     }
+
     let table = table(&["Status", "Meaning", "Body"], rows);
     if errors.is_empty() { table } else { format!("{table}\n\n**Errors:** {}.", errors.join(", ")) }
 }
@@ -240,6 +243,7 @@ fn table<const N: usize>(
     if rows.is_empty() {
         return rows;
     }
+
     format!("| {} |\n|{}\n{rows}", titles.join(" | "), "---|".repeat(N))
 }
 

@@ -70,6 +70,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
         (route.takes_idempotency_key(), CONDITION_PROBLEMS),
         (true, own_problems(operation)),
     ];
+
     groups
         .into_iter()
         .filter(|(applies, _)| *applies)
@@ -84,6 +85,7 @@ pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: 
     for kind in kinds(openapi_operation, route) {
         by_status.entry(kind.definition().0.as_u16()).or_default().push(kind);
     }
+
     for (status, kinds) in by_status {
         let entry = openapi_operation
             .responses
@@ -206,6 +208,7 @@ fn example_document(kind: ProblemKind, is_write: bool) -> Value {
         let outcome = if status == StatusCode::GATEWAY_TIMEOUT { "unknown" } else { "not_applied" };
         fields.insert("outcome".to_owned(), outcome.into());
     }
+
     fields.insert("request_id".to_owned(), "5f6c3ad20e9b7184-42".into());
     example_document
 }

@@ -42,6 +42,7 @@ fn every_parameter_body_schema_and_field_has_a_description() {
         if needs_one && description.and_then(|text| text.as_str()).is_none_or(str::is_empty) {
             missing.push(path.to_owned());
         }
+
         for (name, child) in part.as_object().into_iter().flatten() {
             undescribed(&format!("{path}/{name}"), child, missing);
         }
@@ -49,6 +50,7 @@ fn every_parameter_body_schema_and_field_has_a_description() {
             undescribed(&format!("{path}/{index}"), child, missing);
         }
     }
+
     let mut missing = Vec::new();
     undescribed("/", &serde_json::to_value(ApiDescription::openapi()).unwrap(), &mut missing);
     assert!(missing.is_empty(), "add a doc comment to each of {missing:#?}");
@@ -61,6 +63,7 @@ fn example_must_request_its_endpoint_and_show_output() {
         |template: &str| markdown::missing_examples(&document, template).contains(&"livez");
     let valid = "@operation livez\n```sh\ncurl http://host/livez\n```\n```text\nok\n```\n";
     assert!(!is_missing(valid));
+
     for (part, replacement) in [
         ("@operation livez", "@operation readyz"),
         ("/livez", "/readyz"),
