@@ -28,15 +28,13 @@ impl AllowedHosts {
     pub(crate) fn new(options: &ApiOptions, needs_token: bool) -> Self {
         let listen = options.listen.ip();
         let listen_host = if listen.is_ipv6() { format!("[{listen}]") } else { listen.to_string() };
-        let node = options
-            .node_url
-            .parse::<Uri>()
-            .ok()
-            .and_then(|url| url.authority().map(|authority| authority.host().to_owned()));
+        let node_url = options.node_url.parse::<Uri>().ok();
+        let node_host = node_url.as_ref().and_then(Uri::host);
+
         let mut patterns = HostPattern::parse_all("allowed_hosts", &options.allowed_hosts);
-        patterns.extend(
-            [listen_host].into_iter().chain(node).filter_map(|host| HostPattern::parse(&host)),
-        );
+        patterns.extend(HostPattern::parse(&listen_host));
+        patterns.extend(node_host.and_then(HostPattern::parse));
+
         Self {
             patterns,
             any_address: listen.is_unspecified(),
@@ -76,7 +74,11 @@ impl AllowedHosts {
             None => {}
             Some(host) => self.check_one(host.to_str().unwrap_or_default())?,
         }
-        uri.authority().map_or(Ok(()), |authority| self.check_one(authority.as_str()))
+
+        match uri.authority() {
+            Some(authority) => self.check_one(authority.as_str()),
+            None => Ok(()),
+        }
     }
 
     fn check_one(&self, host: &str) -> Result<(), ApiProblem> {
@@ -91,18 +93,19 @@ impl AllowedHosts {
 
     /// Returns whether `host`, which may include a port, is allowed.
     pub(crate) fn allows(&self, host: &str) -> bool {
-        let is_number = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
-        let Some((name, port)) = split_port(host).filter(|(_, port)| port.is_none_or(is_number))
-        else {
+        let Some((name, port)) = split_port(host) else { return false };
+        let is_port_valid = port.is_none_or(|port| port.bytes().all(|byte| byte.is_ascii_digit()));
+        if !is_port_valid {
             return false;
-        };
+        }
+
         if self.any_name {
             return true;
         }
-        let address = parse_ip_address(name);
-        if name.eq_ignore_ascii_case("localhost")
-            || address.is_some_and(|address| address.is_loopback() || self.any_address)
-        {
+
+        let is_allowed_address =
+            parse_ip_address(name).is_some_and(|address| address.is_loopback() || self.any_address);
+        if is_allowed_address || name.eq_ignore_ascii_case("localhost") {
             return true;
         }
 

@@ -16,7 +16,7 @@ use std::{
 
 use axum_core::{body::Body, extract::Request};
 use futures_util::{FutureExt, future::BoxFuture};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use http_body::Body as _;
 use kvstore_service::{
     Budget, Caller, RejectionReason, ResourceDemand, Service, Session, long_work,
@@ -204,10 +204,10 @@ impl RequestTrace {
         if let Some(log_entry) = &self.log_entry {
             log_entry.log_response(self.operation, &response, self.started);
         }
-        if self.operation == Operation::Unknown
-            || response.status().is_client_error()
-            || response.status().is_server_error()
-        {
+
+        let status = response.status();
+        let is_error = status.is_client_error() || status.is_server_error();
+        if is_error || self.operation == Operation::Unknown {
             response
                 .headers_mut()
                 .entry(header::CACHE_CONTROL)
@@ -255,14 +255,10 @@ async fn check_and_dispatch(
     let is_long = || context.has_large_body.load(Ordering::Relaxed);
     let result = long_work::run(is_long, pin!(views::call(&context, operation, request))).await;
 
-    // Redis commands and the calls of a list are logged under their own names. Usage scans are slow
-    // by design, and would displace the requests of applications.
-    if operation.can_be_shed()
-        && !matches!(operation, Operation::ReadUsage | Operation::Calls)
-        && !uri.path().starts_with(REDIS)
-    {
-        let key = || context.body_key.get().cloned().or(slow_requests::key_of(operation, &uri));
-        trace.log_if_slow(&context.session, peer, key);
+    if belongs_in_slow_log(operation, &uri) {
+        trace.log_if_slow(&context.session, peer, || {
+            context.body_key.get().cloned().or(slow_requests::key_of(operation, &uri))
+        });
     }
 
     let mut response = result?;
@@ -270,6 +266,15 @@ async fn check_and_dispatch(
         signed_url.add_headers(&mut response);
     }
     Ok(response)
+}
+
+/// Returns whether the middleware reports a request to the slow log if it is slow.
+fn belongs_in_slow_log(operation: Operation, uri: &Uri) -> bool {
+    // Redis commands and the calls of a list are logged under their own names. Usage scans are slow
+    // by design, and would displace the requests of applications.
+    operation.can_be_shed()
+        && !matches!(operation, Operation::ReadUsage | Operation::Calls)
+        && !uri.path().starts_with(REDIS)
 }
 
 /// Rejects a request that the connection must not carry, regardless of its caller.
@@ -322,7 +327,7 @@ fn admit<'a>(
         ResourceDemand::Control
     };
     // The calls of a list count toward the rate limit, and not the list itself.
-    let rate_cost = usize::from(operation != Operation::Calls);
+    let rate_cost = if operation == Operation::Calls { 0 } else { 1 };
 
     match api.service.enter_group(caller, rate_cost, demand) {
         Ok((session, _)) => Ok(session),
@@ -355,9 +360,10 @@ fn no_route_problem(no_route: NoRoute, request: &Request) -> ApiProblem {
 /// needed because hyper only looks at the last coding.
 fn has_unsupported_transfer_coding(headers: &HeaderMap) -> bool {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
-    codings.next().is_some_and(|coding| {
-        !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked") || codings.next().is_some()
-    })
+    let Some(first) = codings.next() else { return false };
+
+    let is_chunked = first.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked");
+    !is_chunked || codings.next().is_some()
 }
 
 /// Runs `work` and converts a panic into a problem.

@@ -37,17 +37,26 @@ impl ApiState {
             *request.uri_mut() = signed_url.uri.clone();
             return Ok((caller, Some(signed_url)));
         }
-        let token =
-            bearer_token(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
-        let caller = self.service.token_cache().caller(token).or_else(|reason| {
+
+        let authorization = request.headers().get(header::AUTHORIZATION);
+        let token = bearer_token(authorization.map(HeaderValue::as_bytes));
+        let caller = self.authenticate_token(token, operation).map_err(unauthorized)?;
+        Ok((caller, None))
+    }
+
+    fn authenticate_token(
+        &self,
+        token: Option<&[u8]>,
+        operation: Operation,
+    ) -> Result<Arc<Caller>, AuthenticationFailure> {
+        self.service.token_cache().caller(token).or_else(|reason| {
             match (reason, operation, token) {
                 (AuthenticationFailure::Unreadable, Operation::Metrics, Some(token)) => {
                     self.service.metrics_caller(token).ok_or(reason)
                 }
                 _ => Err(reason),
             }
-        });
-        Ok((caller.map_err(unauthorized)?, None))
+        })
     }
 
     fn authenticate_signed_url(
@@ -82,8 +91,10 @@ impl ApiState {
 
 /// Extracts the token from the value of an `Authorization` header.
 pub(crate) fn bearer_token(authorization: Option<&[u8]>) -> Option<&[u8]> {
-    let (scheme, token) = authorization?.split_at_checked(7)?;
-    (scheme.eq_ignore_ascii_case(b"bearer ") && !token.is_empty()).then_some(token)
+    const SCHEME: &[u8] = b"bearer ";
+
+    let (scheme, token) = authorization?.split_at_checked(SCHEME.len())?;
+    (scheme.eq_ignore_ascii_case(SCHEME) && !token.is_empty()).then_some(token)
 }
 
 fn unauthorized(reason: AuthenticationFailure) -> ApiProblem {

@@ -23,56 +23,57 @@ impl HostPattern {
             .iter()
             .filter(|entry| entry.trim() != "*")
             .flat_map(|entry| entry.split_whitespace());
-        let parse = |entry: &str| {
-            let pattern = Self::parse(entry);
-            if pattern.is_none() {
-                tracing::warn!(
+
+        let mut parsed = Vec::new();
+        for entry in patterns {
+            match Self::parse(entry) {
+                Some(pattern) => parsed.push(pattern),
+                None => tracing::warn!(
                     setting,
                     entry,
                     "ignoring an invalid host pattern; use an ASCII pattern such as \
                      app.example.com, https://*.example.com or localhost:5173"
-                );
+                ),
             }
-            pattern
-        };
-        patterns.filter_map(parse).collect()
+        }
+
+        parsed
     }
 
     /// Parses one pattern. Returns `None` if the pattern could never match.
     pub(crate) fn parse(entry: &str) -> Option<Self> {
         let entry = entry.trim_matches(['"', '\'']).to_ascii_lowercase();
-        let (scheme, rest) =
-            entry.split_once("://").map_or((None, &*entry), |(scheme, rest)| (Some(scheme), rest));
+        let (scheme, rest) = match entry.split_once("://") {
+            Some((scheme, rest)) => (Some(scheme), rest),
+            None => (None, entry.as_str()),
+        };
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
+
+        // The colons of an IPv6 address without brackets do not introduce a port.
         let (host, port) = if authority.parse::<Ipv6Addr>().is_ok() {
             (authority, None)
         } else {
             split_port(authority)?
         };
-        let host = match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
-            Ok(address) if !host.starts_with('[') => format!("[{address}]"),
-            Ok(_) => host.to_owned(),
-            Err(_) => {
-                is_host_name(host.strip_prefix("*.").unwrap_or(host)).then(|| host.to_owned())?
-            }
-        };
-        let is_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_host_name))
-            && port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
-        (is_valid && !is_subnet).then(|| Self {
-            scheme: scheme.map(str::to_owned),
-            host,
-            port: port.map(str::to_owned),
-        })
+        let host = normalize_host(host)?;
+
+        let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
+        let is_scheme_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_host_name));
+        let is_port_valid = port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
+        if is_subnet || !is_scheme_valid || !is_port_valid {
+            return None;
+        }
+
+        Some(Self { scheme: scheme.map(str::to_owned), host, port: port.map(str::to_owned) })
     }
 
     /// Returns whether a `Host` header matches. A pattern without a port matches any port. A
     /// pattern with port 80 or 443 also matches a header without a port.
     pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
-        let port_matches = matches!(
-            (self.port.as_deref(), port),
-            (None | Some("*"), _) | (Some("80" | "443"), None)
-        ) || self.port.as_deref() == port;
+        let port_matches = match (self.port.as_deref(), port) {
+            (None | Some("*"), _) | (Some("80" | "443"), None) => true,
+            (expected, actual) => expected == actual,
+        };
         port_matches && self.matches_name(name)
     }
 
@@ -86,12 +87,15 @@ impl HostPattern {
             "https" => Some("443"),
             _ => None,
         };
-        let scheme_matches =
-            self.scheme.as_ref().map_or(default_port.is_some(), |expected| expected == scheme);
+
+        let scheme_matches = match &self.scheme {
+            Some(expected) => expected == scheme,
+            None => default_port.is_some(),
+        };
         let expected_port = self.port.as_deref().or(default_port);
-        scheme_matches
-            && (expected_port == Some("*") || expected_port == port.or(default_port))
-            && self.matches_name(name)
+        let port_matches = expected_port == Some("*") || expected_port == port.or(default_port);
+
+        scheme_matches && port_matches && self.matches_name(name)
     }
 
     fn matches_name(&self, name: &str) -> bool {
@@ -124,12 +128,25 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     }
 }
 
+/// Returns a pattern's host with any IPv6 address in brackets, or `None` if the host is invalid.
+fn normalize_host(host: &str) -> Option<String> {
+    match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        Ok(address) if !host.starts_with('[') => Some(format!("[{address}]")),
+        Ok(_) => Some(host.to_owned()),
+        Err(_) => {
+            let name = host.strip_prefix("*.").unwrap_or(host);
+            is_host_name(name).then(|| host.to_owned())
+        }
+    }
+}
+
 fn is_host_name(name: &str) -> bool {
-    let is_label = |label: &str| {
-        !label.is_empty()
-            && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-    };
     name.strip_suffix('.').unwrap_or(name).split('.').all(is_label)
+}
+
+fn is_label(label: &str) -> bool {
+    !label.is_empty()
+        && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use axum_core::body::Body;
+use axum_core::{body::Body, extract::Request};
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode, Version, header};
 use http_body::Body as _;
 use hyper::{
@@ -71,21 +72,11 @@ impl HyperFallback<'_> {
         R: FnMut(u64) -> bool + Unpin,
     {
         let Self { http, app, allowed_requests, response } = self;
-        let (upgrade, pending_response) = (&OnceLock::new(), &Mutex::new(response));
+        let upgrade = &OnceLock::new();
+        let pending_response = &Mutex::new(response);
 
-        let service = service_fn(|mut request: hyper::Request<Incoming>| {
-            tracker.start_request();
-            let keeps_alive = request.version() == Version::HTTP_11
-                && !request.headers().contains_key(header::CONNECTION);
-            tracker.set_between_requests(keeps_alive && request.body().is_end_stream());
-            if allowed_requests == AllowedRequests::Probes {
-                request.extensions_mut().insert(ProbesOnly);
-            }
-            // Avoid an allocation if the body is empty.
-            let request = request.map(|body| match body.is_end_stream() {
-                true => Body::empty(),
-                false => Body::new(WatchedRequestBody::new(body, Arc::clone(tracker), keeps_alive)),
-            });
+        let service = service_fn(|request: hyper::Request<Incoming>| {
+            let request = start_request(request, tracker, allowed_requests);
             let pending_response =
                 pending_response.lock().unwrap_or_else(PoisonError::into_inner).take();
 
@@ -104,24 +95,8 @@ impl HyperFallback<'_> {
                 if tracker.take_body_unread() {
                     tokio::task::yield_now().await;
                 }
-                if response.headers().contains_key(header::CONNECTION)
-                    && let Some(reason) = drop_reason_of_status(response.status())
-                {
-                    tracker.state.report_drop(reason);
-                }
-                if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
-                    // This is set at most once, because the connection no longer uses HTTP after an
-                    // upgrade.
-                    let _ = upgrade.set(requested.clone());
-                } else if app.is_shutting_down() {
-                    response
-                        .headers_mut()
-                        .insert(header::CONNECTION, HeaderValue::from_static("close"));
-                }
-                if response.headers().contains_key(header::CONNECTION) {
-                    tracker.set_between_requests(false);
-                }
-                tracker.start_response(response.extensions().get::<EndlessStream>().is_some());
+
+                start_response(&mut response, app, tracker, upgrade);
                 Ok::<_, Infallible>(
                     response.map(|body| WatchedResponseBody::new(body, Arc::clone(tracker))),
                 )
@@ -142,42 +117,104 @@ impl HyperFallback<'_> {
         }
 
         let parts = until_fast_path.connection.into_parts();
-        let mut io = parts.io.into_inner();
-        match end {
-            CloseReason::Protocol(Ok(NextStep::ResumeFastPath)) => {
-                tracker.set_between_requests(false);
-                io.unread(parts.read_buf);
-                HyperExit::FastPath(io)
-            }
-            CloseReason::Protocol(Ok(_)) if let Some(upgrade) = upgrade.get() => {
-                HyperExit::Upgraded(upgrade.clone(), io)
-            }
-            CloseReason::Protocol(Ok(_)) if !tracker.is_read_closed() && !closer.is_draining() => {
-                HyperExit::Lingering(io)
-            }
-            CloseReason::Protocol(Err(error))
-                if error.is_timeout() && tracker.has_partial_headers() =>
-            {
-                HyperExit::Rejected(
-                    io,
-                    ApiProblem::new(
-                        ProblemKind::HeaderTimeout,
-                        "The request headers did not arrive in time. Send all headers without \
-                         pausing.",
-                    ),
-                )
-            }
-            CloseReason::Protocol(Err(_)) if tracker.ran_out_of_memory() => {
-                HyperExit::Rejected(io, RejectionReason::BuffersFull.into())
-            }
-            // The body is incomplete, so the request has not been executed.
-            CloseReason::Evicted if tracker.is_handling_request() => {
-                HyperExit::Rejected(io, RejectionReason::TooManyConnections.into())
-            }
-            CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => {
-                HyperExit::Ended
-            }
+        exit_for(end, parts.io.into_inner(), parts.read_buf, upgrade.get(), tracker, closer)
+    }
+}
+
+/// Reports a new request to the tracker, and wraps its body so that the tracker sees its progress.
+fn start_request(
+    mut request: hyper::Request<Incoming>,
+    tracker: &Arc<RequestTracker>,
+    allowed_requests: AllowedRequests,
+) -> Request {
+    tracker.start_request();
+    let keeps_alive = request.version() == Version::HTTP_11
+        && !request.headers().contains_key(header::CONNECTION);
+    tracker.set_between_requests(keeps_alive && request.body().is_end_stream());
+
+    if allowed_requests == AllowedRequests::Probes {
+        request.extensions_mut().insert(ProbesOnly);
+    }
+
+    request.map(|body| {
+        // Avoid an allocation if the body is empty.
+        if body.is_end_stream() {
+            Body::empty()
+        } else {
+            Body::new(WatchedRequestBody::new(body, Arc::clone(tracker), keeps_alive))
         }
+    })
+}
+
+/// Reports a response to the tracker, and decides whether the connection is kept alive, closed or
+/// upgraded after that response.
+fn start_response(
+    response: &mut Response,
+    app: &HttpApp,
+    tracker: &RequestTracker,
+    upgrade: &OnceLock<PeerUpgrade>,
+) {
+    if response.headers().contains_key(header::CONNECTION)
+        && let Some(reason) = drop_reason_of_status(response.status())
+    {
+        tracker.state.report_drop(reason);
+    }
+
+    if let Some(requested) = response.extensions().get::<PeerUpgrade>() {
+        // This is set at most once, because the connection no longer uses HTTP after an upgrade.
+        let _ = upgrade.set(requested.clone());
+    } else if app.is_shutting_down() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+
+    if response.headers().contains_key(header::CONNECTION) {
+        tracker.set_between_requests(false);
+    }
+    let is_endless = response.extensions().get::<EndlessStream>().is_some();
+    tracker.start_response(is_endless);
+}
+
+/// Decides what happens to a connection after hyper has stopped serving it. `unparsed` contains the
+/// bytes that hyper has read but not consumed.
+fn exit_for<S, R>(
+    end: CloseReason<hyper::Result<NextStep>>,
+    mut io: GuardedIo<S, R>,
+    unparsed: Bytes,
+    upgrade: Option<&PeerUpgrade>,
+    tracker: &RequestTracker,
+    closer: &ConnectionCloser,
+) -> HyperExit<GuardedIo<S, R>>
+where
+    S: AsyncRead + AsyncWrite + SendQueue + Unpin,
+    R: FnMut(u64) -> bool + Unpin,
+{
+    match end {
+        CloseReason::Protocol(Ok(NextStep::ResumeFastPath)) => {
+            tracker.set_between_requests(false);
+            io.unread(unparsed);
+            HyperExit::FastPath(io)
+        }
+        CloseReason::Protocol(Ok(_)) if let Some(upgrade) = upgrade => {
+            HyperExit::Upgraded(upgrade.clone(), io)
+        }
+        CloseReason::Protocol(Ok(_)) if !tracker.is_read_closed() && !closer.is_draining() => {
+            HyperExit::Lingering(io)
+        }
+        CloseReason::Protocol(Err(error))
+            if error.is_timeout() && tracker.has_partial_headers() =>
+        {
+            let detail =
+                "The request headers did not arrive in time. Send all headers without pausing.";
+            HyperExit::Rejected(io, ApiProblem::new(ProblemKind::HeaderTimeout, detail))
+        }
+        CloseReason::Protocol(Err(_)) if tracker.ran_out_of_memory() => {
+            HyperExit::Rejected(io, RejectionReason::BuffersFull.into())
+        }
+        // The body is incomplete, so the request has not been executed.
+        CloseReason::Evicted if tracker.is_handling_request() => {
+            HyperExit::Rejected(io, RejectionReason::TooManyConnections.into())
+        }
+        CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => HyperExit::Ended,
     }
 }
 

@@ -39,21 +39,8 @@ pub(crate) struct RequestMetrics {
 impl RequestMetrics {
     pub(crate) fn new() -> Self {
         describe();
-        let operations = Operation::ALL.iter().map(|operation| {
-            let handles = OperationMetrics {
-                name: operation.name(),
-                duration: histogram!("kvstore_request_duration_seconds", "operation" => operation.name()),
-                by_status: Default::default(),
-            };
-            let alert_statuses = match operation {
-                operation if operation.is_write() => WRITE_ALERT_STATUSES,
-                operation if operation.can_be_shed() => READ_ALERT_STATUSES,
-                _ => &[],
-            };
-            alert_statuses.iter().for_each(|status| handles.count(*status, 0));
-            handles
-        });
-        Self { operations: operations.collect() }
+        let operations = Operation::ALL.iter().copied().map(OperationMetrics::new).collect();
+        Self { operations }
     }
 
     /// Records the status and latency of a response.
@@ -70,13 +57,38 @@ impl RequestMetrics {
 }
 
 impl OperationMetrics {
-    fn count(&self, status: u16, responses: u64) {
-        let index = STATUSES.iter().position(|known| *known == status);
-        if let Some(slot) = self.by_status.get(index.unwrap_or(STATUSES.len())) {
-            let label = || index.map_or_else(|| "other".to_owned(), |_| status.to_string());
-            let register = || counter!("kvstore_requests_total", "operation" => self.name, "status" => label());
-            slot.get_or_init(register).increment(responses);
+    fn new(operation: Operation) -> Self {
+        let name = operation.name();
+        let handles = Self {
+            name,
+            duration: histogram!("kvstore_request_duration_seconds", "operation" => name),
+            by_status: Default::default(),
+        };
+
+        let alert_statuses = if operation.is_write() {
+            WRITE_ALERT_STATUSES
+        } else if operation.can_be_shed() {
+            READ_ALERT_STATUSES
+        } else {
+            &[]
+        };
+        for &status in alert_statuses {
+            handles.count(status, 0);
         }
+
+        handles
+    }
+
+    fn count(&self, status: u16, responses: u64) {
+        // The last slot counts all statuses that have no label of their own.
+        let index = STATUSES.iter().position(|known| *known == status);
+        let Some(slot) = self.by_status.get(index.unwrap_or(STATUSES.len())) else { return };
+
+        let counter = slot.get_or_init(|| {
+            let label = if index.is_some() { status.to_string() } else { "other".to_owned() };
+            counter!("kvstore_requests_total", "operation" => self.name, "status" => label)
+        });
+        counter.increment(responses);
     }
 }
 

@@ -66,12 +66,8 @@ const INTRODUCTION: &str = include_str!("openapi/introduction.md");
 
 impl Modify for AddIntroduction {
     fn modify(&self, model: &mut Model) {
-        model.info.description = Some(
-            INTRODUCTION
-                .replace("{{problems}}", problems::table().trim_end())
-                .trim_end()
-                .to_owned(),
-        );
+        let introduction = INTRODUCTION.replace("{{problems}}", problems::table().trim_end());
+        model.info.description = Some(introduction.trim_end().to_owned());
     }
 }
 
@@ -156,17 +152,24 @@ impl Modify for AddHeadOperations {
     fn modify(&self, model: &mut Model) {
         for route in ROUTES.iter().filter(|route| route.method == Method::HEAD) {
             let Some(item) = model.paths.paths.get_mut(route.path) else { continue };
-            let Some(mut head) = item.get.clone().filter(|_| item.head.is_none()) else { continue };
-            head.operation_id = head.operation_id.map(|id| format!("head_{id}"));
-            head.summary = head.summary.map(|summary| format!("{summary} (headers only)"));
-            for response in head.responses.responses.values_mut() {
-                if let RefOr::T(response) = response {
-                    response.content.clear();
-                }
+            if item.head.is_none() {
+                item.head = item.get.clone().map(into_head_operation);
             }
-            item.head = Some(head);
         }
     }
+}
+
+fn into_head_operation(mut operation: Operation) -> Operation {
+    operation.operation_id = operation.operation_id.map(|id| format!("head_{id}"));
+    operation.summary = operation.summary.map(|summary| format!("{summary} (headers only)"));
+
+    for response in operation.responses.responses.values_mut() {
+        if let RefOr::T(response) = response {
+            response.content.clear();
+        }
+    }
+
+    operation
 }
 
 /// Adds the problem responses and common headers, so that each handler does not have to list them.

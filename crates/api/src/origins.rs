@@ -21,6 +21,50 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(7_200);
 /// A W3C Fetch Metadata header. Browsers omit it over plain HTTP, except for loopback addresses.
 pub(crate) const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
+/// The methods that a page of an allowed origin may use.
+const METHODS: [Method; 6] =
+    [Method::GET, Method::HEAD, Method::PUT, Method::PATCH, Method::POST, Method::DELETE];
+
+/// The request headers that a page of an allowed origin may send.
+const REQUEST_HEADERS: [&str; 20] = [
+    "authorization",
+    "content-type",
+    "accept",
+    "if-match",
+    "if-none-match",
+    "if-modified-since",
+    "if-unmodified-since",
+    "if-range",
+    "idempotency-key",
+    "kv-undo",
+    "last-event-id",
+    "prefer",
+    "range",
+    "upstash-encoding",
+    "upstash-sync-token",
+    "upstash-telemetry-platform",
+    "upstash-telemetry-retry",
+    "upstash-telemetry-runtime",
+    "upstash-telemetry-sdk",
+    "x-request-id",
+];
+
+/// The response headers that a page of an allowed origin may read.
+const RESPONSE_HEADERS: [&str; 12] = [
+    "accept-ranges",
+    "content-disposition",
+    "content-range",
+    "etag",
+    "location",
+    "retry-after",
+    "kv-key",
+    "kv-version",
+    "kv-revision",
+    "kv-applied-revision",
+    "idempotency-replayed",
+    "x-request-id",
+];
+
 /// The origins whose pages may call the API.
 #[derive(Debug, Clone)]
 pub(crate) struct AllowedOrigins {
@@ -79,70 +123,27 @@ impl AllowedOrigins {
         } else {
             AllowOrigin::predicate(move |origin, _| origins.allows(origin))
         };
-        let request_headers = [
-            "authorization",
-            "content-type",
-            "accept",
-            "if-match",
-            "if-none-match",
-            "if-modified-since",
-            "if-unmodified-since",
-            "if-range",
-            "idempotency-key",
-            "kv-undo",
-            "last-event-id",
-            "prefer",
-            "range",
-            "upstash-encoding",
-            "upstash-sync-token",
-            "upstash-telemetry-platform",
-            "upstash-telemetry-retry",
-            "upstash-telemetry-runtime",
-            "upstash-telemetry-sdk",
-            "x-request-id",
-        ];
-        let response_headers = [
-            "accept-ranges",
-            "content-disposition",
-            "content-range",
-            "etag",
-            "location",
-            "retry-after",
-            "kv-key",
-            "kv-version",
-            "kv-revision",
-            "kv-applied-revision",
-            "idempotency-replayed",
-            "x-request-id",
-        ];
-        Some(
-            CorsLayer::new()
-                .allow_origin(allowed)
-                .max_age(PREFLIGHT_MAX_AGE)
-                .allow_methods([
-                    Method::GET,
-                    Method::HEAD,
-                    Method::PUT,
-                    Method::PATCH,
-                    Method::POST,
-                    Method::DELETE,
-                ])
-                .allow_headers(request_headers.map(HeaderName::from_static))
-                .expose_headers(response_headers.map(HeaderName::from_static)),
-        )
+
+        let layer = CorsLayer::new()
+            .allow_origin(allowed)
+            .max_age(PREFLIGHT_MAX_AGE)
+            .allow_methods(METHODS)
+            .allow_headers(REQUEST_HEADERS.map(HeaderName::from_static))
+            .expose_headers(RESPONSE_HEADERS.map(HeaderName::from_static));
+        Some(layer)
     }
 }
 
 /// Returns whether `origin` has the same host and port as the `Host` header. The scheme is ignored
 /// because a proxy may have terminated TLS.
 fn origin_matches_host(origin: &HeaderValue, host: Option<&HeaderValue>) -> bool {
-    let (Ok(origin), Some(Ok(host))) = (origin.to_str(), host.map(HeaderValue::to_str)) else {
-        return false;
-    };
+    let Ok(origin) = origin.to_str() else { return false };
+    let Some(Ok(host)) = host.map(HeaderValue::to_str) else { return false };
     let Some((scheme, authority)) = origin.split_once("://") else { return false };
 
     // An origin omits the default port, but a client may include it in `Host`.
-    let host = host.strip_suffix(if scheme == "https" { ":443" } else { ":80" }).unwrap_or(host);
+    let default_port = if scheme == "https" { ":443" } else { ":80" };
+    let host = host.strip_suffix(default_port).unwrap_or(host);
     authority.eq_ignore_ascii_case(host)
 }
 

@@ -27,7 +27,11 @@ pub(crate) fn upgrade_response(
     handler: Option<&PeerConnectionHandler>,
     request: &Request,
 ) -> Option<Response> {
-    let handler = handler.filter(|_| request.uri().path() == PATH)?;
+    let handler = handler?;
+    if request.uri().path() != PATH {
+        return None;
+    }
+
     let protocol = request.headers().get(header::UPGRADE)?;
     if protocol != PROTOCOL {
         return None;

@@ -28,6 +28,7 @@ impl ReadinessTracker {
         }
     }
 
+    /// Returns the milliseconds since `epoch`, but at least 1 because 0 stands for no probe.
     fn now_ms(&self) -> u64 {
         u64::try_from(self.epoch.elapsed().as_millis()).unwrap_or(u64::MAX).max(1)
     }

@@ -12,14 +12,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
+/// The maximum length of a request ID that a client sends.
+const ID_BYTES_MAX: usize = 128;
+
 /// Returns the request ID that the client sent, if it is valid.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Option<HeaderValue> {
-    headers
-        .get(X_REQUEST_ID)
-        .filter(|id| {
-            (1..=128).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic)
-        })
-        .cloned()
+    let id = headers.get(X_REQUEST_ID)?;
+    let is_valid =
+        (1..=ID_BYTES_MAX).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic);
+    is_valid.then(|| id.clone())
 }
 
 /// Generates a request ID from a random per-process prefix and a counter.

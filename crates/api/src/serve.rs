@@ -168,16 +168,13 @@ impl ListenerProtocol for HttpProtocol {
                     }
                 }
             }
-            let fallback = HyperFallback {
-                http: if allowed_requests == AllowedRequests::All {
-                    &self.http
-                } else {
-                    &self.http_once
-                },
-                app,
-                allowed_requests,
-                response,
+
+            let http = match allowed_requests {
+                AllowedRequests::All => &self.http,
+                AllowedRequests::Probes => &self.http_once,
             };
+            let fallback = HyperFallback { http, app, allowed_requests, response };
+
             match fallback.serve(io, &tracker, &permit, closer).await {
                 HyperExit::FastPath(returned) => io = returned,
                 HyperExit::Ended => return,

@@ -43,16 +43,22 @@ pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
 /// Returns the encodings in which a received target may have been signed. They all decode to the
 /// same request.
 pub(crate) fn candidate_encodings(received: &str) -> Vec<String> {
+    let mut candidates = Vec::with_capacity(3);
+    candidates.push(received.to_owned());
+    candidates.push(target(received, None));
+
     // URLs signed by earlier versions contain unencoded apostrophes.
-    let legacy = received
-        .split_once('?')
-        .map(|(path, query)| format!("{path}?{}", query.replace("%27", "'")));
-    [received.to_owned(), target(received, None)].into_iter().chain(legacy).collect()
+    if let Some((path, query)) = received.split_once('?') {
+        candidates.push(format!("{path}?{}", query.replace("%27", "'")));
+    }
+
+    candidates
 }
 
 /// Appends a query parameter to `target`.
 pub(crate) fn append(target: &str, parameter: &str, value: &str) -> String {
-    format!("{target}{}{parameter}{value}", if target.contains('?') { '&' } else { '?' })
+    let separator = if target.contains('?') { '&' } else { '?' };
+    format!("{target}{separator}{parameter}{value}")
 }
 
 /// If `parameter` is the last query parameter, returns the part of `target` before it and the
@@ -61,8 +67,12 @@ pub(crate) fn split_last_parameter<'a>(
     target: &'a str,
     parameter: &str,
 ) -> Option<(&'a str, &'a str)> {
-    let last = target.split_once('?')?.1.rsplit('&').next()?;
-    Some((target.strip_suffix(last)?.strip_suffix(['?', '&'])?, last.strip_prefix(parameter)?))
+    let (_, query) = target.split_once('?')?;
+    let last = query.rsplit('&').next()?;
+
+    let before = target.strip_suffix(last)?.strip_suffix(['?', '&'])?;
+    let value = last.strip_prefix(parameter)?;
+    Some((before, value))
 }
 
 /// Returns whether any query parameter is a signature.
@@ -83,10 +93,13 @@ pub(crate) struct SignedUrl {
 impl SignedUrl {
     /// Splits a signed target into the request URI and the file name.
     pub(crate) fn parse(target: &str, is_verified: bool) -> Option<Self> {
-        let (uri, filename) = split_last_parameter(target, FILENAME)
-            .map_or((target, None), |(uri, name)| (uri, Some(name)));
-        let filename =
-            filename.map(|name| percent_decode_str(name).decode_utf8_lossy().into_owned());
+        let (uri, filename) = match split_last_parameter(target, FILENAME) {
+            Some((uri, name)) => {
+                (uri, Some(percent_decode_str(name).decode_utf8_lossy().into_owned()))
+            }
+            None => (target, None),
+        };
+
         Some(Self { uri: uri.parse().ok()?, filename, is_verified })
     }
 

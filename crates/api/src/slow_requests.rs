@@ -31,11 +31,17 @@ pub(crate) fn describe(
 /// Returns the key or prefix that a URI names. Other query parameters may hold secrets.
 pub(crate) fn key_of(operation: Operation, uri: &Uri) -> Option<Key> {
     let rest = [KV, ELEMENTS].iter().find_map(|prefix| uri.path().strip_prefix(prefix));
-    if let Some(rest) = rest.filter(|rest| !rest.is_empty() && operation != Operation::Batch) {
+    if let Some(rest) = rest
+        && !rest.is_empty()
+        && operation != Operation::Batch
+    {
         return key::from_path(rest).ok();
     }
 
     let mut parameters = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     let (_, text) = parameters.find(|(name, _)| ["key", "prefix", "start"].contains(name))?;
-    Key::from_bytes(&percent_decode(&text.replace('+', " ")).ok()?).ok()
+
+    let text = text.replace('+', " ");
+    let bytes = percent_decode(&text).ok()?;
+    Key::from_bytes(&bytes).ok()
 }

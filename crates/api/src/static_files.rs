@@ -25,6 +25,9 @@ use crate::{
 /// The path prefix of static files.
 pub(crate) const ASSETS_PATH: &str = "/kv-store/assets/";
 
+/// The number of hexadecimal digits of a file's hash that form its ETag.
+const ETAG_DIGITS: usize = 32;
+
 const HTML: &str = "text/html; charset=utf-8";
 const MEDIA_TYPES: [(&str, &str); 3] = [
     (".css", "text/css; charset=utf-8"),
@@ -55,7 +58,8 @@ static WEB: Dir<'static> = include_dir!("$CARGO_MANIFEST_DIR/web");
 
 /// The scripts, style sheets and images, by their paths relative to `ASSETS_PATH`.
 pub(crate) static ASSETS: LazyLock<BTreeMap<String, Asset>> = LazyLock::new(|| {
-    let (mut assets, mut folders) = (BTreeMap::new(), vec![&WEB]);
+    let mut assets = BTreeMap::new();
+    let mut folders = vec![&WEB];
     while let Some(folder) = folders.pop() {
         folders.extend(folder.dirs());
         assets.extend(folder.files().filter_map(|file| named_asset(file.path(), file.contents())));
@@ -66,8 +70,17 @@ pub(crate) static ASSETS: LazyLock<BTreeMap<String, Asset>> = LazyLock::new(|| {
 fn named_asset(path: &Path, bytes: &'static [u8]) -> Option<(String, Asset)> {
     let path = path.to_str()?;
     let (_, media_type) = MEDIA_TYPES.iter().find(|(suffix, _)| path.ends_with(suffix))?;
-    let moved = |(from, to): &(&str, &str)| Some([to, path.strip_prefix(from)?].concat());
-    Some((VENDORED.iter().find_map(moved).unwrap_or_else(|| path.into()), asset(media_type, bytes)))
+    Some((served_path(path), asset(media_type, bytes)))
+}
+
+/// Returns the path at which an embedded file is served, relative to `ASSETS_PATH`.
+fn served_path(path: &str) -> String {
+    for (vendor_folder, served_folder) in VENDORED {
+        if let Some(name) = path.strip_prefix(vendor_folder) {
+            return [served_folder, name].concat();
+        }
+    }
+    path.to_owned()
 }
 
 /// The HTML pages that have no dynamic content.
@@ -97,15 +110,12 @@ pub(crate) fn asset_response(
             "The precondition failed: the file has a different ETag.",
         ));
     }
-    let unchanged = precondition == PreconditionOutcome::NotModified;
-    let mut response = Response::new(if unchanged {
-        Body::empty()
-    } else {
-        Body::from(Bytes::from_static(asset.bytes))
-    });
-    if unchanged {
+
+    let mut response = Response::new(Body::empty());
+    if precondition == PreconditionOutcome::NotModified {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     } else {
+        *response.body_mut() = Body::from(Bytes::from_static(asset.bytes));
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type));
@@ -121,7 +131,7 @@ pub(crate) fn asset_response(
 /// Returns an ETag derived from the file's content.
 fn content_etag(bytes: &[u8]) -> HeaderValue {
     let hash = blake3::hash(bytes).to_hex();
-    let text = format!("\"{}\"", hash.get(..32).unwrap_or_default());
+    let text = format!("\"{}\"", hash.get(..ETAG_DIGITS).unwrap_or_default());
     HeaderValue::from_maybe_shared(Bytes::from(text)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 

@@ -93,10 +93,11 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
     }
 
     let path = path.strip_suffix('/').unwrap_or(path);
-    for (prefix, template) in [(MEMBERS, MEMBER), (TOKENS, TOKEN)] {
-        if path.strip_prefix(prefix).is_some_and(|id| !id.is_empty() && !id.contains('/')) {
-            return Some(template);
-        }
+    if is_one_segment_below(path, MEMBERS) {
+        return Some(MEMBER);
+    }
+    if is_one_segment_below(path, TOKENS) {
+        return Some(TOKEN);
     }
     if path.strip_prefix(ASSETS_PATH).is_some_and(|name| static_files::find(name).is_some()) {
         return Some(ASSET);
@@ -106,10 +107,15 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
     known.find(|known| known.strip_suffix('/').unwrap_or(known) == path)
 }
 
+/// Returns whether `path` consists of `prefix` and exactly one more segment.
+fn is_one_segment_below(path: &str, prefix: &str) -> bool {
+    path.strip_prefix(prefix).is_some_and(|segment| !segment.is_empty() && !segment.contains('/'))
+}
+
 fn allowed_methods(template: &str, path: &str) -> String {
-    let batch = matches!(path.strip_prefix(KV), Some("batch" | "batch/"));
+    let is_batch = matches!(path.strip_prefix(KV), Some("batch" | "batch/"));
     let routes =
-        ROUTES.iter().filter(|route| route.path == template || (batch && route.path == BATCH));
+        ROUTES.iter().filter(|route| route.path == template || (is_batch && route.path == BATCH));
     routes.map(|route| route.method.as_str()).collect::<Vec<_>>().join(", ")
 }
 

@@ -14,31 +14,50 @@ pub(super) struct AddEntryFields;
 
 impl Modify for AddEntryFields {
     fn modify(&self, model: &mut Model) {
-        for (name, is_full_entry) in [("Entry", true), ("ListedEntry", true), ("Change", false)] {
-            let schema =
-                model.components.as_mut().and_then(|components| components.schemas.get_mut(name));
-            let Some(RefOr::T(Schema::Object(object))) = schema else { continue };
-            for field in WireEntry::FIELDS {
-                if !object.properties.contains_key(field.name) {
-                    object.properties.insert(field.name.into(), property(&field).into());
-                    object
-                        .required
-                        .extend((is_full_entry && !field.is_optional).then(|| field.name.into()));
-                }
-            }
+        add_fields(model, "Entry", Extent::Full);
+        add_fields(model, "ListedEntry", Extent::Full);
+        add_fields(model, "Change", Extent::Partial);
+    }
+}
+
+/// How much of an entry a schema contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// The schema requires every field that is not optional in an entry.
+    Full,
+    /// Any of the added fields may be absent.
+    Partial,
+}
+
+fn add_fields(model: &mut Model, schema_name: &str, extent: Extent) {
+    let Some(components) = &mut model.components else { return };
+    let Some(RefOr::T(Schema::Object(object))) = components.schemas.get_mut(schema_name) else {
+        return;
+    };
+
+    for field in WireEntry::FIELDS {
+        if object.properties.contains_key(field.name) {
+            continue;
+        }
+
+        object.properties.insert(field.name.into(), property(&field).into());
+        if extent == Extent::Full && !field.is_optional {
+            object.required.push(field.name.into());
         }
     }
 }
 
 fn property(field: &WireField) -> ObjectBuilder {
     let property = ObjectBuilder::new().description(Some(field.description));
-    let format = |format| Some(SchemaFormat::KnownFormat(format));
     match field.field_type {
         FieldType::Json => property.schema_type(SchemaType::AnyValue),
         FieldType::Text => property.schema_type(Type::String),
-        FieldType::Counter => {
-            property.schema_type(Type::Integer).format(format(KnownFormat::Int64)).minimum(Some(1))
-        }
-        FieldType::Time => property.schema_type(Type::String).format(format(KnownFormat::DateTime)),
+        FieldType::Counter => property
+            .schema_type(Type::Integer)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Int64)))
+            .minimum(Some(1)),
+        FieldType::Time => property
+            .schema_type(Type::String)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::DateTime))),
     }
 }

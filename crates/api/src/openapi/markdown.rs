@@ -17,43 +17,52 @@ const COMMON_ERRORS: [&str; 11] =
 /// Returns the template with its `@` lines expanded.
 pub(super) fn render(document: &Value, template: &str) -> String {
     let endpoints = endpoints(document);
-    let endpoint_at = |line: &str| {
-        let id = line.strip_prefix(OPERATION_MARKER)?;
-        let found = endpoints.iter().find(|endpoint| endpoint.id() == id);
-        Some(found.unwrap_or_else(|| panic!("the template names the unknown operation {id}")))
-    };
     let components = &document["components"];
-    let expand = |line: &str| match line {
-        "@index" => table(
-            &["Endpoint", "Purpose"],
-            template.lines().filter_map(endpoint_at).map(Endpoint::index_row),
-        ),
-        "@conventions" => {
-            let mut parts = text(&document["info"]["description"]).split("\n\n");
-            parts.find(|part| part.starts_with("- ")).expect("a list of conventions").to_owned()
-        }
+
+    let lines = template.lines().map(|line| match line {
+        "@index" => index_table(&endpoints, template),
+        "@conventions" => conventions(document),
         "@common-errors" => format!("{}.", COMMON_ERRORS.join(", ")),
-        "@headers" => table(
-            &["Header", "Description"],
-            fields(&components["headers"])
-                .map(|(name, header)| [format!("`{name}`"), description(header)]),
-        ),
+        "@headers" => header_table(&components["headers"]),
         "@schemas" => paragraphs(fields(&components["schemas"]).map(schema_section)),
-        _ => endpoint_at(line).map_or_else(|| line.to_owned(), |found| found.section(document)),
-    };
-    join(template.lines().map(expand), "\n") + "\n"
+        _ => match endpoint_at(&endpoints, line) {
+            Some(endpoint) => endpoint.section(document),
+            None => line.to_owned(),
+        },
+    });
+
+    join(lines, "\n") + "\n"
 }
 
 /// Returns the IDs of the operations for which the template has no request with expected output.
 pub(super) fn missing_examples<'a>(document: &'a Value, template: &str) -> Vec<&'a str> {
-    let example_of = |endpoint: &Endpoint| {
-        let mut sections = template.split(OPERATION_MARKER);
-        let section = sections.find(|section| section.lines().next() == Some(endpoint.id()))?;
-        let (commands, _output) = section.split_once("```sh\n")?.1.split_once("```\n```")?;
-        commands.lines().find(|line| endpoint.is_requested_by(line))
-    };
     let endpoints = endpoints(document);
-    endpoints.iter().filter(|endpoint| example_of(endpoint).is_none()).map(Endpoint::id).collect()
+    let missing = endpoints.iter().filter(|endpoint| endpoint.example(template).is_none());
+    missing.map(Endpoint::id).collect()
+}
+
+/// Returns the endpoint that a template line names, or `None` if it is not an `@operation` line.
+fn endpoint_at<'a>(endpoints: &'a [Endpoint<'a>], line: &str) -> Option<&'a Endpoint<'a>> {
+    let id = line.strip_prefix(OPERATION_MARKER)?;
+    let found = endpoints.iter().find(|endpoint| endpoint.id() == id);
+    Some(found.unwrap_or_else(|| panic!("the template names the unknown operation {id}")))
+}
+
+/// Lists the endpoints in the order of the template.
+fn index_table(endpoints: &[Endpoint<'_>], template: &str) -> String {
+    let listed = template.lines().filter_map(|line| endpoint_at(endpoints, line));
+    table(&["Endpoint", "Purpose"], listed.map(Endpoint::index_row))
+}
+
+/// Returns the first bulleted list in the document's introduction.
+fn conventions(document: &Value) -> String {
+    let mut parts = text(&document["info"]["description"]).split("\n\n");
+    parts.find(|part| part.starts_with("- ")).expect("a list of conventions").to_owned()
+}
+
+fn header_table(headers: &Value) -> String {
+    let rows = fields(headers).map(|(name, header)| [format!("`{name}`"), description(header)]);
+    table(&["Header", "Description"], rows)
 }
 
 struct Endpoint<'a> {
@@ -78,6 +87,16 @@ fn endpoints(document: &Value) -> Vec<Endpoint<'_>> {
 impl<'a> Endpoint<'a> {
     fn id(&self) -> &'a str {
         text(&self.operation["operationId"])
+    }
+
+    /// Returns the template's curl command for this endpoint, if expected output follows it.
+    fn example<'t>(&self, template: &'t str) -> Option<&'t str> {
+        let mut sections = template.split(OPERATION_MARKER);
+        let section = sections.find(|section| section.lines().next() == Some(self.id()))?;
+
+        let (_, example) = section.split_once("```sh\n")?;
+        let (commands, _output) = example.split_once("```\n```")?;
+        commands.lines().find(|line| self.is_requested_by(line))
     }
 
     /// Returns whether a line is a curl command with this endpoint's method and path.
@@ -110,27 +129,36 @@ impl<'a> Endpoint<'a> {
                 link(original)
             );
         }
-        let parameters = items(&operation["parameters"]).chain(items(&operation[EXTENSION]));
-        let parameters = parameters.map(|parameter| {
-            [
-                label(text(&parameter["name"]), parameter["required"] == true),
-                text(&parameter["in"]).to_owned(),
-                type_of(&parameter["schema"]),
-                description(parameter),
-            ]
-        });
-        let body = operation.get("requestBody").map(|body| [content(body), description(body)]);
+
         paragraphs([
             heading,
             text(&operation["description"]).to_owned(),
-            table(&["Parameter", "In", "Type", "Description"], parameters),
-            body.map(|[content, note]| match note.as_str() {
-                "" => format!("**Body:** {content}."),
-                note => format!("**Body:** {content}. {}.", note.trim_end_matches('.')),
-            })
-            .unwrap_or_default(),
+            parameter_table(operation),
+            operation.get("requestBody").map(request_body).unwrap_or_default(),
             responses(document, &operation["responses"]),
         ])
+    }
+}
+
+fn parameter_table(operation: &Value) -> String {
+    let parameters = items(&operation["parameters"]).chain(items(&operation[EXTENSION]));
+    let rows = parameters.map(|parameter| {
+        [
+            label(text(&parameter["name"]), parameter["required"] == true),
+            text(&parameter["in"]).to_owned(),
+            type_of(&parameter["schema"]),
+            description(parameter),
+        ]
+    });
+
+    table(&["Parameter", "In", "Type", "Description"], rows)
+}
+
+fn request_body(body: &Value) -> String {
+    let content = content(body);
+    match description(body).as_str() {
+        "" => format!("**Body:** {content}."),
+        note => format!("**Body:** {content}. {}.", note.trim_end_matches('.')),
     }
 }
 
@@ -142,11 +170,7 @@ fn responses(document: &Value, responses: &Value) -> String {
             None => rows.push([status.to_owned(), description(response), content(response)]),
             Some(_) if COMMON_ERRORS.contains(&status) => {}
             Some(name) => {
-                let content = &document["components"]["responses"][name]["content"];
-                let problems = fields(&content["application/problem+json"]["examples"]);
-                for (name, _) in problems {
-                    let urn = text(&document["components"]["examples"][name]["value"]["type"]);
-                    let problem = urn.strip_prefix("urn:kvstore:problem:").expect("a problem type");
+                for problem in problem_types(&document["components"], name) {
                     errors.push(format!("{status} `{problem}`"));
                 }
             }
@@ -155,6 +179,19 @@ fn responses(document: &Value, responses: &Value) -> String {
 
     let table = table(&["Status", "Meaning", "Body"], rows);
     if errors.is_empty() { table } else { format!("{table}\n\n**Errors:** {}.", errors.join(", ")) }
+}
+
+/// Returns the problem types for which a shared response has examples, without their URN prefix.
+fn problem_types<'a>(components: &'a Value, response_name: &str) -> Vec<&'a str> {
+    let content = &components["responses"][response_name]["content"];
+    let examples = fields(&content["application/problem+json"]["examples"]);
+
+    examples
+        .map(|(name, _)| {
+            let urn = text(&components["examples"][name]["value"]["type"]);
+            urn.strip_prefix("urn:kvstore:problem:").expect("a problem type")
+        })
+        .collect()
 }
 
 /// Describes the forms that a request or response body can have.
@@ -185,7 +222,11 @@ fn field_table(schema: &Value) -> String {
 
 /// Describes a schema in a few words, including its limits and its default.
 fn type_of(schema: &Value) -> String {
-    let name = if let Some(name) = referenced_name(schema) {
+    join(std::iter::once(type_name(schema)).chain(constraints(schema)), ", ")
+}
+
+fn type_name(schema: &Value) -> String {
+    if let Some(name) = referenced_name(schema) {
         link(name)
     } else if let Some(forms) = schema.get("oneOf") {
         let separator = if forms[0]["type"] == "array" { ", or a single " } else { " or " };
@@ -194,24 +235,38 @@ fn type_of(schema: &Value) -> String {
         join(items(values).map(|value| format!("`{}`", text(value))), ", ")
     } else if let Some(types) = schema.get("type") {
         let names = types.as_str().into_iter().chain(items(types).map(text));
-        let array = || format!("array of {}", type_of(&schema["items"]));
-        join(names.map(|name| if name == "array" { array() } else { name.to_owned() }), " or ")
+        let names = names.map(|name| match name {
+            "array" => format!("array of {}", type_of(&schema["items"])),
+            _ => name.to_owned(),
+        });
+        join(names, " or ")
     } else {
         "any JSON".to_owned()
-    };
-    let notes = [
+    }
+}
+
+/// Returns a phrase for each of a schema's limits and for its default.
+fn constraints(schema: &Value) -> Vec<String> {
+    let phrases = [
         ("minimum", "at least {}"),
         ("maximum", "at most {}"),
         ("maxLength", "at most {} characters"),
         ("maxItems", "at most {} items"),
         ("default", "default {}"),
     ];
-    let notes = notes.into_iter().filter_map(|(keyword, phrase)| {
+
+    let mut constraints = Vec::new();
+    for (keyword, phrase) in phrases {
+        let Some(value) = schema.get(keyword) else { continue };
         // Every count and size has a minimum of 0, which tells the reader nothing.
-        let value = schema.get(keyword).filter(|value| keyword != "minimum" || **value != 0)?;
-        Some(phrase.replace("{}", yaml_serde::to_string(value).unwrap().trim()))
-    });
-    join(std::iter::once(name).chain(notes), ", ")
+        if keyword == "minimum" && *value == 0 {
+            continue;
+        }
+
+        constraints.push(phrase.replace("{}", yaml_serde::to_string(value).unwrap().trim()));
+    }
+
+    constraints
 }
 
 fn description(part: &Value) -> String {
@@ -237,14 +292,17 @@ fn table<const N: usize>(
     titles: &[&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> String {
-    let escape = |cell: String| cell.replace('\n', " ").replace('|', "\\|");
-    let rows =
-        join(rows.into_iter().map(|row| format!("| {} |", row.map(escape).join(" | "))), "\n");
+    let rows = join(rows.into_iter().map(table_row), "\n");
     if rows.is_empty() {
         return rows;
     }
 
     format!("| {} |\n|{}\n{rows}", titles.join(" | "), "---|".repeat(N))
+}
+
+fn table_row<const N: usize>(cells: [String; N]) -> String {
+    let escaped = cells.map(|cell| cell.replace('\n', " ").replace('|', "\\|"));
+    format!("| {} |", escaped.join(" | "))
 }
 
 fn paragraphs(parts: impl IntoIterator<Item = String>) -> String {

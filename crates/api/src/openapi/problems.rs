@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use http::{Method, StatusCode};
 use kvstore_service::RejectionReason;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use utoipa::openapi::{
     Components, Content, Ref, RefOr, Response, example::Example,
     path::Operation as OpenApiOperation,
@@ -83,7 +83,8 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
 pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: &Route) {
     let mut by_status: BTreeMap<u16, Vec<ProblemKind>> = BTreeMap::new();
     for kind in kinds(openapi_operation, route) {
-        by_status.entry(kind.definition().0.as_u16()).or_default().push(kind);
+        let (status, _, _) = kind.definition();
+        by_status.entry(status.as_u16()).or_default().push(kind);
     }
 
     for (status, kinds) in by_status {
@@ -96,16 +97,21 @@ pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: 
         if route.method == Method::HEAD {
             continue;
         }
-        let mut content = Content::new(Some(Ref::from_schema_name("Problem")));
-        for kind in kinds {
-            let name = example_name(kind, route.operation.is_write());
-            content.examples.insert(
-                name.clone(),
-                RefOr::Ref(Ref::new(format!("#/components/examples/{name}"))),
-            );
-        }
+
+        let content = problem_content(&kinds, route.operation);
         response.content.insert(PROBLEM_MEDIA_TYPE.to_owned(), RefOr::T(content));
     }
+}
+
+/// Describes a response body that is a problem document, with an example of each of `kinds`.
+fn problem_content(kinds: &[ProblemKind], operation: Operation) -> Content {
+    let mut content = Content::new(Some(Ref::from_schema_name("Problem")));
+    for &kind in kinds {
+        let name = example_name(kind, operation.is_write());
+        let example = Ref::new(format!("#/components/examples/{name}"));
+        content.examples.insert(name, RefOr::Ref(example));
+    }
+    content
 }
 
 /// Returns the generic description of an error status.
@@ -163,54 +169,63 @@ fn status_description(status: u16) -> &'static str {
 /// Returns the name of a problem's example. Writes have separate 5xx examples because those include
 /// `outcome`.
 fn example_name(kind: ProblemKind, is_write: bool) -> String {
-    let suffix = if is_write && kind.definition().0.is_server_error() { "-of-a-write" } else { "" };
-    format!("{}{suffix}", kind.definition().1)
+    let (status, slug, _) = kind.definition();
+    let suffix = if is_write && status.is_server_error() { "-of-a-write" } else { "" };
+    format!("{slug}{suffix}")
 }
 
 /// Adds the examples to the document's shared components.
 pub(super) fn add_components(components: &mut Components) {
     for &kind in ProblemKind::ALL {
-        for is_write in [false, true] {
-            let only_writes = kind == ProblemKind::OutcomeUnknown;
-            if is_write || !only_writes {
-                let mut example = Example::new();
-                example.summary = kind.definition().2.to_owned();
-                example.value = Some(example_document(kind, is_write));
-                components.examples.insert(example_name(kind, is_write), RefOr::T(example));
-            }
+        // Only a write can have an unknown outcome.
+        if kind != ProblemKind::OutcomeUnknown {
+            add_example(components, kind, false);
         }
+        add_example(components, kind, true);
     }
+}
+
+fn add_example(components: &mut Components, kind: ProblemKind, is_write: bool) {
+    let (_, _, title) = kind.definition();
+    let mut example = Example::new();
+    example.summary = title.to_owned();
+    example.value = Some(example_document(kind, is_write));
+
+    components.examples.insert(example_name(kind, is_write), RefOr::T(example));
 }
 
 fn example_document(kind: ProblemKind, is_write: bool) -> Value {
     let (status, slug, title) = kind.definition();
-    let mut example_document = json!({
-        "type": format!("{TYPE_PREFIX}{slug}"), "title": title, "status": status.as_u16(), "detail": example_detail(kind),
-    });
-    let Some(fields) = example_document.as_object_mut() else { return example_document };
+    let mut fields = Map::new();
+    fields.insert("type".to_owned(), format!("{TYPE_PREFIX}{slug}").into());
+    fields.insert("title".to_owned(), title.into());
+    fields.insert("status".to_owned(), status.as_u16().into());
+    fields.insert("detail".to_owned(), example_detail(kind).into());
+
     if let Some(errors) = example_errors(kind) {
         fields.insert("errors".to_owned(), errors);
     }
-    let reasons = [
-        (ProblemKind::RateLimited, RejectionReason::RateLimited),
-        (ProblemKind::Overloaded, RejectionReason::TooManyRequests),
-        (ProblemKind::Unavailable, RejectionReason::ShuttingDown),
-        (ProblemKind::OutcomeUnknown, RejectionReason::WriteStalled),
-        (ProblemKind::NoSpace, RejectionReason::DiskFull),
-    ];
-    fields.extend(
-        reasons
-            .iter()
-            .filter(|(reason_kind, _)| *reason_kind == kind)
-            .map(|(_, reason)| ("reason".to_owned(), reason.code().into())),
-    );
+    if let Some(reason) = example_reason(kind) {
+        fields.insert("reason".to_owned(), reason.code().into());
+    }
     if is_write && status.is_server_error() {
         let outcome = if status == StatusCode::GATEWAY_TIMEOUT { "unknown" } else { "not_applied" };
         fields.insert("outcome".to_owned(), outcome.into());
     }
 
     fields.insert("request_id".to_owned(), "5f6c3ad20e9b7184-42".into());
-    example_document
+    Value::Object(fields)
+}
+
+const fn example_reason(kind: ProblemKind) -> Option<RejectionReason> {
+    match kind {
+        ProblemKind::RateLimited => Some(RejectionReason::RateLimited),
+        ProblemKind::Overloaded => Some(RejectionReason::TooManyRequests),
+        ProblemKind::Unavailable => Some(RejectionReason::ShuttingDown),
+        ProblemKind::OutcomeUnknown => Some(RejectionReason::WriteStalled),
+        ProblemKind::NoSpace => Some(RejectionReason::DiskFull),
+        _ => None,
+    }
 }
 
 #[rustfmt::skip]

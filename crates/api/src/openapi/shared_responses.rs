@@ -23,7 +23,7 @@ impl SharedResponses {
             let RefOr::T(inline) = &*response else { continue };
             let is_problem = status.starts_with(['4', '5'])
                 && inline.content.keys().all(|media| media == PROBLEM_MEDIA_TYPE);
-            if let Some(name) = is_problem.then(|| self.name(status, inline)).flatten() {
+            if is_problem && let Some(name) = self.register(status, inline) {
                 *response = RefOr::Ref(Ref::from_response_name(name));
             }
         }
@@ -36,17 +36,17 @@ impl SharedResponses {
 
     /// Returns the component name for `response`, and registers it if no identical response exists.
     /// Returns `None` if it cannot be serialized.
-    fn name(&mut self, status: &str, response: &Response) -> Option<String> {
+    fn register(&mut self, status: &str, response: &Response) -> Option<String> {
         let serialized = serde_json::to_string(response).ok()?;
         if let Some(name) = self.names.get(&serialized) {
             return Some(name.clone());
         }
-        let same_status_count = self
-            .responses
-            .keys()
-            .filter(|name| name.starts_with(&format!("problem-{status}")))
-            .count();
-        let name = format!("problem-{status}-{}", same_status_count + 1);
+
+        let prefix = format!("problem-{status}");
+        let same_status_count =
+            self.responses.keys().filter(|name| name.starts_with(&prefix)).count();
+        let name = format!("{prefix}-{}", same_status_count + 1);
+
         self.responses.insert(name.clone(), RefOr::T(response.clone()));
         self.names.insert(serialized, name.clone());
         Some(name)
