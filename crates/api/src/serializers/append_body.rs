@@ -38,6 +38,7 @@ pub(crate) struct ParsedAppendBody {
 pub(crate) fn parse_append(body: &[u8], key: &Key) -> Result<ParsedAppendBody, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
+
     let mut errors = ValidationErrors::default();
     let parsed = read_fields(text, key, &mut errors);
     parsed
@@ -99,6 +100,7 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         attached: None,
         stage: stage.map(if commit { AppendStage::Commit } else { AppendStage::Build }),
     };
+
     let kind = kind?;
     if at_front && kind != CollectionKind::List {
         errors.push("/front", "only a list supports front");

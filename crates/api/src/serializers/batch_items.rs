@@ -85,6 +85,7 @@ impl CheckedItems {
             let at = format!("/items/{index}");
             self.names.extend(read_redis_name(raw, &item.key, &at, &mut self.errors));
         }
+
         self.positions.push(index);
         self.valid.push(item);
     }

@@ -41,6 +41,7 @@ pub(crate) async fn results_body(
         }
         writer.write_response(response).await?;
     }
+
     Ok(writer.finish())
 }
 
@@ -72,6 +73,7 @@ impl ResultsWriter {
                 self.write_json_body(body).await?;
             }
         }
+
         self.buffer.push(b'}');
         Ok(())
     }

@@ -54,6 +54,7 @@ pub(crate) fn write_escaped(out: &mut Vec<u8>, text: &str) {
         out.extend_from_slice(text.as_bytes());
         return;
     }
+
     // Serializing a string into a `Vec` cannot fail.
     let _ = text.serialize(&mut serde_json::Serializer::with_formatter(out, NoQuotes));
 }
@@ -158,16 +159,19 @@ fn write_after_value(
     write_number(out, header.version);
     out.extend_from_slice(b",\"revision\":");
     write_number(out, header.revision.0);
+
     out.extend_from_slice(b",\"created_at\":\"");
     let created_at_start = out.len();
     write_time(out, header.created_at);
     let created_at_range = created_at_start..out.len();
+
     out.extend_from_slice(b"\",\"updated_at\":\"");
     if header.updated_at == header.created_at {
         out.extend_from_within(created_at_range);
     } else {
         write_time(out, header.updated_at);
     }
+
     if let Some(expires_at) = header.expires_at {
         out.extend_from_slice(b"\",\"expires_at\":\"");
         write_time(out, expires_at);
@@ -189,12 +193,14 @@ pub(crate) fn write_entry(out: &mut Vec<u8>, entry: &Entry) {
 fn write_fields(out: &mut Vec<u8>, entry: &Entry) {
     let encoding = encoding(entry);
     write_before_value(out, entry, encoding);
+
     if let (Some(value), Some(encoding)) = (&entry.value, encoding) {
         let mut offset = 0;
         while offset < value.len() {
             offset = write_segment(out, value, encoding, offset);
         }
     }
+
     write_after_value(out, entry, encoding);
 }
 
@@ -254,6 +260,7 @@ pub(crate) fn entry_body(entry: Entry) -> Body {
         write_entry(&mut out, &entry);
         return Body::from(into_bytes(out, entry.value));
     }
+
     let reservation = entry.value.clone();
     Body::new(ChunkedArrayBody::new(
         vec![ArrayElement::Entry(entry)],
@@ -275,6 +282,7 @@ pub(crate) fn array_body(
     if estimated_size > CHUNK_BYTES {
         return Body::new(ChunkedArrayBody::new(elements, before, after, Arc::new(reservation)));
     }
+
     let mut out = before;
     out.reserve(estimated_size + after.len());
     for (index, element) in elements.iter().enumerate() {
@@ -283,6 +291,7 @@ pub(crate) fn array_body(
         }
         element.write(&mut out);
     }
+
     out.extend_from_slice(&after);
     Body::from(into_bytes(out, reservation))
 }
@@ -362,6 +371,7 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for ChunkedArrayBody<S> {
         if std::mem::take(&mut self.must_yield) {
             ready!(pin!(tokio::task::yield_now()).poll(context));
         }
+
         let mut out = std::mem::take(&mut self.before);
         out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
         while out.len() < CHUNK_BYTES && self.step(&mut out) {}

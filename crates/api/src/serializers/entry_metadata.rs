@@ -53,9 +53,11 @@ impl EntryMetadata {
                  as if_match in a batch",
             );
         }
+
         read_time(created_at, at, "created_at", errors);
         read_time(updated_at, at, "updated_at", errors);
         let expires_at = read_expires_at(expires_at, at, errors);
+
         let first_field =
             Self::FIELDS.into_iter().zip(fields).find_map(|(name, raw)| raw.map(|_| name));
         Self { first_field, expires_at }
@@ -95,6 +97,7 @@ pub(super) fn read_expires_at(
     errors: &mut ValidationErrors,
 ) -> Option<Timestamp> {
     let expires_at = read_time(raw.filter(|raw| raw.get() != "null"), at, "expires_at", errors);
+
     // Some languages serialize an unset time as the year 1 or 1970, which would delete the key.
     if expires_at.is_some_and(|time| time <= Timestamp::ZERO) {
         errors.push(

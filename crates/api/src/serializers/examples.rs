@@ -20,6 +20,7 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
         expires_at: None,
         value_len: 0,
     };
+
     let mut out = Vec::new();
     if let Ok(key) = Key::new(key) {
         write_entry(&mut out, &Entry::new(key, header, value.to_owned().into()));

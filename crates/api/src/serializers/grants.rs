@@ -43,6 +43,7 @@ impl Grant {
                 "must contain one or more of read, write, admin, metrics and reserve",
             );
         }
+
         if self.prefixes.iter().any(|prefix| prefix.is_empty()) {
             errors.push(
                 format!("{pointer}/prefixes"),
@@ -56,6 +57,7 @@ impl Grant {
                  permission on any key",
             );
         }
+
         kvstore_service::PermissionGrant { rights, prefixes: self.prefixes }
     }
 }

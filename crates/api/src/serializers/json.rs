@@ -26,6 +26,7 @@ pub(crate) fn text(body: &[u8]) -> Result<&str, ApiProblem> {
         let before = body.get(..error.valid_up_to()).unwrap_or_default();
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
+
         ApiProblem::new(
             ProblemKind::BadJson,
             format!("The body is not valid UTF-8 at line {line} column {column}."),
@@ -91,6 +92,7 @@ pub(crate) fn field_groups<'a, const N: usize, const M: usize>(
         errors.push(at, "must be a JSON object");
         return None;
     }
+
     let mut deserializer = serde_json::Deserializer::from_str(raw);
     let seed = FieldsVisitor { at, known, also_known, errors: &mut *errors };
     match seed.deserialize(&mut deserializer) {
@@ -142,6 +144,7 @@ impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, 
                 }
             }
         }
+
         Ok((found, also_found))
     }
 }

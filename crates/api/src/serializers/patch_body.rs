@@ -27,6 +27,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
             format!("The body is not a JSON document that can be stored: {reason}."),
         )
     })?;
+
     if !text.trim_ascii_start().starts_with('{') {
         // Under the RFC, anything but an object replaces the whole value. Rejecting it prevents a
         // JSON Patch that was sent with the wrong media type from overwriting the value.
@@ -34,6 +35,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
         errors.push("", "a merge patch must be an object; use PUT to replace the whole value");
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
+
     Ok(Edit::Merge(text.to_owned()))
 }
 
@@ -43,6 +45,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
 /// Returns 400 with a list of the validation errors.
 pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
     json::check_syntax(text)?;
+
     let mut errors = ValidationErrors::default();
     let patch = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut errors)
         .and_then(|fields| {

@@ -10,9 +10,11 @@ pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
     let prefix = entry.value.take();
     let mut out = Vec::new();
     write_entry(&mut out, &entry);
+
     // Remove the closing brace so that more fields can be appended.
     out.pop();
     out.extend_from_slice(format!(",\"size\":{}", entry.header.value_len).as_bytes());
+
     if let Some(prefix) = prefix {
         out.extend_from_slice(b",\"preview\":\"");
         if let Some(text) = text(&prefix, entry.header.value_len) {
@@ -23,6 +25,7 @@ pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
         }
         out.push(b'"');
     }
+
     out.push(b'}');
     ArrayElement::Json(out)
 }

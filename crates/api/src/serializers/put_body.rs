@@ -131,6 +131,7 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
             ValueInput::read("", fields, &mut errors)
         }
     };
+
     let value = validate_value(
         input.value,
         input.encoding.as_deref(),
@@ -138,9 +139,11 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
         String::new,
         &mut errors,
     );
+
     // Some generated clients send null for a TTL that is not set.
     let ttl = input.ttl.filter(|ttl| !matches!(ttl, TtlInput::Never));
     let expiry = metadata.expiry_for_put(ttl, String::new, &mut errors);
+
     match value {
         Some(value) if errors.count() == 0 => Ok(ParsedPutBody { value, expiry }),
         _ => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),

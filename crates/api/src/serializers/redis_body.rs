@@ -69,6 +69,7 @@ fn bounded_array(text: &str, max: usize) -> Result<Option<Vec<&RawValue>>, ApiPr
         );
         return Err(ApiProblem::new(ProblemKind::TooLarge, detail));
     }
+
     Ok(Some(elements))
 }
 

@@ -28,6 +28,7 @@ pub(crate) fn check_entry_count(entries: usize) -> Result<(), ApiProblem> {
     if entries <= BATCH_ITEMS_MAX {
         return Ok(());
     }
+
     let detail = format!(
         "A request can have {BATCH_ITEMS_MAX} items, and each redis_name counts as another item."
     );

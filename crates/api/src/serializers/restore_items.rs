@@ -30,6 +30,7 @@ pub(crate) fn parse_restore(
 ) -> Result<(RestoreBatch, Vec<LongName>), ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
+
     let mut errors = ValidationErrors::default();
     let mut names = Vec::new();
     let batch = batch(text, &mut names, &mut errors)
@@ -74,6 +75,7 @@ fn batch(
     if errors.count() > errors_before {
         return None;
     }
+
     match RestoreBatch::new(Revision(expected?), items) {
         Ok(batch) => Some(batch),
         Err(BatchError::DuplicateKeys(duplicates)) => {
@@ -159,6 +161,7 @@ fn timestamp_field(
     errors: &mut ValidationErrors,
 ) -> Option<Timestamp> {
     let JsonString(text) = required_field(raw, at, name, "a string", errors)?;
+
     let parsed = parse_time(&text);
     if parsed.is_none() {
         errors.push(

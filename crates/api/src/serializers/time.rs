@@ -15,6 +15,7 @@ fn to_jiff(time: Timestamp) -> jiff::Timestamp {
 /// Appends a timestamp in the format `2026-11-22T21:00:00.000000Z`.
 pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
     let at = Offset::UTC.to_datetime(to_jiff(time));
+
     let mut text = *b"0000-00-00T00:00:00.000000Z";
     let mut write_digits = |position: std::ops::Range<usize>, mut number: u32| {
         for digit in text.get_mut(position).unwrap_or_default().iter_mut().rev() {
