@@ -3,6 +3,7 @@
 
 use kvstore_service::{AppendElements, AppendExtras, AppendStage};
 use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl, limits::ELEMENTS_MAX};
+use serde_json::value::RawValue;
 
 use super::{
     entry_metadata::read_expires_at, json, redis_name::read_redis_name, ttl_input::TtlInput,
@@ -40,10 +41,10 @@ pub(crate) fn parse_append(body: &[u8], key: &Key) -> Result<ParsedAppendBody, A
     json::check_syntax(text)?;
 
     let mut errors = ValidationErrors::default();
-    let parsed = read_fields(text, key, &mut errors);
-    parsed
-        .filter(|_| errors.count() == 0)
-        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
+    match read_fields(text, key, &mut errors) {
+        Some(parsed) if errors.count() == 0 => Ok(parsed),
+        _ => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),
+    }
 }
 
 fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<ParsedAppendBody> {
@@ -60,41 +61,21 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         stage,
         commit,
     ] = json::fields(text, "", &FIELDS, errors)?;
-    let at = |name: &'static str| move || json::pointer("", name);
-    if kind.is_none() {
-        errors.push("/type", "the field is missing");
-    }
-    let names = "list, set, zset, stream or hash";
-    let name = kind.and_then(|raw| json::field::<String>(raw, at("type"), names, errors));
-    let kind = name.as_deref().and_then(CollectionKind::from_name);
-    if name.is_some() && kind.is_none() {
-        errors.push("/type", format!("must be {names}"));
-    }
-    let too_long = |count| format!("contains {count} elements, but the limit is {ELEMENTS_MAX}");
-    let count =
-        json::elements(elements, "elements", ELEMENTS_MAX, too_long, errors).map(|all| all.len());
-    let [at_front, replace, commit] = [(front, "front"), (replace, "replace"), (commit, "commit")]
-        .map(|(raw, name)| {
-            raw.and_then(|raw| json::field(raw, at(name), "true or false", errors)).unwrap_or(false)
-        });
+
+    let kind = read_kind(kind, errors);
+    let element_count = bounded_length(elements, "elements", errors);
+    let at_front = read_flag(front, "front", errors);
+    let replace = read_flag(replace, "replace", errors);
+    let commit = read_flag(commit, "commit", errors);
     let last_id: Option<String> =
-        last_id.and_then(|raw| json::field(raw, at("last_id"), "a string such as \"1-0\"", errors));
-    let groups: Vec<GroupRecord> = groups
-        .filter(|_| json::elements(groups, "groups", ELEMENTS_MAX, too_long, errors).is_some())
-        .and_then(|raw| {
-            json::field(raw, at("groups"), "an array of consumer group records", errors)
-        })
-        .unwrap_or_default();
-    let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
-    let expiry = match ttl.and_then(|raw| TtlInput::read(raw, "", errors)) {
-        None if deadline.is_some() => Expiry::Set(deadline),
-        Some(TtlInput::Keep) => Expiry::Keep,
-        ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
-    };
+        json::optional_field(last_id, "", "last_id", "a string such as \"1-0\"", errors);
+    let groups = groups.and_then(|raw| read_groups(raw, errors)).unwrap_or_default();
+    let expiry = read_expiry(ttl, expires_at, errors);
+
     if commit && stage.is_none() {
         errors.push("/commit", "requires stage");
     }
-    let stage = stage.and_then(|raw| json::field(raw, at("stage"), "a string", errors));
+    let stage = json::optional_field(stage, "", "stage", "a string", errors);
     let extras = AppendExtras {
         name: redis_name.and_then(|raw| read_redis_name(raw, key, "", errors)),
         attached: None,
@@ -111,12 +92,12 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
     if !groups.is_empty() && kind != CollectionKind::Stream {
         errors.push("/groups", "only a stream has consumer groups");
     }
-    let count = count? + groups.len();
-    let elements = elements?.to_owned();
+
+    let count = element_count? + groups.len();
     let append = AppendElements {
         key: key.clone(),
         kind,
-        elements,
+        elements: elements?.to_owned(),
         at_front,
         replace,
         last_id,
@@ -126,4 +107,58 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         extras,
     };
     Some(ParsedAppendBody { append, count })
+}
+
+fn read_kind(raw: Option<&RawValue>, errors: &mut ValidationErrors) -> Option<CollectionKind> {
+    const NAMES: &str = "list, set, zset, stream or hash";
+
+    let name: String = json::required_field(raw, "", "type", NAMES, errors)?;
+    let kind = CollectionKind::from_name(&name);
+    if kind.is_none() {
+        errors.push("/type", format!("must be {NAMES}"));
+    }
+    kind
+}
+
+/// Reads a boolean field, which is false if it is omitted or invalid.
+fn read_flag(raw: Option<&RawValue>, name: &str, errors: &mut ValidationErrors) -> bool {
+    json::optional_field(raw, "", name, "true or false", errors).unwrap_or(false)
+}
+
+fn read_groups(raw: &RawValue, errors: &mut ValidationErrors) -> Option<Vec<GroupRecord>> {
+    bounded_length(Some(raw), "groups", errors)?;
+    json::field(raw, || json::pointer("", "groups"), "an array of consumer group records", errors)
+}
+
+/// Reads the expiry. `ttl` takes precedence over `expires_at`.
+fn read_expiry(
+    ttl: Option<&RawValue>,
+    expires_at: Option<&RawValue>,
+    errors: &mut ValidationErrors,
+) -> Expiry {
+    let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
+    let ttl = ttl.and_then(|raw| TtlInput::read(raw, "", errors));
+
+    match ttl {
+        None if deadline.is_some() => Expiry::Set(deadline),
+        Some(TtlInput::Keep) => Expiry::Keep,
+        ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
+    }
+}
+
+/// Returns the length of the array `name`, or records an error if it is missing, is not an array or
+/// is too long.
+fn bounded_length(
+    raw: Option<&RawValue>,
+    name: &str,
+    errors: &mut ValidationErrors,
+) -> Option<usize> {
+    let elements = json::elements(
+        raw,
+        name,
+        ELEMENTS_MAX,
+        |count| format!("contains {count} elements, but the limit is {ELEMENTS_MAX}"),
+        errors,
+    )?;
+    Some(elements.len())
 }

@@ -24,9 +24,12 @@ pub(crate) async fn results_body(
     responses: Vec<Response>,
     mut reservation: Reservation,
 ) -> Result<Body, ApiProblem> {
-    let copied_bytes: u64 = responses.iter().filter_map(|it| copied_size(it.body())).sum();
-    let bytes = copied_bytes / 3 * 4 + responses.len() as u64 * CALL_MEMORY_BYTES / 2;
-    if !reservation.resize(bytes) {
+    let copied_bytes: u64 =
+        responses.iter().filter_map(|response| copied_size(response.body())).sum();
+    // Base64 expands three bytes to four.
+    let encoded_bytes = copied_bytes / 3 * 4;
+    let head_bytes = responses.len() as u64 * CALL_MEMORY_BYTES / 2;
+    if !reservation.resize(encoded_bytes + head_bytes) {
         return Err(ApiProblem::responses_lost());
     }
 

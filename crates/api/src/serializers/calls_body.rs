@@ -49,11 +49,19 @@ pub(crate) fn parse_calls(body: &[u8]) -> Result<Vec<Request>, ApiProblem> {
 
 fn calls(text: &str, errors: &mut ValidationErrors) -> Option<Vec<Request>> {
     let [calls] = json::fields(text, "", &["calls"], errors)?;
-    let too_long = |count| format!("contains {count} calls, but the limit is {CALLS_MAX}");
-    let calls = json::elements(calls, "calls", CALLS_MAX, too_long, errors)?;
+    let calls = json::elements(
+        calls,
+        "calls",
+        CALLS_MAX,
+        |count| format!("contains {count} calls, but the limit is {CALLS_MAX}"),
+        errors,
+    )?;
 
-    let parse = |(index, raw)| CallParser { at: format!("/calls/{index}"), errors }.call(raw);
-    Some(calls.into_iter().enumerate().filter_map(parse).collect())
+    let requests = calls.into_iter().enumerate().filter_map(|(index, raw)| {
+        let mut parser = CallParser { at: format!("/calls/{index}"), errors };
+        parser.call(raw)
+    });
+    Some(requests.collect())
 }
 
 /// Parses one call. A method that returns `None` has recorded an error.
@@ -87,8 +95,8 @@ impl CallParser<'_> {
             headers.entry(header::CONTENT_TYPE).or_insert(JSON);
         }
 
-        let mut request =
-            Request::new(if bytes.is_empty() { Body::empty() } else { Body::from(bytes) });
+        let body = if bytes.is_empty() { Body::empty() } else { Body::from(bytes) };
+        let mut request = Request::new(body);
         *request.method_mut() = method?;
         *request.uri_mut() = uri?;
         *request.headers_mut() = headers;
@@ -98,7 +106,10 @@ impl CallParser<'_> {
     fn method(&mut self, raw: Option<&RawValue>) -> Option<Method> {
         let JsonString(name) = self.string(raw, "method")?;
         let method = METHODS.into_iter().find(|method| method.as_str() == name);
-        method.or_else(|| self.reject("method", "must be GET, HEAD, PUT, PATCH, POST or DELETE"))
+        if method.is_none() {
+            return self.reject("method", "must be GET, HEAD, PUT, PATCH, POST or DELETE");
+        }
+        method
     }
 
     fn uri(&mut self, raw: Option<&RawValue>) -> Option<Uri> {
@@ -134,17 +145,21 @@ impl CallParser<'_> {
         if encoding.is_none() {
             return Some(body.map_or("", RawValue::get).into());
         }
-        if self.string(encoding, "encoding")?.0 != "base64" {
+
+        let JsonString(encoding) = self.string(encoding, "encoding")?;
+        if encoding != "base64" {
             return self.reject("encoding", "must be base64");
         }
 
         let JsonString(text) = self.string(body, "body")?;
-        STANDARD.decode(&*text).ok().or_else(|| self.reject("body", "is not valid base64"))
+        match STANDARD.decode(&*text) {
+            Ok(bytes) => Some(bytes),
+            Err(_) => self.reject("body", "is not valid base64"),
+        }
     }
 
     fn string<'r>(&mut self, raw: Option<&'r RawValue>, name: &str) -> Option<JsonString<'r>> {
-        let Some(raw) = raw else { return self.reject(name, "the field is missing") };
-        json::field(raw, || json::pointer(&self.at, name), "a string", self.errors)
+        json::required_field(raw, &self.at, name, "a string", self.errors)
     }
 
     fn reject<T>(&mut self, name: &str, detail: &str) -> Option<T> {

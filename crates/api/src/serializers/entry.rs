@@ -13,7 +13,9 @@ use axum_core::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use kvstore_types::{CollectionKind, Entry, MediaType, keep_alive, limits::INLINE_VALUE_BYTES_MAX};
+use kvstore_types::{
+    CollectionKind, Entry, Header, MediaType, keep_alive, limits::INLINE_VALUE_BYTES_MAX,
+};
 use percent_encoding::utf8_percent_encode;
 use serde::Serialize;
 use serde_json::ser::Formatter;
@@ -28,6 +30,10 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// The number of value bytes that are encoded at a time. It is a multiple of three so that base64
 /// segments can be joined without padding.
 pub(super) const SEGMENT_BYTES: usize = 48 << 10;
+/// The estimated size of an entry's JSON without its key, value and media type.
+const ENTRY_OVERHEAD_BYTES: usize = 224;
+/// The estimated size of the field `content_type` without the media type itself.
+const MEDIA_TYPE_OVERHEAD_BYTES: usize = 24;
 
 /// The start of an entry in the change feed.
 const PUT_CHANGE_PREFIX: &[u8] = b"{\"type\":\"put\",";
@@ -102,59 +108,73 @@ fn write_segment(
     encoding: JsonValueEncoding,
     from: usize,
 ) -> usize {
+    // `from` is 0 or a previous result of this function, so it is never past the end.
     let rest = value.get(from..).unwrap_or_default();
+    let segment = first_segment(rest, encoding);
+
     match encoding {
+        // A text value is valid UTF-8, and its segments end at character boundaries.
         JsonValueEncoding::Text => {
-            let mut length = rest.len().min(SEGMENT_BYTES);
-            // Do not split a character. UTF-8 continuation bytes match 10xxxxxx.
-            while length < rest.len() && rest.get(length).is_some_and(|byte| byte & 0xc0 == 0x80) {
-                length -= 1;
-            }
-            let segment = rest.get(..length).unwrap_or_default();
-            write_escaped(out, std::str::from_utf8(segment).unwrap_or_default());
-            from + length
+            write_escaped(out, std::str::from_utf8(segment).unwrap_or_default())
         }
-        JsonValueEncoding::Base64 => {
-            let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
-            let start = out.len();
-            out.resize(start + segment.len().div_ceil(3) * 4, 0);
-            let written = STANDARD
-                .encode_slice(segment, out.get_mut(start..).unwrap_or_default())
-                .unwrap_or(0);
-            out.truncate(start + written);
-            from + segment.len()
-        }
-        JsonValueEncoding::Json => {
-            let segment = rest.get(..rest.len().min(SEGMENT_BYTES)).unwrap_or_default();
-            out.extend_from_slice(segment);
-            from + segment.len()
+        JsonValueEncoding::Base64 => write_base64(out, segment),
+        JsonValueEncoding::Json => out.extend_from_slice(segment),
+    }
+
+    from + segment.len()
+}
+
+/// Returns the leading bytes of `rest` that are encoded next.
+fn first_segment(rest: &[u8], encoding: JsonValueEncoding) -> &[u8] {
+    let mut length = SEGMENT_BYTES;
+    if encoding == JsonValueEncoding::Text {
+        // Do not split a character. UTF-8 continuation bytes match 10xxxxxx.
+        while rest.get(length).is_some_and(|byte| byte & 0xc0 == 0x80) {
+            length -= 1;
         }
     }
+
+    // The last segment may be shorter.
+    rest.get(..length).unwrap_or(rest)
+}
+
+fn write_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+    let start = out.len();
+    out.resize(start + bytes.len().div_ceil(3) * 4, 0);
+
+    // The added space has exactly the encoded size, so neither step can fail.
+    let space = out.get_mut(start..).unwrap_or_default();
+    let written = STANDARD.encode_slice(bytes, space).unwrap_or(0);
+    out.truncate(start + written);
 }
 
 /// Writes the part of an entry that follows its value.
-fn write_after_value(
-    out: &mut Vec<u8>,
-    Entry { key, value, header, media_type, .. }: &Entry,
-    encoding: Option<JsonValueEncoding>,
-) {
+fn write_after_value(out: &mut Vec<u8>, entry: &Entry, encoding: Option<JsonValueEncoding>) {
     match encoding {
         Some(JsonValueEncoding::Text) => out.push(b'"'),
         Some(JsonValueEncoding::Base64) => out.extend_from_slice(b"\",\"encoding\":\"base64\""),
         Some(JsonValueEncoding::Json) | None => {}
     }
-    if let Some(media_type) = media_type {
+
+    if let Some(media_type) = &entry.media_type {
         out.extend_from_slice(b",\"content_type\":\"");
         write_escaped(out, media_type.as_str());
         out.push(b'"');
-        if CollectionKind::of(Some(media_type)).is_some()
-            && value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START))
-        {
-            let key = utf8_percent_encode(key.as_str(), ENCODED);
+
+        let is_paged_collection = CollectionKind::of(Some(media_type)).is_some()
+            && entry.value.as_ref().is_some_and(|head| head.starts_with(PAGED_HEAD_START));
+        if is_paged_collection {
+            let key = utf8_percent_encode(entry.key.as_str(), ENCODED);
             // Writing to a `Vec` cannot fail.
             let _ = write!(out, ",\"elements_url\":\"{ELEMENTS}?key={key}\"");
         }
     }
+
+    write_metadata(out, &entry.header);
+}
+
+/// Writes an entry's version, revision and timestamps, and its closing brace.
+fn write_metadata(out: &mut Vec<u8>, header: &Header) {
     out.extend_from_slice(b",\"version\":");
     write_number(out, header.version);
     out.extend_from_slice(b",\"revision\":");
@@ -205,9 +225,12 @@ fn write_fields(out: &mut Vec<u8>, entry: &Entry) {
 }
 
 fn estimated_size(entry: &Entry) -> usize {
-    let media_type =
-        entry.media_type.as_ref().map_or(0, |media_type| media_type.as_str().len() + 24);
-    entry.key.as_bytes().len() + entry.value.as_ref().map_or(0, Bytes::len) + media_type + 224
+    let value_bytes = entry.value.as_ref().map_or(0, Bytes::len);
+    let media_type_bytes = match &entry.media_type {
+        Some(media_type) => media_type.as_str().len() + MEDIA_TYPE_OVERHEAD_BYTES,
+        None => 0,
+    };
+    entry.key.as_bytes().len() + value_bytes + media_type_bytes + ENTRY_OVERHEAD_BYTES
 }
 
 /// An element of a JSON array in a response.
@@ -225,7 +248,7 @@ impl ArrayElement {
     fn estimated_size(&self) -> usize {
         match self {
             Self::Entry(entry) | Self::Put(entry) => estimated_size(entry),
-            Self::Null => 5,
+            Self::Null => "null,".len(),
             Self::Json(text) => text.len() + 1,
         }
     }
@@ -262,12 +285,8 @@ pub(crate) fn entry_body(entry: Entry) -> Body {
     }
 
     let reservation = entry.value.clone();
-    Body::new(ChunkedArrayBody::new(
-        vec![ArrayElement::Entry(entry)],
-        Vec::new(),
-        Vec::new(),
-        reservation,
-    ))
+    let elements = vec![ArrayElement::Entry(entry)];
+    Body::new(ChunkedArrayBody::new(elements, Vec::new(), Vec::new(), reservation))
 }
 
 /// Returns a body that contains `before`, the comma-separated elements, and `after`. The memory
@@ -301,13 +320,20 @@ pub(crate) fn array_body(
 struct ChunkedArrayBody<S> {
     before: Vec<u8>,
     elements: std::vec::IntoIter<ArrayElement>,
-    /// The entry whose value is partly written, with its encoding and the next offset.
-    current: Option<(Entry, JsonValueEncoding, usize)>,
+    current: Option<PartialEntry>,
     after: Option<Vec<u8>>,
     is_first: bool,
     /// Whether other tasks must get a turn before the next chunk.
     must_yield: bool,
     reservation: S,
+}
+
+/// An entry whose value is partly written.
+struct PartialEntry {
+    entry: Entry,
+    encoding: JsonValueEncoding,
+    /// The offset of the next segment in the value.
+    offset: usize,
 }
 
 impl<S> ChunkedArrayBody<S> {
@@ -325,36 +351,50 @@ impl<S> ChunkedArrayBody<S> {
 
     /// Writes the next part of the body. Returns `false` if nothing is left.
     fn step(&mut self, out: &mut Vec<u8>) -> bool {
-        if let Some((entry, encoding, offset)) = &mut self.current {
-            let value = entry.value.as_deref().unwrap_or_default();
-            *offset = write_segment(out, value, *encoding, *offset);
-            if *offset >= value.len() {
-                write_after_value(out, entry, Some(*encoding));
-                self.current = None;
-            }
-            return true;
-        }
-        let Some(next) = self.elements.next() else {
-            let Some(after) = self.after.take() else { return false };
+        if self.current.is_some() {
+            self.continue_entry(out);
+        } else if let Some(element) = self.elements.next() {
+            self.start_element(out, element);
+        } else if let Some(after) = self.after.take() {
             out.extend_from_slice(&after);
-            return true;
-        };
-        if !std::mem::take(&mut self.is_first) {
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Writes a whole element, or only the part before the value if the element is a large entry.
+    fn start_element(&mut self, out: &mut Vec<u8>, element: ArrayElement) {
+        if !self.is_first {
             out.push(b',');
         }
-        let is_put = matches!(next, ArrayElement::Put(_));
-        match next {
+        self.is_first = false;
+
+        let is_put = matches!(element, ArrayElement::Put(_));
+        match element {
             ArrayElement::Entry(entry) | ArrayElement::Put(entry)
                 if estimated_size(&entry) > SEGMENT_BYTES =>
             {
                 out.extend_from_slice(if is_put { PUT_CHANGE_PREFIX } else { b"{" });
                 let encoding = encoding(&entry);
                 write_before_value(out, &entry, encoding);
-                self.current = encoding.map(|encoding| (entry, encoding, 0));
+                self.current = encoding.map(|encoding| PartialEntry { entry, encoding, offset: 0 });
             }
             element => element.write(out),
         }
-        true
+    }
+
+    /// Writes the next segment of the current entry, and finishes the entry after its last segment.
+    fn continue_entry(&mut self, out: &mut Vec<u8>) {
+        let Some(PartialEntry { entry, encoding, offset }) = &mut self.current else { return };
+        // Only an entry with a value has an encoding.
+        let value = entry.value.as_deref().unwrap_or_default();
+        *offset = write_segment(out, value, *encoding, *offset);
+
+        if *offset >= value.len() {
+            write_after_value(out, entry, Some(*encoding));
+            self.current = None;
+        }
     }
 }
 
@@ -366,19 +406,28 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for ChunkedArrayBody<S> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        // The socket of a fast client never blocks, so this is the only pause. Unlike a plain wakeup,
-        // `yield_now` lets the worker look for new requests first.
-        if std::mem::take(&mut self.must_yield) {
+        // The socket of a fast client never blocks, so this is the only pause. Unlike a plain
+        // wakeup, `yield_now` lets the worker look for new requests first.
+        if self.must_yield {
+            self.must_yield = false;
             ready!(pin!(tokio::task::yield_now()).poll(context));
         }
 
         let mut out = std::mem::take(&mut self.before);
         out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
-        while out.len() < CHUNK_BYTES && self.step(&mut out) {}
+        while out.len() < CHUNK_BYTES {
+            let has_written = self.step(&mut out);
+            if !has_written {
+                break;
+            }
+        }
         self.must_yield = self.after.is_some();
-        Poll::Ready(
-            (!out.is_empty()).then(|| Ok(Frame::data(into_bytes(out, self.reservation.clone())))),
-        )
+
+        if out.is_empty() {
+            return Poll::Ready(None);
+        }
+        let chunk = into_bytes(out, self.reservation.clone());
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -33,16 +33,9 @@ impl EntryMetadata {
         errors: &mut ValidationErrors,
     ) -> Self {
         let [version, revision, created_at, updated_at, expires_at] = fields;
-        for (name, raw) in [("version", version), ("revision", revision)] {
-            if let Some(raw) = raw {
-                json::field::<u64>(
-                    raw,
-                    || json::pointer(at, name),
-                    "a non-negative integer",
-                    errors,
-                );
-            }
-        }
+        json::optional_field::<u64>(version, at, "version", "a non-negative integer", errors);
+        json::optional_field::<u64>(revision, at, "revision", "a non-negative integer", errors);
+
         // An entry that is written back always has a version. If a client sends only a revision, it
         // must have meant that revision as a precondition. Ignoring the revision would lose another
         // client's update.
@@ -114,7 +107,8 @@ fn read_time(
     name: &str,
     errors: &mut ValidationErrors,
 ) -> Option<Timestamp> {
-    let time = serde_json::from_str(raw?.get()).ok().and_then(|JsonString(text)| parse_time(&text));
+    let text = serde_json::from_str(raw?.get()).ok();
+    let time = text.and_then(|JsonString(text)| parse_time(&text));
     if time.is_none() {
         errors.push(
             json::pointer(at, name),

@@ -30,17 +30,17 @@ pub(crate) fn entry(key: &str, value: &str, version: u64, revision: u64) -> Valu
 
 /// Returns an entry with a JSON value.
 pub(crate) fn json_entry(key: &str, value: impl Into<Value>, version: u64, revision: u64) -> Value {
-    with_field(
-        with_field(entry(key, "", version, revision), "content_type", "application/json"),
-        "value",
-        value,
-    )
+    let entry = entry(key, "", version, revision);
+    let entry = with_field(entry, "content_type", "application/json");
+    with_field(entry, "value", value)
 }
 
 /// Returns an entry as it is listed with `keys_only`.
 pub(crate) fn listed(key: &str, revision: u64) -> Value {
     let mut entry = entry(key, "", 1, revision);
-    entry.as_object_mut().and_then(|fields| fields.remove("value"));
+    if let Some(fields) = entry.as_object_mut() {
+        fields.remove("value");
+    }
     entry
 }
 

@@ -33,10 +33,7 @@ impl Grant {
         pointer: &str,
         errors: &mut ValidationErrors,
     ) -> kvstore_service::PermissionGrant {
-        let permission = |name: &String| {
-            Permission::ALL.into_iter().find(|permission| permission.name() == name)
-        };
-        let rights: Vec<_> = self.rights.iter().filter_map(permission).collect();
+        let rights: Vec<_> = self.rights.iter().filter_map(|name| permission_named(name)).collect();
         if rights.is_empty() || rights.len() < self.rights.len() {
             errors.push(
                 format!("{pointer}/rights"),
@@ -60,4 +57,8 @@ impl Grant {
 
         kvstore_service::PermissionGrant { rights, prefixes: self.prefixes }
     }
+}
+
+fn permission_named(name: &str) -> Option<Permission> {
+    Permission::ALL.into_iter().find(|permission| permission.name() == name)
 }

@@ -8,7 +8,7 @@
 use std::fmt;
 
 pub(crate) use kvstore_types::JsonString;
-use kvstore_types::json_error;
+use kvstore_types::{BatchError, Key, json_error, limits::BATCH_ITEMS_MAX};
 use serde::{
     Deserialize, Deserializer,
     de::{DeserializeSeed, MapAccess, SeqAccess, Visitor},
@@ -16,6 +16,9 @@ use serde::{
 use serde_json::{error::Category, value::RawValue};
 
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+
+/// The maximum length of a field name in a JSON pointer.
+const POINTER_FIELD_CHARS_MAX: usize = 80;
 
 /// Returns the body as a string.
 ///
@@ -44,14 +47,13 @@ pub(crate) fn check_syntax(text: &str) -> Result<(), ApiProblem> {
 
 /// Converts a `serde_json` syntax error into a problem.
 pub(crate) fn syntax_problem(error: &serde_json::Error) -> ApiProblem {
-    let (line, column) = (error.line(), error.column());
-    ApiProblem::new(
-        ProblemKind::BadJson,
-        format!(
-            "The body is not valid JSON: {} at line {line} column {column}.",
-            json_error(error)
-        ),
-    )
+    let detail = format!(
+        "The body is not valid JSON: {} at line {} column {}.",
+        json_error(error),
+        error.line(),
+        error.column()
+    );
+    ApiProblem::new(ProblemKind::BadJson, detail)
 }
 
 /// Returns whether the error is caused by malformed JSON rather than by an unexpected structure.
@@ -111,6 +113,19 @@ struct FieldsVisitor<'f, const N: usize, const M: usize> {
     errors: &'f mut ValidationErrors,
 }
 
+impl<const N: usize, const M: usize> FieldsVisitor<'_, N, M> {
+    /// Returns the names of the fields in both groups.
+    fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.known.iter().chain(self.also_known).copied()
+    }
+
+    fn reject_unknown(&mut self, name: &str) {
+        let supported = self.names().collect::<Vec<_>>().join(", ");
+        let detail = format!("unknown field; the supported fields are {supported}");
+        self.errors.push(pointer(self.at, name), detail);
+    }
+}
+
 impl<'de, const N: usize, const M: usize> DeserializeSeed<'de> for FieldsVisitor<'_, N, M> {
     type Value = (RawFields<'de, N>, RawFields<'de, M>);
 
@@ -126,22 +141,18 @@ impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, 
         f.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut found, mut also_found) = ([None; N], [None; M]);
-        let names = || self.known.iter().chain(self.also_known).copied();
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut found = [None; N];
+        let mut also_found = [None; M];
+
         while let Some(JsonString(name)) = map.next_key()? {
             let raw = map.next_value::<&RawValue>()?;
             let slots = found.iter_mut().chain(&mut also_found);
-            match names().zip(slots).find(|(known, _)| *known == name) {
+            let slot = self.names().zip(slots).find(|(known, _)| *known == name);
+            match slot {
                 Some((_, slot @ None)) => *slot = Some(raw),
                 Some((_, Some(_))) => self.errors.push(pointer(self.at, &name), "duplicate field"),
-                None => {
-                    let supported = names().collect::<Vec<_>>().join(", ");
-                    self.errors.push(
-                        pointer(self.at, &name),
-                        format!("unknown field; the supported fields are {supported}"),
-                    );
-                }
+                None => self.reject_unknown(&name),
             }
         }
 
@@ -149,9 +160,9 @@ impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, 
     }
 }
 
-/// Returns the JSON pointer (RFC 6901) to a field. The field name is truncated to 80 characters.
+/// Returns the JSON pointer (RFC 6901) to a field. A long field name is truncated.
 pub(crate) fn pointer(at: &str, field: &str) -> String {
-    let field: String = field.chars().take(80).collect();
+    let field: String = field.chars().take(POINTER_FIELD_CHARS_MAX).collect();
     format!("{at}/{}", field.replace('~', "~0").replace('/', "~1"))
 }
 
@@ -164,18 +175,43 @@ pub(crate) fn elements<'a>(
     too_long: impl FnOnce(usize) -> String,
     errors: &mut ValidationErrors,
 ) -> Option<Vec<&'a RawValue>> {
-    let detail = match raw.map(|raw| array(raw.get(), max)) {
-        Some(Some((elements, count))) if count <= max => return Some(elements),
-        Some(Some((_, count))) => too_long(count),
-        Some(None) => "must be an array".into(),
-        None => "the field is missing".into(),
+    let Some(raw) = raw else {
+        errors.push(pointer("", name), "the field is missing");
+        return None;
+    };
+
+    let detail = match array(raw.get(), max) {
+        Some(ArrayPrefix { elements, total }) if total <= max => return Some(elements),
+        Some(ArrayPrefix { total, .. }) => too_long(total),
+        None => "must be an array".into(),
     };
     errors.push(pointer("", name), detail);
     None
 }
 
+/// Returns the raw elements of the array `items` in the body of a batch or a restore.
+pub(super) fn batch_items<'a>(
+    raw: Option<&'a RawValue>,
+    errors: &mut ValidationErrors,
+) -> Option<Vec<&'a RawValue>> {
+    elements(
+        raw,
+        "items",
+        BATCH_ITEMS_MAX,
+        |items| BatchError::TooLong { items }.to_string(),
+        errors,
+    )
+}
+
+/// The first raw elements of an array.
+pub(crate) struct ArrayPrefix<'a> {
+    pub(crate) elements: Vec<&'a RawValue>,
+    /// The length of the whole array.
+    pub(crate) total: usize,
+}
+
 /// Returns the first `max` raw elements of an array and its length, or `None` for any other value.
-pub(crate) fn array(text: &str, max: usize) -> Option<(Vec<&RawValue>, usize)> {
+pub(crate) fn array(text: &str, max: usize) -> Option<ArrayPrefix<'_>> {
     serde_json::Deserializer::from_str(text).deserialize_seq(ElementsVisitor { max }).ok()
 }
 
@@ -185,19 +221,23 @@ struct ElementsVisitor {
 }
 
 impl<'de> Visitor<'de> for ElementsVisitor {
-    type Value = (Vec<&'de RawValue>, usize);
+    type Value = ArrayPrefix<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an array")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
-        let (mut kept, mut count) = (Vec::new(), 0);
+        let mut elements = Vec::new();
+        let mut total = 0;
         while let Some(raw) = sequence.next_element::<&RawValue>()? {
-            kept.extend((count < self.max).then_some(raw));
-            count += 1;
+            if total < self.max {
+                elements.push(raw);
+            }
+            total += 1;
         }
-        Ok((kept, count))
+
+        Ok(ArrayPrefix { elements, total })
     }
 }
 
@@ -237,6 +277,80 @@ pub(crate) fn field<'a, T: Deserialize<'a>>(
             };
             errors.push(at(), detail);
             None
+        }
+    }
+}
+
+/// Like [`field`], for the field `name` of the object at `at`. The field may be absent.
+pub(super) fn optional_field<'a, T: Deserialize<'a>>(
+    raw: Option<&'a RawValue>,
+    at: &str,
+    name: &str,
+    expected: &str,
+    errors: &mut ValidationErrors,
+) -> Option<T> {
+    field(raw?, || pointer(at, name), expected, errors)
+}
+
+/// Like [`optional_field`], but also records an error if the field is absent.
+pub(super) fn required_field<'a, T: Deserialize<'a>>(
+    raw: Option<&'a RawValue>,
+    at: &str,
+    name: &str,
+    expected: &str,
+    errors: &mut ValidationErrors,
+) -> Option<T> {
+    if raw.is_none() {
+        errors.push(pointer(at, name), "the field is missing");
+    }
+    optional_field(raw, at, name, expected, errors)
+}
+
+/// Validates the field `key` of the object at `at`.
+pub(super) fn validate_key(
+    text: &str,
+    at: impl FnOnce() -> String,
+    errors: &mut ValidationErrors,
+) -> Option<Key> {
+    ok_or_record(Key::new(text), || pointer(&at(), "key"), errors)
+}
+
+/// Returns the value of `result`, or records its error at `at`.
+pub(super) fn ok_or_record<T>(
+    result: Result<T, impl fmt::Display>,
+    at: impl FnOnce() -> String,
+    errors: &mut ValidationErrors,
+) -> Option<T> {
+    match result {
+        Ok(value) => Some(value),
+        Err(error) => {
+            errors.push(at(), error.to_string());
+            None
+        }
+    }
+}
+
+/// A validation error in an object, before the object's position in the body is added.
+pub(super) struct ObjectError {
+    /// The invalid field, or `None` if the error concerns the whole object.
+    field: Option<&'static str>,
+    detail: String,
+}
+
+impl ObjectError {
+    pub(super) fn new(detail: impl Into<String>) -> Self {
+        Self { field: None, detail: detail.into() }
+    }
+
+    pub(super) fn in_field(field: &'static str, detail: impl Into<String>) -> Self {
+        Self { field: Some(field), detail: detail.into() }
+    }
+
+    /// Records the error for the object at `at`.
+    pub(super) fn record(self, at: &str, errors: &mut ValidationErrors) {
+        match self.field {
+            Some(field) => errors.push(pointer(at, field), self.detail),
+            None => errors.push(at, self.detail),
         }
     }
 }

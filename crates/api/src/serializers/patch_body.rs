@@ -3,7 +3,10 @@
 use kvstore_types::{Edit, Expiry, Ttl, Value};
 use serde_json::value::RawValue;
 
-use super::{json, ttl_input::TtlInput};
+use super::{
+    json::{self, ObjectError},
+    ttl_input::TtlInput,
+};
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
 /// The fields of a patch before validation.
@@ -47,17 +50,25 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
     json::check_syntax(text)?;
 
     let mut errors = ValidationErrors::default();
-    let patch = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], &mut errors)
-        .and_then(|fields| {
-            if fields.iter().all(Option::is_none) && errors.count() == 0 {
-                errors.push("", "must contain merge, increment or ttl");
-            }
-            let input = PatchInput::read("", fields, &mut errors);
-            if errors.count() == 0 { input.validate("", &mut errors) } else { None }
-        });
-    patch
-        .filter(|_| errors.count() == 0)
-        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))
+    match read_patch(text, &mut errors) {
+        Some(patch) => Ok(patch),
+        None => Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),
+    }
+}
+
+/// Returns the patch in the body of a PATCH request if that body has no errors.
+fn read_patch(text: &str, errors: &mut ValidationErrors) -> Option<(Edit, Expiry)> {
+    let fields = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], errors)?;
+    if fields.iter().all(Option::is_none) && errors.count() == 0 {
+        errors.push("", "must contain merge, increment or ttl");
+    }
+
+    let input = PatchInput::read("", fields, errors);
+    if errors.count() > 0 {
+        return None;
+    }
+
+    input.validate("", errors)
 }
 
 impl<'a> PatchInput<'a> {
@@ -70,18 +81,15 @@ impl<'a> PatchInput<'a> {
         let [merge, increment, ttl, initial_ttl] = fields;
         Self {
             merge,
-            increment: increment.and_then(|raw| {
-                json::field(raw, || json::pointer(at, "increment"), "a 64-bit integer", errors)
-            }),
+            increment: json::optional_field(increment, at, "increment", "a 64-bit integer", errors),
             ttl: ttl.and_then(|raw| TtlInput::read(raw, at, errors)),
-            initial_ttl: initial_ttl.and_then(|raw| {
-                json::field(
-                    raw,
-                    || json::pointer(at, "initial_ttl"),
-                    "an integer number of seconds",
-                    errors,
-                )
-            }),
+            initial_ttl: json::optional_field(
+                initial_ttl,
+                at,
+                "initial_ttl",
+                "an integer number of seconds",
+                errors,
+            ),
         }
     }
 
@@ -92,35 +100,43 @@ impl<'a> PatchInput<'a> {
         errors: &mut ValidationErrors,
     ) -> Option<(Edit, Expiry)> {
         let errors_before = errors.count();
-        let edit = self.edit().map_err(|(field, reason)| {
-            errors.push(
-                if field.is_empty() { at.to_owned() } else { json::pointer(at, field) },
-                reason,
-            );
-        });
+        let edit = match self.edit() {
+            Ok(edit) => Some(edit),
+            Err(error) => {
+                error.record(at, errors);
+                None
+            }
+        };
         let expiry = TtlInput::expiry_for_patch(self.ttl, || at.to_owned(), errors);
-        edit.ok().filter(|_| errors.count() == errors_before).map(|edit| (edit, expiry))
+
+        if errors.count() > errors_before {
+            return None;
+        }
+        Some((edit?, expiry))
     }
 
-    /// Returns the edit to apply, or the name of the invalid field and an error message.
-    fn edit(&self) -> Result<Edit, (&'static str, String)> {
+    /// Returns the edit to apply.
+    fn edit(&self) -> Result<Edit, ObjectError> {
         match (self.merge, self.increment, self.initial_ttl) {
-            (Some(_), Some(_), _) => Err(("", "merge and increment cannot be combined".into())),
-            (_, None, Some(_)) => Err((
+            (Some(_), Some(_), _) => {
+                Err(ObjectError::new("merge and increment cannot be combined"))
+            }
+            (_, None, Some(_)) => Err(ObjectError::in_field(
                 "initial_ttl",
                 "initial_ttl requires increment, because it applies only when an increment \
-                 creates the entry"
-                    .into(),
+                 creates the entry",
             )),
-            (None, Some(_), Some(_)) if self.ttl.is_some() => Err((
+            (None, Some(_), Some(_)) if self.ttl.is_some() => Err(ObjectError::in_field(
                 "initial_ttl",
-                "initial_ttl and ttl cannot be combined, because ttl always sets the expiry".into(),
+                "initial_ttl and ttl cannot be combined, because ttl always sets the expiry",
             )),
-            (Some(merge), None, None) => merge_edit(merge).map_err(|reason| ("merge", reason)),
+            (Some(merge), None, None) => {
+                merge_edit(merge).map_err(|reason| ObjectError::in_field("merge", reason))
+            }
             (None, Some(by), None) => Ok(Edit::Increment(by)),
             (None, Some(by), Some(seconds)) => {
                 let initial_ttl = Ttl::from_seconds(seconds)
-                    .map_err(|error| ("initial_ttl", error.to_string()))?;
+                    .map_err(|error| ObjectError::in_field("initial_ttl", error.to_string()))?;
                 Ok(Edit::IncrementFor { by, initial_ttl })
             }
             (None, None, None) => Ok(Edit::Keep),

@@ -40,5 +40,8 @@ fn text(prefix: &[u8], size: u64) -> Option<&str> {
         }
         Err(_) => return None,
     };
-    text.bytes().all(|byte| byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r')).then_some(text)
+
+    let is_printable =
+        text.bytes().all(|byte| byte >= b' ' || matches!(byte, b'\t' | b'\n' | b'\r'));
+    is_printable.then_some(text)
 }

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::{
     entry_metadata::EntryMetadata,
-    json::{self, JsonString},
+    json::{self, JsonString, ObjectError},
     ttl_input::TtlInput,
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
@@ -80,12 +80,14 @@ impl<'a> ValueInput<'a> {
         Self {
             value: value
                 .and_then(|raw| ValueLiteral::parse(raw, || json::pointer(at, "value"), errors)),
-            encoding: encoding.and_then(|raw| {
-                json::field(raw, || json::pointer(at, "encoding"), "\"base64\"", errors)
-            }),
-            content_type: content_type.and_then(|raw| {
-                json::field(raw, || json::pointer(at, "content_type"), "a media type", errors)
-            }),
+            encoding: json::optional_field(encoding, at, "encoding", "\"base64\"", errors),
+            content_type: json::optional_field(
+                content_type,
+                at,
+                "content_type",
+                "a media type",
+                errors,
+            ),
             ttl: ttl.and_then(|raw| TtlInput::read(raw, at, errors)),
         }
     }
@@ -99,36 +101,18 @@ impl<'a> ValueInput<'a> {
 pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProblem> {
     let text = json::text(body)?;
     let mut errors = ValidationErrors::default();
-    let mut metadata = EntryMetadata::default();
-    let input = match serde_json::from_str::<PutInput<'_>>(text) {
+    let (input, metadata) = match serde_json::from_str::<PutInput<'_>>(text) {
         Ok(PutInput { value, encoding, content_type, ttl }) => {
-            ValueInput { value: Some(ValueLiteral::Text(value.0)), encoding, content_type, ttl }
+            let value = Some(ValueLiteral::Text(value.0));
+            (ValueInput { value, encoding, content_type, ttl }, EntryMetadata::default())
         }
         Err(error) if json::is_syntax_error(&error) => return Err(json::syntax_problem(&error)),
         Err(_) => {
             json::check_syntax(text)?;
-            let known = ["value", "encoding", "content_type", "ttl", "key"];
-            let Some(([fields @ .., body_key], metadata_fields)) =
-                json::field_groups(text, "", &known, &EntryMetadata::FIELDS, &mut errors)
-            else {
-                errors.push("", MISSING_WRAPPER_HINT);
+            let Some(parsed) = parse_put_by_field(text, key, &mut errors) else {
                 return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
             };
-            if fields[0].is_none() {
-                errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
-            }
-            let is_url_key = |raw: &RawValue| {
-                serde_json::from_str(raw.get()).is_ok_and(|JsonString(text)| text == key.as_str())
-            };
-            if !body_key.is_none_or(is_url_key) {
-                errors.push(
-                    "/key",
-                    "differs from the key in the URL; to copy the entry to that key, omit this \
-                     field",
-                );
-            }
-            metadata = EntryMetadata::read("", metadata_fields, &mut errors);
-            ValueInput::read("", fields, &mut errors)
+            parsed
         }
     };
 
@@ -156,14 +140,17 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
 /// Returns `false` if the JSON also has a key, metadata or a null TTL, because clients may rely on
 /// such a body being stored as a raw value.
 pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
+    if parse_put(body, key).is_err() {
+        return false;
+    }
+
+    let Ok(text) = json::text(body) else { return false };
     let mut errors = ValidationErrors::default();
     let known = ["value", "encoding", "content_type", "ttl"];
-    parse_put(body, key).is_ok()
-        && json::text(body)
-            .ok()
-            .and_then(|text| json::fields(text, "", &known, &mut errors))
-            .is_some_and(|[.., ttl]| ttl.is_none_or(|raw| raw.get() != "null"))
-        && errors.count() == 0
+    let Some([.., ttl]) = json::fields(text, "", &known, &mut errors) else { return false };
+
+    let has_null_ttl = ttl.is_some_and(|raw| raw.get() == "null");
+    !has_null_ttl && errors.count() == 0
 }
 
 /// Validates a value and its media type, and returns the value if there are no errors. A missing
@@ -175,70 +162,103 @@ pub(crate) fn validate_value(
     at: impl Fn() -> String,
     errors: &mut ValidationErrors,
 ) -> Option<Value> {
-    let value = value?;
-    let media_type = content_type.map(MediaType::new).transpose();
-    let media_type = media_type
-        .map_err(|error| errors.push(json::pointer(&at(), "content_type"), error.to_string()))
-        .ok()?;
+    match build_value(value?, encoding, content_type) {
+        Ok(value) => Some(value),
+        Err(error) => {
+            error.record(&at(), errors);
+            None
+        }
+    }
+}
+
+/// Parses the body a second time, field by field, after deserialization has failed. This accepts
+/// any JSON value and a whole entry, and reports every structural error. Returns `None` if the body
+/// is not an object.
+fn parse_put_by_field<'a>(
+    text: &'a str,
+    key: &Key,
+    errors: &mut ValidationErrors,
+) -> Option<(ValueInput<'a>, EntryMetadata)> {
+    let known = ["value", "encoding", "content_type", "ttl", "key"];
+    let Some((fields, metadata_fields)) =
+        json::field_groups(text, "", &known, &EntryMetadata::FIELDS, errors)
+    else {
+        errors.push("", MISSING_WRAPPER_HINT);
+        return None;
+    };
+    let [value, encoding, content_type, ttl, body_key] = fields;
+
+    if value.is_none() {
+        errors.push("/value", format!("the field is missing; {MISSING_WRAPPER_HINT}"));
+    }
+    if body_key.is_some_and(|raw| !is_same_key(raw, key)) {
+        errors.push(
+            "/key",
+            "differs from the key in the URL; to copy the entry to that key, omit this field",
+        );
+    }
+
+    let metadata = EntryMetadata::read("", metadata_fields, errors);
+    let input = ValueInput::read("", [value, encoding, content_type, ttl], errors);
+    Some((input, metadata))
+}
+
+fn is_same_key(raw: &RawValue, key: &Key) -> bool {
+    serde_json::from_str(raw.get()).is_ok_and(|JsonString(text)| text == key.as_str())
+}
+
+/// Converts the fields that describe a value into the value to store.
+fn build_value(
+    literal: ValueLiteral<'_>,
+    encoding: Option<&str>,
+    content_type: Option<&str>,
+) -> Result<Value, ObjectError> {
+    let media_type = content_type
+        .map(MediaType::new)
+        .transpose()
+        .map_err(|error| ObjectError::in_field("content_type", error.to_string()))?;
     let is_json = media_type.as_ref().is_some_and(MediaType::is_json);
-    let add_error = |errors: &mut ValidationErrors, field: &str, detail: String| {
-        errors.push(json::pointer(&at(), field), detail)
-    };
-    let value_or_record_error = |errors: &mut ValidationErrors, value: Result<Value, String>| {
-        value
-            .map_err(|reason| {
-                add_error(errors, "value", format!("this JSON cannot be stored: {reason}"))
-            })
-            .ok()
-    };
-    let bytes = match (value, encoding) {
+
+    let value = match (literal, encoding) {
         (ValueLiteral::Json(_), Some(_)) => {
-            add_error(
-                errors,
-                "encoding",
-                "encoding is only allowed if the value is a string".to_owned(),
-            );
-            return None;
+            let detail = "encoding is only allowed if the value is a string";
+            return Err(ObjectError::in_field("encoding", detail));
         }
-        (ValueLiteral::Json(text), None) if is_json || media_type.is_none() => {
-            return value_or_record_error(errors, Value::json(text));
-        }
+        (ValueLiteral::Json(text), None) if is_json || media_type.is_none() => Value::json(text),
         (ValueLiteral::Json(_), None) => {
-            add_error(
-                errors,
-                "value",
-                "must be a string unless content_type is application/json".to_owned(),
-            );
-            return None;
+            let detail = "must be a string unless content_type is application/json";
+            return Err(ObjectError::in_field("value", detail));
         }
         // With a JSON media type, a string is stored as a JSON string, including its quotes.
         (ValueLiteral::Text(text), None) if is_json => {
-            return value_or_record_error(
-                errors,
-                Value::json(&serde_json::to_string(&text).unwrap_or_default()),
-            );
+            // Serializing a string cannot fail.
+            Value::json(&serde_json::to_string(&text).unwrap_or_default())
         }
-        // Copy the bytes, because a slice would keep the entire request body in memory for as long
-        // as the value exists.
-        (ValueLiteral::Text(Cow::Borrowed(text)), None) => Bytes::copy_from_slice(text.as_bytes()),
-        (ValueLiteral::Text(Cow::Owned(text)), None) => Bytes::from(text.into_bytes()),
-        (ValueLiteral::Text(text), Some("base64")) => match STANDARD.decode(text.as_bytes()) {
-            Ok(decoded) => Bytes::from(decoded),
-            Err(error) => {
-                // Remove the library's final period because this message is inserted into a
-                // sentence.
-                add_error(
-                    errors,
-                    "value",
-                    format!("invalid base64: {}", error.to_string().trim_end_matches('.')),
-                );
-                return None;
-            }
-        },
+        (ValueLiteral::Text(text), None) => Value::new(owned_bytes(text), media_type),
+        (ValueLiteral::Text(text), Some("base64")) => Value::new(decode_base64(&text)?, media_type),
         (ValueLiteral::Text(_), Some(_)) => {
-            add_error(errors, "encoding", "must be \"base64\" or omitted".to_owned());
-            return None;
+            return Err(ObjectError::in_field("encoding", "must be \"base64\" or omitted"));
         }
     };
-    value_or_record_error(errors, Value::new(bytes, media_type))
+
+    value.map_err(|reason| {
+        ObjectError::in_field("value", format!("this JSON cannot be stored: {reason}"))
+    })
+}
+
+fn owned_bytes(text: Cow<'_, str>) -> Bytes {
+    match text {
+        // Copy the bytes, because a slice would keep the entire request body in memory for as long
+        // as the value exists.
+        Cow::Borrowed(text) => Bytes::copy_from_slice(text.as_bytes()),
+        Cow::Owned(text) => Bytes::from(text.into_bytes()),
+    }
+}
+
+fn decode_base64(text: &str) -> Result<Bytes, ObjectError> {
+    STANDARD.decode(text).map(Bytes::from).map_err(|error| {
+        // Remove the library's final period because this message is inserted into a sentence.
+        let detail = format!("invalid base64: {}", error.to_string().trim_end_matches('.'));
+        ObjectError::in_field("value", detail)
+    })
 }

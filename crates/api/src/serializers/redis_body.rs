@@ -1,9 +1,11 @@
 //! Parses a body that contains one Redis command or an array of them.
 
+use std::ops::Range;
+
 use kvstore_service::{RedisBatch, RedisBatchMode};
 use serde_json::value::RawValue;
 
-use super::json::{self, JsonString};
+use super::json::{self, ArrayPrefix, JsonString};
 use crate::{
     limits::{REDIS_ARGUMENTS_MAX, REDIS_COMMANDS_MAX},
     problem::{ApiProblem, ProblemKind, ValidationErrors},
@@ -21,48 +23,78 @@ const INVALID_ARGUMENT: &str = "must be a Unicode string, a number or a boolean"
 pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisBatch, ApiProblem> {
     let text = json::text(body)?;
     json::check_syntax(text)?;
-    let is_single = mode == RedisBatchMode::Single;
-    let commands = if is_single {
-        vec![text]
-    } else {
-        let commands = bounded_array(text, REDIS_COMMANDS_MAX)?
-            .ok_or_else(|| invalid(String::new(), r#"must be commands, such as [["GET", "a"]]"#))?;
-        commands.into_iter().map(RawValue::get).collect()
-    };
-    let (mut batch, mut bytes) = (RedisBatch::default(), Vec::with_capacity(body.len()));
+    let commands = split_commands(text, mode)?;
+
+    let mut batch = RedisBatch::default();
+    let mut bytes = Vec::with_capacity(body.len());
     let mut remaining = REDIS_ARGUMENTS_MAX;
     for (index, command) in commands.into_iter().enumerate() {
-        let at = || if is_single { String::new() } else { format!("/{index}") };
-        let arguments = bounded_array(command, remaining)?
-            .ok_or_else(|| invalid(at(), r#"must be a command, such as ["GET", "a"]"#))?;
+        let Some(arguments) = bounded_array(command, remaining)? else {
+            let at = command_pointer(mode, index);
+            return Err(invalid(at, r#"must be a command, such as ["GET", "a"]"#));
+        };
         remaining -= arguments.len();
-        let mut ranges = Vec::with_capacity(arguments.len());
-        for raw in arguments.into_iter().map(RawValue::get) {
-            let start = bytes.len();
-            if !raw.starts_with(['"', '[', '{', 'n']) {
-                bytes.extend_from_slice(raw.as_bytes());
-            } else if let Ok(JsonString(text)) = serde_json::from_str(raw) {
-                bytes.extend_from_slice(text.as_bytes());
-            } else if mode == RedisBatchMode::Pipeline {
-                let error = format!("ERR argument {} {INVALID_ARGUMENT}", ranges.len());
-                batch.errors.insert(index, error);
-                break;
-            } else {
-                let pointer = format!("{}/{}", at(), ranges.len());
-                return Err(invalid(pointer, INVALID_ARGUMENT));
+
+        let ranges = append_arguments(&mut bytes, &arguments);
+        if ranges.len() < arguments.len() {
+            let position = ranges.len();
+            if mode != RedisBatchMode::Pipeline {
+                let at = format!("{}/{position}", command_pointer(mode, index));
+                return Err(invalid(at, INVALID_ARGUMENT));
             }
-            ranges.push(start..bytes.len());
+            batch.errors.insert(index, format!("ERR argument {position} {INVALID_ARGUMENT}"));
         }
         batch.commands.push(ranges);
     }
-    (batch.mode, batch.bytes) = (mode, bytes.into_boxed_slice().into());
+
+    batch.mode = mode;
+    batch.bytes = bytes.into_boxed_slice().into();
     Ok(batch)
+}
+
+/// Returns the JSON text of each command in the body.
+fn split_commands(text: &str, mode: RedisBatchMode) -> Result<Vec<&str>, ApiProblem> {
+    if mode == RedisBatchMode::Single {
+        return Ok(vec![text]);
+    }
+
+    let commands = bounded_array(text, REDIS_COMMANDS_MAX)?
+        .ok_or_else(|| invalid(String::new(), r#"must be commands, such as [["GET", "a"]]"#))?;
+    Ok(commands.into_iter().map(RawValue::get).collect())
+}
+
+/// Appends the arguments to `bytes` and returns their ranges. Stops at the first invalid argument.
+fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> Vec<Range<usize>> {
+    let mut ranges = Vec::with_capacity(arguments.len());
+    for argument in arguments {
+        let raw = argument.get();
+        let start = bytes.len();
+
+        let is_number_or_boolean = !raw.starts_with(['"', '[', '{', 'n']);
+        if is_number_or_boolean {
+            bytes.extend_from_slice(raw.as_bytes());
+        } else if let Ok(JsonString(text)) = serde_json::from_str(raw) {
+            bytes.extend_from_slice(text.as_bytes());
+        } else {
+            break;
+        }
+        ranges.push(start..bytes.len());
+    }
+
+    ranges
+}
+
+/// Returns the JSON pointer to a command. A single command is the whole body.
+fn command_pointer(mode: RedisBatchMode, index: usize) -> String {
+    if mode == RedisBatchMode::Single { String::new() } else { format!("/{index}") }
 }
 
 /// Returns `None` if the value is not an array or is empty.
 fn bounded_array(text: &str, max: usize) -> Result<Option<Vec<&RawValue>>, ApiProblem> {
-    let Some((elements, count @ 1..)) = json::array(text, max) else { return Ok(None) };
-    if count > max {
+    let Some(ArrayPrefix { elements, total: total @ 1.. }) = json::array(text, max) else {
+        return Ok(None);
+    };
+    if total > max {
         let detail = format!(
             "A request can have at most {REDIS_COMMANDS_MAX} commands and {REDIS_ARGUMENTS_MAX} \
              arguments. Split it into several requests."

@@ -14,11 +14,15 @@ pub(super) fn read_redis_name(
     at: &str,
     errors: &mut ValidationErrors,
 ) -> Option<LongName> {
-    let pointer = || json::pointer(at, "redis_name");
-    let JsonString(text) = json::field(raw, pointer, "a string", errors)?;
+    let JsonString(text) =
+        json::field(raw, || json::pointer(at, "redis_name"), "a string", errors)?;
+
     let name = LongName::new(key, &escape::to_bytes(&text));
     if name.is_none() {
-        errors.push(pointer(), "the key is not the shortened form of this Redis name");
+        errors.push(
+            json::pointer(at, "redis_name"),
+            "the key is not the shortened form of this Redis name",
+        );
     }
     name
 }

@@ -3,14 +3,13 @@
 use bytes::Bytes;
 use kvstore_service::LongName;
 use kvstore_types::{
-    BatchError, Header, Key, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp,
-    WireEntry, limits::BATCH_ITEMS_MAX,
+    BatchError, Header, RESTORED_NUMBER_MAX, RestoreBatch, RestoreItem, Revision, Timestamp, Value,
+    WireEntry,
 };
-use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::{
-    json::{self, JsonString},
+    json::{self, JsonString, required_field},
     put_body::{ValueInput, validate_value},
     redis_name::read_redis_name,
     time::parse_time,
@@ -33,18 +32,28 @@ pub(crate) fn parse_restore(
 
     let mut errors = ValidationErrors::default();
     let mut names = Vec::new();
-    let batch = batch(text, &mut names, &mut errors)
-        .filter(|_| errors.count() == 0)
-        .ok_or_else(|| ApiProblem::with_errors(ProblemKind::BadBody, errors))?;
-    let Some(attachment) = attachment else { return Ok((batch, names)) };
-    let [item] = batch.items() else { return Err(not_one_empty_item()) };
-    let item =
-        RestoreItem::new(item.key.clone(), item.header, attach_value(&item.value, attachment)?);
-    let batch = RestoreBatch::new(batch.expected(), Vec::from_iter(item));
-    Ok((batch.map_err(|_| not_one_empty_item())?, names))
+    let batch = match read_batch(text, &mut names, &mut errors) {
+        Some(batch) if errors.count() == 0 => batch,
+        _ => return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors)),
+    };
+
+    match attachment {
+        Some(attachment) => Ok((with_attachment(&batch, attachment)?, names)),
+        None => Ok((batch, names)),
+    }
 }
 
-fn batch(
+/// Returns a batch in which the attachment is the value of the only item of `batch`.
+fn with_attachment(batch: &RestoreBatch, attachment: Bytes) -> Result<RestoreBatch, ApiProblem> {
+    let [item] = batch.items() else { return Err(not_one_empty_item()) };
+
+    let value = attach_value(&item.value, attachment)?;
+    let item =
+        RestoreItem::new(item.key.clone(), item.header, value).map_err(|_| not_one_empty_item())?;
+    RestoreBatch::new(batch.expected(), vec![item]).map_err(|_| not_one_empty_item())
+}
+
+fn read_batch(
     text: &str,
     names: &mut Vec<LongName>,
     errors: &mut ValidationErrors,
@@ -59,15 +68,10 @@ fn batch(
         );
         return None;
     }
-    let raw = json::elements(
-        items,
-        "items",
-        BATCH_ITEMS_MAX,
-        |items| BatchError::TooLong { items }.to_string(),
-        errors,
-    )?;
+
+    let raw_items = json::batch_items(items, errors)?;
     let errors_before = errors.count();
-    let items: Vec<_> = raw
+    let items: Vec<_> = raw_items
         .into_iter()
         .enumerate()
         .filter_map(|(index, raw)| parse_item(raw, &format!("/items/{index}"), names, errors))
@@ -78,19 +82,24 @@ fn batch(
 
     match RestoreBatch::new(Revision(expected?), items) {
         Ok(batch) => Some(batch),
-        Err(BatchError::DuplicateKeys(duplicates)) => {
-            for (at, first) in duplicates {
+        Err(error) => {
+            record_batch_error(error, errors);
+            None
+        }
+    }
+}
+
+fn record_batch_error(error: BatchError, errors: &mut ValidationErrors) {
+    match error {
+        BatchError::DuplicateKeys(duplicates) => {
+            for (index, first) in duplicates {
                 errors.push(
-                    format!("/items/{at}/key"),
+                    format!("/items/{index}/key"),
                     format!("the key is a duplicate of the key at /items/{first}"),
                 );
             }
-            None
         }
-        Err(error) => {
-            errors.push("/items", error.to_string());
-            None
-        }
+        error => errors.push("/items", error.to_string()),
     }
 }
 
@@ -103,55 +112,63 @@ fn parse_item(
     let errors_before = errors.count();
     let (fields, [redis_name]) =
         json::field_groups(raw.get(), at, &WireEntry::NAMES, &["redis_name"], errors)?;
-    let WireEntry {
-        key,
-        value,
-        encoding,
-        content_type,
-        version,
-        revision,
-        created_at,
-        updated_at,
-        expires_at,
-    } = WireEntry::from_texts(fields);
-    let key = required_field(key, at, "key", "a string", errors);
-    let key = key.and_then(|JsonString(key)| {
-        Key::new(&key)
-            .map_err(|error| errors.push(json::pointer(at, "key"), error.to_string()))
-            .ok()
-    });
-    names.extend(redis_name.and_then(|raw| read_redis_name(raw, key.as_ref()?, at, errors)));
-    let value = required_field(value, at, "value", "JSON", errors);
-    let errors_before_value = errors.count();
-    let input = ValueInput::read(at, [value, encoding, content_type, None], errors);
-    let value = input.value.filter(|_| errors.count() == errors_before_value);
-    let value = validate_value(
-        value,
+    let entry = WireEntry::from_texts(fields);
+
+    let key = required_field(entry.key, at, "key", "a string", errors)
+        .and_then(|JsonString(text)| json::validate_key(&text, || at.to_owned(), errors));
+    if let Some(key) = &key
+        && let Some(raw) = redis_name
+    {
+        names.extend(read_redis_name(raw, key, at, errors));
+    }
+
+    let value = read_value(&entry, at, errors);
+    let header = read_header(&entry, at, errors);
+    if errors.count() > errors_before {
+        return None;
+    }
+
+    let item = RestoreItem::new(key?, header?, value?);
+    json::ok_or_record(item, || at.to_owned(), errors)
+}
+
+fn read_value(entry: &WireEntry<'_>, at: &str, errors: &mut ValidationErrors) -> Option<Value> {
+    let value = required_field(entry.value, at, "value", "JSON", errors);
+
+    let errors_before = errors.count();
+    let input = ValueInput::read(at, [value, entry.encoding, entry.content_type, None], errors);
+    if errors.count() > errors_before {
+        return None;
+    }
+
+    validate_value(
+        input.value,
         input.encoding.as_deref(),
         input.content_type.as_deref(),
         || at.to_owned(),
         errors,
-    );
-    let version = required_field(version, at, "version", "a non-negative integer", errors);
-    let revision =
-        required_field(revision, at, "revision", "a non-negative integer", errors).map(Revision);
-    let (created_at, updated_at) = (
-        timestamp_field(created_at, at, "created_at", errors),
-        timestamp_field(updated_at, at, "updated_at", errors),
-    );
-    let expires_at = expires_at
+    )
+}
+
+/// Reads an entry's metadata. It reads every field before it returns, so all errors are recorded.
+fn read_header(entry: &WireEntry<'_>, at: &str, errors: &mut ValidationErrors) -> Option<Header> {
+    let version = required_field(entry.version, at, "version", "a non-negative integer", errors);
+    let revision = required_field(entry.revision, at, "revision", "a non-negative integer", errors);
+    let created_at = timestamp_field(entry.created_at, at, "created_at", errors);
+    let updated_at = timestamp_field(entry.updated_at, at, "updated_at", errors);
+    let expires_at = entry
+        .expires_at
         .filter(|raw| raw.get() != "null")
         .and_then(|raw| timestamp_field(Some(raw), at, "expires_at", errors));
-    (errors.count() == errors_before).then_some(())?;
-    let header = Header {
+
+    Some(Header {
         version: version?,
-        revision: revision?,
+        revision: Revision(revision?),
         created_at: created_at?,
         updated_at: updated_at?,
         expires_at,
         value_len: 0,
-    };
-    RestoreItem::new(key?, header, value?).map_err(|error| errors.push(at, error.to_string())).ok()
+    })
 }
 
 fn timestamp_field(
@@ -170,20 +187,4 @@ fn timestamp_field(
         );
     }
     parsed
-}
-
-fn required_field<'a, T: Deserialize<'a>>(
-    raw: Option<&'a RawValue>,
-    at: &str,
-    name: &str,
-    expected_type: &str,
-    errors: &mut ValidationErrors,
-) -> Option<T> {
-    match raw {
-        Some(raw) => json::field(raw, || json::pointer(at, name), expected_type, errors),
-        None => {
-            errors.push(json::pointer(at, name), "the field is missing");
-            None
-        }
-    }
 }

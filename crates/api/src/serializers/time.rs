@@ -1,9 +1,13 @@
 //! Formats and parses timestamps with jiff. JSON uses RFC 3339 with six decimal places, and headers
 //! use HTTP dates.
 
+use std::ops::Range;
+
 use http::HeaderValue;
 use jiff::{fmt::rfc2822::DateTimePrinter, tz::Offset};
 use kvstore_types::Timestamp;
+
+const NANOS_PER_MICRO: u32 = 1_000;
 
 /// Converts a timestamp and clamps it to jiff's range. Only a broken system clock can produce a
 /// value outside that range, and it must not cause responses to fail.
@@ -17,28 +21,33 @@ pub(crate) fn write_time(out: &mut Vec<u8>, time: Timestamp) {
     let at = Offset::UTC.to_datetime(to_jiff(time));
 
     let mut text = *b"0000-00-00T00:00:00.000000Z";
-    let mut write_digits = |position: std::ops::Range<usize>, mut number: u32| {
-        for digit in text.get_mut(position).unwrap_or_default().iter_mut().rev() {
-            *digit = b'0' + (number % 10) as u8;
-            number /= 10;
-        }
-    };
-    write_digits(0..4, at.year().unsigned_abs().into());
-    write_digits(5..7, at.month().unsigned_abs().into());
-    write_digits(8..10, at.day().unsigned_abs().into());
-    write_digits(11..13, at.hour().unsigned_abs().into());
-    write_digits(14..16, at.minute().unsigned_abs().into());
-    write_digits(17..19, at.second().unsigned_abs().into());
-    write_digits(20..26, at.subsec_nanosecond().unsigned_abs() / 1_000);
+    write_digits(&mut text, 0..4, at.year().unsigned_abs().into());
+    write_digits(&mut text, 5..7, at.month().unsigned_abs().into());
+    write_digits(&mut text, 8..10, at.day().unsigned_abs().into());
+    write_digits(&mut text, 11..13, at.hour().unsigned_abs().into());
+    write_digits(&mut text, 14..16, at.minute().unsigned_abs().into());
+    write_digits(&mut text, 17..19, at.second().unsigned_abs().into());
+    write_digits(&mut text, 20..26, at.subsec_nanosecond().unsigned_abs() / NANOS_PER_MICRO);
+
     out.extend_from_slice(&text);
+}
+
+/// Overwrites `position`, which must be within `text`, with the zero-padded digits of `number`.
+#[inline]
+fn write_digits(text: &mut [u8], position: Range<usize>, mut number: u32) {
+    for digit in text.get_mut(position).unwrap_or_default().iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
+        number /= 10;
+    }
 }
 
 /// Parses a timestamp in the format of [`write_time`]. Precision finer than a microsecond is
 /// rejected because it cannot be stored.
 pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
     let instant: jiff::Timestamp = text.parse().ok()?;
-    (instant.subsec_nanosecond() % 1_000 == 0)
-        .then(|| Timestamp::from_micros(instant.as_microsecond()))
+    let is_whole_micros =
+        instant.subsec_nanosecond().unsigned_abs().is_multiple_of(NANOS_PER_MICRO);
+    is_whole_micros.then(|| Timestamp::from_micros(instant.as_microsecond()))
 }
 
 /// Formats a timestamp as an HTTP date (RFC 9110, 5.6.7), dropping fractional seconds.
@@ -59,7 +68,9 @@ pub(crate) fn parse_http_date(text: &str) -> Option<Timestamp> {
     let date = formats
         .iter()
         .find_map(|format| jiff::fmt::strtime::parse(format, text).ok()?.to_datetime().ok())?;
-    Some(Timestamp::from_micros(Offset::UTC.to_timestamp(date).ok()?.as_microsecond()))
+
+    let instant = Offset::UTC.to_timestamp(date).ok()?;
+    Some(Timestamp::from_micros(instant.as_microsecond()))
 }
 
 #[cfg(test)]

@@ -26,27 +26,33 @@ pub(crate) enum TtlInput {
 
 impl<'de> Deserialize<'de> for TtlInput {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct TtlVisitor;
-        impl Visitor<'_> for TtlVisitor {
-            type Value = TtlInput;
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("seconds, \"keep\" or null")
-            }
-            fn visit_u64<E>(self, seconds: u64) -> Result<TtlInput, E> {
-                Ok(TtlInput::Seconds(seconds))
-            }
-            fn visit_unit<E>(self) -> Result<TtlInput, E> {
-                Ok(TtlInput::Never)
-            }
-            fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<TtlInput, E> {
-                if text == KEEP {
-                    Ok(TtlInput::Keep)
-                } else {
-                    Err(E::invalid_value(Unexpected::Str(text), &self))
-                }
-            }
-        }
         deserializer.deserialize_any(TtlVisitor)
+    }
+}
+
+struct TtlVisitor;
+
+impl Visitor<'_> for TtlVisitor {
+    type Value = TtlInput;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("seconds, \"keep\" or null")
+    }
+
+    fn visit_u64<E>(self, seconds: u64) -> Result<TtlInput, E> {
+        Ok(TtlInput::Seconds(seconds))
+    }
+
+    fn visit_unit<E>(self) -> Result<TtlInput, E> {
+        Ok(TtlInput::Never)
+    }
+
+    fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<TtlInput, E> {
+        if text == KEEP {
+            Ok(TtlInput::Keep)
+        } else {
+            Err(E::invalid_value(Unexpected::Str(text), &self))
+        }
     }
 }
 
@@ -101,9 +107,7 @@ impl TtlInput {
 }
 
 fn expiry_after(seconds: u64, at: impl Fn() -> String, errors: &mut ValidationErrors) -> Expiry {
-    Expiry::Set(
-        Ttl::from_seconds(seconds)
-            .map_err(|error| errors.push(json::pointer(&at(), "ttl"), error.to_string()))
-            .ok(),
-    )
+    let ttl =
+        json::ok_or_record(Ttl::from_seconds(seconds), || json::pointer(&at(), "ttl"), errors);
+    Expiry::Set(ttl)
 }
