@@ -58,6 +58,7 @@ impl ServerAddress {
         if !text.contains("://") {
             return Err(AddressError::NoScheme(text.into()));
         }
+
         let malformed =
             |reason: &str| AddressError::Malformed { url: text.into(), reason: reason.into() };
         let url = Url::parse(text).map_err(|error| malformed(&error.to_string()))?;
@@ -70,6 +71,7 @@ impl ServerAddress {
         if url.query().is_some() || url.fragment().is_some() {
             return Err(malformed("it has a query or a fragment"));
         }
+
         let base = url.as_str().trim_end_matches('/');
         // Also accept the URL that the server prints at startup, which ends with the base path.
         Ok(Self(base.strip_suffix("/kv-store/v1").unwrap_or(base).into()))
@@ -100,6 +102,7 @@ impl ServerAddress {
             push_query(&mut url, '&', query);
             return url;
         }
+
         let mut url = format!("{}/kv-store/v1/{resource}/{encoded}/", self.0);
         push_query(&mut url, '?', query);
         url

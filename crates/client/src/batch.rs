@@ -148,6 +148,7 @@ impl Client {
                 wire.count
             )));
         }
+
         Ok(BatchResponse {
             count: wire.count,
             revision: wire.revision.map(Revision),

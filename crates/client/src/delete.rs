@@ -41,6 +41,7 @@ impl Client {
         if response.status == 404 {
             return Ok(false);
         }
+
         response.check_key(key)?;
         Ok(true)
     }
@@ -68,6 +69,7 @@ impl Client {
                 results.len()
             )));
         }
+
         Ok(results.into_iter().map(|result| result.deleted).collect())
     }
 }

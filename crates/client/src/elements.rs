@@ -174,6 +174,7 @@ impl Client {
         if response.status == 404 {
             return Ok(None);
         }
+
         let page: WireElementsResponse = response.json()?;
         if page.key != key.as_str() {
             return Err(ClientError::BadAnswer(format!(
@@ -181,6 +182,7 @@ impl Client {
                 page.key
             )));
         }
+
         Ok(Some(ElementsResponse {
             kind: page.r#type,
             length: page.length,
@@ -259,5 +261,6 @@ fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOption
             }
         }
     }
+
     format!("{{\"type\":\"{}\"{fields},\"elements\":{}}}", kind.name(), elements.get())
 }

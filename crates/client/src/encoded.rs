@@ -105,6 +105,7 @@ impl RequestBody {
         let Some(attachment) = attachment else {
             return Self { bytes: json.into(), media_type: "application/json" };
         };
+
         // JSON has line feeds only between its tokens.
         json.retain(|byte| *byte != b'\n');
         Self {

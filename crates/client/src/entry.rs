@@ -103,6 +103,7 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
         (None, Some(MediaType::JSON)) => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
         (encoding, _) => decode_value(parse_field(Some(raw), "value")?, encoding),
     });
+
     Ok(Entry {
         key: Key::new(&name).map_err(|error| format!("invalid key {name:?}: {error}"))?,
         value: value.transpose().map_err(|reason| format!("the value of {name:?}: {reason}"))?,

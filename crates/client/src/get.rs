@@ -22,6 +22,7 @@ impl Client {
         if response.status == 404 {
             return Ok(None);
         }
+
         let ResponseEntry(entry) = response.json()?;
         if entry.key != *key {
             return Err(ClientError::BadAnswer(format!(
@@ -29,6 +30,7 @@ impl Client {
                 entry.key
             )));
         }
+
         Ok(Some(entry))
     }
 
@@ -46,6 +48,7 @@ impl Client {
         if response.status == 404 {
             return Ok(None);
         }
+
         raw_entry(response).map(Some)
     }
 }

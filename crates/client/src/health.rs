@@ -43,6 +43,7 @@ impl Client {
                 "the readiness response is not a kvstore state".into(),
             ));
         }
+
         Ok(Readiness { ready: response.status == 200, state: state.to_owned() })
     }
 
@@ -55,10 +56,12 @@ impl Client {
         let response = self
             .send(RetrySafety::Probe, AcceptedStatus::Unhealthy, || self.http.get(&url))
             .await?;
+
         let document: Value = response.json()?;
         if document.get("status").is_none_or(|status| !status.is_string()) {
             return Err(ClientError::BadAnswer("the health document has no status".into()));
         }
+
         Ok(Health { healthy: response.status == 200, document })
     }
 }

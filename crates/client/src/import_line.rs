@@ -216,6 +216,7 @@ impl<'a> ImportLine<'a> {
                     out.extend_from_slice(b",\"content_type\":");
                     out.extend_from_slice(content_type.get().as_bytes());
                 }
+
                 if let Some(at) = expires_at {
                     out.extend_from_slice(format!(",\"expires_at\":\"{at}\"").as_bytes());
                 } else if let Some(ttl) = ttl {
@@ -224,6 +225,7 @@ impl<'a> ImportLine<'a> {
                 }
             }
         }
+
         if let Some(name) = self.redis_name {
             out.extend_from_slice(b",\"redis_name\":");
             out.extend_from_slice(name.get().as_bytes());
@@ -284,6 +286,7 @@ fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
             Value::json(value.get()).map(drop)
         };
     }
+
     let text = parse_string(value)?;
     if encoding.is_some() { decode_value(text.into_owned(), encoding).map(drop) } else { Ok(()) }
 }
@@ -292,6 +295,7 @@ fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
 fn parse_integer(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
     /// Above this, `f64` cannot represent every integer.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+
     let text = raw.get().trim_matches('"').trim();
     let number = text
         .parse::<f64>()
@@ -309,6 +313,7 @@ fn describe_json_error(error: &serde_json::Error) -> String {
     if text.contains("expected a JSON object") {
         return "it must be a JSON object with a key and a value".into();
     }
+
     if error.column() == 0 {
         text.to_owned()
     } else {

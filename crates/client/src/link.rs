@@ -26,6 +26,7 @@ impl Client {
             .header(UPGRADE, PROTOCOL);
         let response =
             request.send().await.map_err(|error| io::Error::other(self.transport_error(&error)))?;
+
         match response.status() {
             StatusCode::SWITCHING_PROTOCOLS => response.upgrade().await.map_err(io::Error::other),
             StatusCode::BAD_REQUEST if !self.address.is_encrypted() => Err(io::Error::new(

@@ -101,6 +101,7 @@ impl Client {
             Some(id) => serde_json::json!({ "url": url, "replaces": id }),
             None => serde_json::json!({ "url": url }),
         };
+
         let members = self.address.members("");
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
             self.http.post(&members).json(&body)

@@ -107,6 +107,7 @@ impl Pages {
                 page.results.len()
             )));
         }
+
         self.next = NextPage::from_response(page.has_more, page.next_cursor)?;
         Ok(Some(page.results.into_iter().map(|entry| entry.0).collect()))
     }
@@ -146,6 +147,7 @@ impl Pages {
             NextPage::First => {}
             NextPage::After(cursor) => query.push(("cursor", cursor.clone())),
         }
+
         Some(self.client.address.range(&query))
     }
 }

@@ -51,6 +51,7 @@ impl Client {
         let response = self
             .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
             .await?;
+
         response.check_key(key)?;
         let ResponseEntry(entry) = response.json()?;
         Ok(PatchResponse { entry, created: response.status == 201, replayed: response.replayed() })

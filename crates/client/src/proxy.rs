@@ -52,6 +52,7 @@ impl HttpsProxy {
         if !matches!(url.scheme(), "http" | "https") {
             return Err(AddressError::Proxy(format!("{}:// is not supported", url.scheme())));
         }
+
         let port = url.port_or_known_default().map(|port| format!(":{port}")).unwrap_or_default();
         let address = format!("{}{port}", url.host_str().unwrap_or_default());
         Ok((Proxy::https(url).map_err(|error| AddressError::Proxy(error.to_string()))?, address))

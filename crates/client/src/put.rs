@@ -67,6 +67,7 @@ impl Client {
         let response = self
             .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
             .await?;
+
         response.check_key(key)?;
         let ResponseEntry(entry) = response.json()?;
         Ok(PutResponse { entry, created: response.status == 201, replayed: response.replayed() })
@@ -98,6 +99,7 @@ pub(crate) fn with_conditions(
         }
         None => request,
     };
+
     match idempotency {
         Some(key) => request.header("idempotency-key", key.as_str()),
         None => request,

@@ -143,6 +143,7 @@ impl RawPage {
             #[serde(default)]
             redis_names: HashMap<String, String>,
         }
+
         let text = utf8(&self.body)?;
         // Most pages have no names, and need not be parsed.
         if text
@@ -151,6 +152,7 @@ impl RawPage {
         {
             return Ok(HashMap::new());
         }
+
         parse(text).map(|page: WireNames| page.redis_names)
     }
 
@@ -227,6 +229,7 @@ impl<'a> PageEntry<'a> {
         else {
             return out.extend_from_slice(self.json.as_bytes());
         };
+
         out.extend_from_slice(before.as_bytes());
         out.extend_from_slice(ndjson_value(value).as_bytes());
         out.extend_from_slice(after.as_bytes());
@@ -274,6 +277,7 @@ impl PageValue<'_> {
         let WireEntry { key, value, encoding, content_type, expires_at, .. } = self.entry;
         out.extend_from_slice(b"{\"key\":");
         out.extend_from_slice(key.map_or("null", RawValue::get).as_bytes());
+
         if let Some(value) = value {
             out.extend_from_slice(b",\"value\":");
             let value =

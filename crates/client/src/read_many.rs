@@ -30,6 +30,7 @@ impl Client {
         let response = self
             .send(RetrySafety::Read, AcceptedStatus::Success, || self.http.post(&url).json(&wire))
             .await?;
+
         let WireResults { results } = response.json()?;
         if results.len() != keys.len() {
             return Err(ClientError::BadAnswer(format!(
@@ -38,6 +39,7 @@ impl Client {
                 results.len()
             )));
         }
+
         Ok(results.into_iter().map(|entry| Some(entry?.0)).collect())
     }
 }

@@ -47,6 +47,7 @@ impl Client {
                 ClientError::ConditionFailed { problem, .. } => ClientError::Refused { problem },
                 error => error,
             })?;
+
         let wire: WireRestoreResponse = response.json()?;
         if wire.count != items.len() {
             return Err(ClientError::BadAnswer(format!(
@@ -55,6 +56,7 @@ impl Client {
                 wire.count
             )));
         }
+
         Ok(RestoreResponse { count: wire.count, applied_revision: Revision(wire.applied_revision) })
     }
 }

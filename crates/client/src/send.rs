@@ -76,6 +76,7 @@ impl Client {
             if response.status().is_success() {
                 return Ok(response);
             }
+
             let status = response.status().as_u16();
             self.read(response, AcceptedStatus::Success)
                 .await?
@@ -97,6 +98,7 @@ impl Client {
     {
         let mut attempts = RetryState::new(self.retries, safety, self.timeout);
         let mut unknown_outcome_error = None;
+
         loop {
             let error = match attempt().await {
                 Ok(response) => return Ok(response),
@@ -115,6 +117,7 @@ impl Client {
                     .filter(|_| is_inconclusive && error.outcome() == WriteOutcome::NotApplied)
                     .unwrap_or(error));
             };
+
             if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {
                 unknown_outcome_error = Some(error);
             }
@@ -149,6 +152,7 @@ impl Client {
             }
             body.extend_from_slice(&chunk);
         }
+
         self.check_sender(BufferedResponse { status, headers, body: body.freeze() })
     }
 

@@ -115,6 +115,7 @@ impl Client {
         if grants.is_empty() {
             return self.create_token(token).await;
         }
+
         let NewToken { name, rights, prefixes, ttl, requests_per_second } = token.clone();
         let first = Some(Grant { rights, prefixes }).filter(|first| *first != Grant::default());
         let grants: Vec<_> = first.iter().chain(grants).collect();
