@@ -183,6 +183,14 @@ impl ServerAddress {
         self.resource_url("access", "")
     }
 
+    pub(crate) fn link(&self) -> String {
+        format!("{}/kv-store/v1/cluster/link/", self.0)
+    }
+
+    pub(crate) fn health(&self) -> String {
+        format!("{}/kv-store/v1/health/", self.0)
+    }
+
     fn resource_url(&self, collection: &str, id: &str) -> String {
         let id = utf8_percent_encode(id, ENCODED);
         let mut url = format!("{}/kv-store/v1/{collection}/{id}", self.0);
@@ -190,14 +198,6 @@ impl ServerAddress {
             url.push('/');
         }
         url
-    }
-
-    pub(crate) fn link(&self) -> String {
-        format!("{}/kv-store/v1/cluster/link/", self.0)
-    }
-
-    pub(crate) fn health(&self) -> String {
-        format!("{}/kv-store/v1/health/", self.0)
     }
 }
 

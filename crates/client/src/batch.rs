@@ -70,23 +70,26 @@ struct WireBatchResponse {
 impl<'a> From<&'a BatchItem> for WireItem<'a> {
     fn from(item: &'a BatchItem) -> Self {
         let (value, encoding) = wire_value(&item.value);
-        let (if_match, if_none_match, if_unmodified_since) = match item.condition {
-            Some(Condition::Revision(revision)) => (Some(format!("\"{revision}\"")), None, None),
-            Some(Condition::Present) => (Some("*".into()), None, None),
-            Some(Condition::Absent) => (None, Some("*"), None),
-            Some(Condition::UnmodifiedSince(time)) => (None, None, Some(http_date(time))),
-            None => (None, None, None),
-        };
-        let ttl = item.ttl.map(Ttl::as_seconds);
-        Self {
+        let mut wire = Self {
             key: item.key.as_str(),
             value,
             encoding,
-            ttl,
-            if_match,
-            if_none_match,
-            if_unmodified_since,
+            ttl: item.ttl.map(Ttl::as_seconds),
+            if_match: None,
+            if_none_match: None,
+            if_unmodified_since: None,
+        };
+
+        match item.condition {
+            Some(Condition::Revision(revision)) => wire.if_match = Some(format!("\"{revision}\"")),
+            Some(Condition::Present) => wire.if_match = Some("*".into()),
+            Some(Condition::Absent) => wire.if_none_match = Some("*"),
+            Some(Condition::UnmodifiedSince(time)) => {
+                wire.if_unmodified_since = Some(http_date(time))
+            }
+            None => {}
         }
+        wire
     }
 }
 
@@ -109,7 +112,8 @@ impl Client {
         items: &[BatchItem],
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
-        self.send_batch(encode(items)?, items.len(), false, idempotency).await
+        let is_undo = false;
+        self.send_batch(encode(items)?, items.len(), is_undo, idempotency).await
     }
 
     /// Like [`Client::batch`], but for items that are already encoded as JSON.
@@ -132,15 +136,16 @@ impl Client {
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
         let url = self.address.batch();
-        let build = || {
-            let mut request = self.http.post(&url).header("prefer", "return=minimal");
-            if is_undo {
-                request = request.header("kv-undo", "true");
-            }
-            with_conditions(body.add_to(request), None, idempotency)
-        };
-        let response =
-            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        let response = self
+            .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
+                let mut request = self.http.post(&url).header("prefer", "return=minimal");
+                if is_undo {
+                    request = request.header("kv-undo", "true");
+                }
+                with_conditions(body.add_to(request), None, idempotency)
+            })
+            .await?;
+
         let wire: WireBatchResponse = response.json()?;
         if wire.count != count {
             return Err(ClientError::BadAnswer(format!(

@@ -1,5 +1,7 @@
 //! Reads the change feed. Each call continues from the cursor that the previous call returned.
 
+use std::fmt::Display;
+
 use kvstore_types::{Key, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -113,27 +115,25 @@ impl Changes {
         if let Some(until) = self.paused_until {
             tokio::time::sleep_until(until).await;
         }
-        // The server sends nothing while it waits, so the wait must be shorter than the read
-        // timeout.
-        let wait = (self.client.timeout.as_secs() / 2).clamp(1, CLIENT_CHANGES_WAIT_SECONDS_MAX);
-        let mut query = vec![("wait", wait.to_string())];
-        query.extend(self.prefix.clone().map(|prefix| ("prefix", prefix)));
-        query.extend(self.keys_only.then(|| ("keys_only", "true".to_owned())));
-        query.extend(self.from_beginning.then(|| ("initial", "true".to_owned())));
-        query.extend(self.cursor.clone().map(|cursor| ("cursor", cursor)));
-        let url = self.client.address.changes(&query);
+
+        let url = self.client.address.changes(&self.query());
         let response = self
             .client
             .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
             .await;
-        self.paused_until =
-            response.as_ref().err().map(|error| Instant::now() + self.backoff.after(error));
+        self.paused_until = match &response {
+            Ok(_) => None,
+            Err(error) => Some(Instant::now() + self.backoff.after(error)),
+        };
+
         let page: WireChanges = response?.json()?;
         self.backoff = Backoff::default();
         let changes =
             page.changes.iter().map(|change| Change::parse(change)).collect::<Result<_, _>>()?;
-        (self.cursor, self.is_current, self.is_reset) =
-            (Some(page.next_cursor), page.current, page.reset);
+
+        self.cursor = Some(page.next_cursor);
+        self.is_current = page.current;
+        self.is_reset = page.reset;
         Ok(changes)
     }
 
@@ -144,23 +144,49 @@ impl Changes {
     pub fn cursor(&self) -> Option<&str> {
         self.cursor.as_deref()
     }
+
+    /// Returns the query parameters of the next request.
+    fn query(&self) -> Vec<(&'static str, String)> {
+        // The server sends nothing while it waits, so the wait must be shorter than the read
+        // timeout.
+        let wait = (self.client.timeout.as_secs() / 2).clamp(1, CLIENT_CHANGES_WAIT_SECONDS_MAX);
+
+        let mut query = vec![("wait", wait.to_string())];
+        if let Some(prefix) = &self.prefix {
+            query.push(("prefix", prefix.clone()));
+        }
+        if self.keys_only {
+            query.push(("keys_only", "true".to_owned()));
+        }
+        if self.from_beginning {
+            query.push(("initial", "true".to_owned()));
+        }
+        if let Some(cursor) = &self.cursor {
+            query.push(("cursor", cursor.clone()));
+        }
+        query
+    }
 }
 
 impl Change {
     fn parse(document: &RawValue) -> Result<Self, ClientError> {
-        let bad = |error: String| ClientError::BadAnswer(format!("invalid change: {error}"));
         let WireChange { r#type, key, revision } =
-            serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
-        let key = || Key::new(&key).map_err(|error| bad(error.to_string()));
+            serde_json::from_str(document.get()).map_err(invalid_change)?;
+        let revision = Revision(revision);
+
         match r#type.as_str() {
             "put" => {
                 let ResponseEntry(entry) =
-                    serde_json::from_str(document.get()).map_err(|error| bad(error.to_string()))?;
+                    serde_json::from_str(document.get()).map_err(invalid_change)?;
                 Ok(Self::Put(entry))
             }
-            "delete" => Ok(Self::Deleted(key()?, Revision(revision))),
-            "expire" => Ok(Self::Expired(key()?, Revision(revision))),
-            other => Err(bad(format!("unknown type {other:?}"))),
+            "delete" => Ok(Self::Deleted(Key::new(&key).map_err(invalid_change)?, revision)),
+            "expire" => Ok(Self::Expired(Key::new(&key).map_err(invalid_change)?, revision)),
+            other => Err(invalid_change(format!("unknown type {other:?}"))),
         }
     }
+}
+
+fn invalid_change(reason: impl Display) -> ClientError {
+    ClientError::BadAnswer(format!("invalid change: {reason}"))
 }

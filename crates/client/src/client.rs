@@ -101,7 +101,7 @@ impl Client {
     /// Fails if the URL, the token, the proxy or the certificates are invalid.
     pub fn with_options(url: &str, options: &ClientOptions) -> Result<Self, ClientError> {
         let address = ServerAddress::parse(url)?;
-        let tls = tls(&address, options);
+        let tls = tls_config(&address, options);
         Self::build(address, options, tls)
     }
 
@@ -129,19 +129,14 @@ impl Client {
         options: &ClientOptions,
         tls: Result<ClientConfig, String>,
     ) -> Result<Self, ClientError> {
-        let mut headers = HeaderMap::new();
-        if let Some(token) = &options.token {
-            let mut bearer = HeaderValue::try_from(format!("Bearer {token}"))
-                .map_err(|_| AddressError::Token)?;
-            bearer.set_sensitive(true);
-            headers.insert(AUTHORIZATION, bearer);
-        }
+        let headers = default_headers(options)?;
         let proxy = options
             .proxy
             .as_ref()
             .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.as_str()));
         let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
-        let http = reqwest::Client::builder()
+
+        let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)
             .default_headers(headers)
             .user_agent(concat!("kvstore/", env!("CARGO_PKG_VERSION")))
@@ -155,11 +150,11 @@ impl Client {
             .retry(reqwest::retry::never())
             // Ignore proxy variables, because only the binary may read the environment.
             .no_proxy();
-        let http = match proxy {
-            Some(proxy) => http.proxy(proxy),
-            None => http,
-        };
-        let http = http.build().map_err(|error| ClientError::Connect {
+        if let Some(proxy) = proxy {
+            builder = builder.proxy(proxy);
+        }
+
+        let http = builder.build().map_err(|error| ClientError::Connect {
             url: address.as_str().into(),
             reason: error.to_string(),
         })?;
@@ -181,14 +176,26 @@ impl Client {
     }
 }
 
-fn tls(address: &ServerAddress, options: &ClientOptions) -> Result<ClientConfig, String> {
-    if let Some(certificate) = options.certificate.as_deref().filter(|_| address.is_encrypted()) {
-        return kvstore_tls::known_certificate_config(certificate, options.ca_file.as_deref());
+/// Returns the headers that are sent with every request.
+fn default_headers(options: &ClientOptions) -> Result<HeaderMap, AddressError> {
+    let mut headers = HeaderMap::new();
+    if let Some(token) = &options.token {
+        let mut bearer =
+            HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| AddressError::Token)?;
+        bearer.set_sensitive(true);
+        headers.insert(AUTHORIZATION, bearer);
     }
-    if address.is_encrypted() {
-        return kvstore_tls::client_config(
-            options.ca_file.as_deref().map_or(TrustSource::System, TrustSource::File),
-        );
+    Ok(headers)
+}
+
+fn tls_config(address: &ServerAddress, options: &ClientOptions) -> Result<ClientConfig, String> {
+    if !address.is_encrypted() {
+        return kvstore_tls::config_without_roots();
     }
-    kvstore_tls::config_without_roots()
+
+    let ca_file = options.ca_file.as_deref();
+    match &options.certificate {
+        Some(certificate) => kvstore_tls::known_certificate_config(certificate, ca_file),
+        None => kvstore_tls::client_config(ca_file.map_or(TrustSource::System, TrustSource::File)),
+    }
 }

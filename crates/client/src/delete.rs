@@ -32,11 +32,11 @@ impl Client {
     /// applied.
     pub async fn delete(&self, key: &Key, options: &DeleteOptions) -> Result<bool, ClientError> {
         let url = self.address.key(key, &[]);
-        let build = || {
-            with_conditions(self.http.delete(&url), options.condition, options.idempotency.as_ref())
-        };
+        let idempotency = options.idempotency.as_ref();
         let response = self
-            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::KeyNotFound, build)
+            .send(RetrySafety::of(idempotency), AcceptedStatus::KeyNotFound, || {
+                with_conditions(self.http.delete(&url), options.condition, idempotency)
+            })
             .await?;
         if response.status == 404 {
             return Ok(false);
@@ -57,10 +57,15 @@ impl Client {
     ) -> Result<Vec<bool>, ClientError> {
         let items: Vec<_> =
             keys.iter().map(|key| json!({"key": key.as_str(), "delete": true})).collect();
-        let (url, body) = (self.address.batch(), json!({ "items": items }));
-        let build = || with_conditions(self.http.post(&url).json(&body), None, idempotency);
-        let response =
-            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        let body = json!({ "items": items });
+
+        let url = self.address.batch();
+        let response = self
+            .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
+                with_conditions(self.http.post(&url).json(&body), None, idempotency)
+            })
+            .await?;
+
         let results: Vec<WireDeletion> = response.json()?;
         if results.len() != keys.len() {
             return Err(ClientError::BadAnswer(format!(

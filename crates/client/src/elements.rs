@@ -166,7 +166,10 @@ impl Client {
         limit: usize,
     ) -> Result<Option<ElementsResponse>, ClientError> {
         let mut query = vec![("limit", limit.to_string())];
-        query.extend(cursor.map(|cursor| ("cursor", cursor.to_owned())));
+        if let Some(cursor) = cursor {
+            query.push(("cursor", cursor.to_owned()));
+        }
+
         let url = self.address.elements(key, &query);
         let response = self
             .send(RetrySafety::Read, AcceptedStatus::KeyNotFound, || self.http.get(&url))
@@ -207,21 +210,26 @@ impl Client {
         elements: &RawValue,
         options: &AppendOptions,
     ) -> Result<AppendResponse, ClientError> {
-        let url = self.address.elements(key, &[]);
-        let attachment = options.attached.as_deref().map(attachment);
+        let attachment = options.attached.as_deref().map(encode_attachment);
         let body =
             RequestBody::new(append_body(kind, elements, options).into(), attachment.as_deref());
+
+        let url = self.address.elements(key, &[]);
         let idempotency = options.idempotency.as_ref();
-        let build = || with_conditions(body.add_to(self.http.post(&url)), None, idempotency);
-        let response =
-            self.send(RetrySafety::of(idempotency), AcceptedStatus::Success, build).await?;
+        let response = self
+            .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
+                with_conditions(body.add_to(self.http.post(&url)), None, idempotency)
+            })
+            .await?;
+
         response.check_key(key)?;
         let WireAppendResponse { length } = response.json()?;
         Ok(AppendResponse { length, replayed: response.replayed() })
     }
 }
 
-fn attachment(strings: &[Vec<u8>]) -> Vec<u8> {
+/// Concatenates strings, each preceded by its length as a big-endian `u32`.
+fn encode_attachment(strings: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for string in strings {
         bytes.extend(u32::try_from(string.len()).unwrap_or(u32::MAX).to_be_bytes());
@@ -232,35 +240,44 @@ fn attachment(strings: &[Vec<u8>]) -> Vec<u8> {
 
 fn append_body(kind: CollectionKind, elements: &RawValue, options: &AppendOptions) -> String {
     let mut fields = String::new();
-    for (is_set, field) in [
-        (options.at_front, ",\"front\":true"),
-        (options.replace, ",\"replace\":true"),
-        (options.commit, ",\"commit\":true"),
-    ] {
-        fields.extend(is_set.then_some(field));
+    if options.at_front {
+        fields.push_str(",\"front\":true");
     }
-    for (name, text) in [
-        ("last_id", &options.last_id),
-        ("redis_name", &options.redis_name),
-        ("stage", &options.stage),
-    ] {
-        fields.extend(
-            text.as_deref().map(|text| format!(",\"{name}\":{}", serde_json::Value::from(text))),
-        );
+    if options.replace {
+        fields.push_str(",\"replace\":true");
     }
+    if options.commit {
+        fields.push_str(",\"commit\":true");
+    }
+
+    push_string_field(&mut fields, "last_id", options.last_id.as_deref());
+    push_string_field(&mut fields, "redis_name", options.redis_name.as_deref());
+    push_string_field(&mut fields, "stage", options.stage.as_deref());
     if !options.groups.is_empty() {
         fields.push_str(&format!(",\"groups\":{}", serde_json::json!(options.groups)));
     }
     if let Expiry::Set(ttl) = options.expiry {
-        let deadline = ttl.and_then(Ttl::deadline);
-        match deadline.and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()) {
-            Some(deadline) => fields.push_str(&format!(",\"expires_at\":\"{deadline}\"")),
-            None => {
-                let seconds = serde_json::Value::from(ttl.map(Ttl::as_seconds));
-                fields.push_str(&format!(",\"ttl\":{seconds}"));
-            }
-        }
+        fields.push_str(&expiry_field(ttl));
     }
 
     format!("{{\"type\":\"{}\"{fields},\"elements\":{}}}", kind.name(), elements.get())
+}
+
+/// Appends a comma and a JSON field, unless `text` is `None`.
+fn push_string_field(fields: &mut String, name: &str, text: Option<&str>) {
+    if let Some(text) = text {
+        fields.push_str(&format!(",\"{name}\":{}", serde_json::Value::from(text)));
+    }
+}
+
+/// Returns a comma and the JSON field that sets the expiry, or that clears it if `ttl` is `None`.
+fn expiry_field(ttl: Option<Ttl>) -> String {
+    if let Some(deadline) = ttl.and_then(Ttl::deadline)
+        && let Ok(deadline) = jiff::Timestamp::from_microsecond(deadline.as_micros())
+    {
+        return format!(",\"expires_at\":\"{deadline}\"");
+    }
+
+    let seconds = serde_json::Value::from(ttl.map(Ttl::as_seconds));
+    format!(",\"ttl\":{seconds}")
 }

@@ -59,8 +59,13 @@ impl EncodedItems {
     /// Returns the JSON of the item with this index.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<&[u8]> {
-        let before = index.checked_sub(1).and_then(|previous| self.ends.get(previous));
-        self.json.get(before.map_or(0, |end| end + 1)..*self.ends.get(index)?)
+        let end = *self.ends.get(index)?;
+        // Every item except the first starts after a comma.
+        let start = match index.checked_sub(1) {
+            Some(previous) => self.ends.get(previous)? + 1,
+            None => 0,
+        };
+        self.json.get(start..end)
     }
 
     /// Returns the items for whose index `keep` returns `true`.
@@ -72,12 +77,14 @@ impl EncodedItems {
             attachment: self.attachment.clone(),
             is_undo: self.is_undo,
         };
-        let mut from = 0;
-        for (at, end) in self.ends.iter().enumerate() {
-            if keep(at) {
-                kept.push(self.json.get(from..*end).unwrap_or_default());
+
+        let mut start = 0;
+        for (index, end) in self.ends.iter().enumerate() {
+            if keep(index) {
+                // The range can be invalid only if the caller pushed an empty item.
+                kept.push(self.json.get(start..*end).unwrap_or_default());
             }
-            from = end + 1;
+            start = end + 1;
         }
         kept
     }
@@ -85,11 +92,10 @@ impl EncodedItems {
     /// Builds a request body with these items. `prefix` is the start of the JSON object, up to the
     /// `items` field.
     pub(crate) fn body(&self, prefix: &str) -> RequestBody {
-        let mut body = Vec::with_capacity(self.json.len() + prefix.len() + 16);
-        body.extend_from_slice(prefix.as_bytes());
-        body.extend_from_slice(b"\"items\":[");
-        body.extend_from_slice(&self.json);
-        body.extend_from_slice(b"]}");
+        const ITEMS_START: &[u8] = b"\"items\":[";
+        const ITEMS_END: &[u8] = b"]}";
+
+        let body = [prefix.as_bytes(), ITEMS_START, &self.json, ITEMS_END].concat();
         RequestBody::new(body, self.attachment.as_deref())
     }
 }

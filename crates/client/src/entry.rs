@@ -50,36 +50,47 @@ impl Serialize for Entry {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_map(None)?;
         fields.serialize_entry("key", self.key.as_str())?;
-        let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
-        if let Some(document) = self
-            .value
-            .as_ref()
-            .filter(|_| is_json)
-            .and_then(|value| single_line_json(str::from_utf8(value).ok()?))
-        {
-            fields.serialize_entry("value", document)?;
-        } else if let Some(value) = &self.value {
-            // Without `encoding`, the string would be mistaken for a JSON value.
-            let (text, encoding) = if is_json {
-                (STANDARD.encode(value).into(), Some(BASE64))
-            } else {
-                wire_value(value)
-            };
-            fields.serialize_entry("value", &text)?;
-            encoding
-                .iter()
-                .try_for_each(|encoding| fields.serialize_entry("encoding", encoding))?;
+        if let Some(value) = &self.value {
+            let is_json = self.content_type.as_deref() == Some(MediaType::JSON);
+            serialize_value(&mut fields, value, is_json)?;
         }
-        self.content_type
-            .iter()
-            .try_for_each(|media_type| fields.serialize_entry("content_type", media_type))?;
+        if let Some(content_type) = &self.content_type {
+            fields.serialize_entry("content_type", content_type)?;
+        }
+
         fields.serialize_entry("version", &self.version)?;
         fields.serialize_entry("revision", &self.revision.0)?;
         fields.serialize_entry("created_at", &self.created_at)?;
         fields.serialize_entry("updated_at", &self.updated_at)?;
-        self.expires_at.iter().try_for_each(|time| fields.serialize_entry("expires_at", time))?;
+        if let Some(expires_at) = &self.expires_at {
+            fields.serialize_entry("expires_at", expires_at)?;
+        }
+
         fields.end()
     }
+}
+
+/// Serializes the `value` field, followed by `encoding` if the value needs one.
+fn serialize_value<M: SerializeMap>(
+    fields: &mut M,
+    value: &[u8],
+    is_json: bool,
+) -> Result<(), M::Error> {
+    if is_json
+        && let Ok(text) = str::from_utf8(value)
+        && let Some(document) = single_line_json(text)
+    {
+        return fields.serialize_entry("value", document);
+    }
+
+    // Without `encoding`, the string would be mistaken for a JSON value.
+    let (text, encoding) =
+        if is_json { (STANDARD.encode(value).into(), Some(BASE64)) } else { wire_value(value) };
+    fields.serialize_entry("value", &text)?;
+    if let Some(encoding) = encoding {
+        fields.serialize_entry("encoding", encoding)?;
+    }
+    Ok(())
 }
 
 /// A wrapper that deserializes an [`Entry`] from a response. It works only for JSON that can be
@@ -97,8 +108,9 @@ impl<'de> Deserialize<'de> for ResponseEntry {
 
 fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
     let JsonString(name) = parse_field(wire.key, "key")?;
-    let (encoding, content_type): (Option<String>, Option<String>) =
-        (parse_field(wire.encoding, "encoding")?, parse_field(wire.content_type, "content_type")?);
+    let encoding: Option<String> = parse_field(wire.encoding, "encoding")?;
+    let content_type: Option<String> = parse_field(wire.content_type, "content_type")?;
+
     let value = wire.value.map(|raw| match (encoding.as_deref(), content_type.as_deref()) {
         (None, Some(MediaType::JSON)) => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
         (encoding, _) => decode_value(parse_field(Some(raw), "value")?, encoding),
@@ -151,7 +163,7 @@ pub(crate) fn wire_value(value: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
 pub(crate) fn decode_value(text: String, encoding: Option<&str>) -> Result<Bytes, String> {
     match encoding {
         None => Ok(text.into()),
-        Some("base64") => STANDARD
+        Some(BASE64) => STANDARD
             .decode(text)
             .map(Bytes::from)
             .map_err(|error| format!("it is not valid base64: {error}")),

@@ -5,7 +5,8 @@ use kvstore_types::Key;
 use crate::{
     Client, ClientError, Entry, RawEntry,
     entry::ResponseEntry,
-    send::{AcceptedStatus, BufferedResponse, RetrySafety},
+    response::BufferedResponse,
+    send::{AcceptedStatus, RetrySafety},
 };
 
 impl Client {
@@ -54,12 +55,14 @@ impl Client {
 }
 
 fn raw_entry(response: BufferedResponse) -> Result<RawEntry, ClientError> {
-    let missing =
-        |name: &str| ClientError::BadAnswer(format!("the {name} header is missing or invalid"));
-    let revision = response.revision().ok_or_else(|| missing("ETag"))?;
+    let revision = response.revision().ok_or_else(|| invalid_header("ETag"))?;
     let version = response
         .header("kv-version")
         .and_then(|text| text.parse().ok())
-        .ok_or_else(|| missing("KV-Version"))?;
+        .ok_or_else(|| invalid_header("KV-Version"))?;
     Ok(RawEntry { value: response.body, version, revision })
+}
+
+fn invalid_header(name: &str) -> ClientError {
+    ClientError::BadAnswer(format!("the {name} header is missing or invalid"))
 }

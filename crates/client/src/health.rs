@@ -35,6 +35,8 @@ impl Client {
         let url = self.address.ready();
         let response =
             self.send(RetrySafety::Probe, AcceptedStatus::Unready, || self.http.get(&url)).await?;
+
+        // A body that is not UTF-8 is rejected like an empty one.
         let state = std::str::from_utf8(&response.body).unwrap_or_default().trim();
         let is_state_name = !state.is_empty()
             && state.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');

@@ -13,7 +13,12 @@ use kvstore_types::{
 };
 use serde_json::value::RawValue;
 
-use crate::{entry::decode_value, raw_pages::split_around_value};
+use crate::{
+    entry::decode_value,
+    raw_pages::{ValueSplit, split_around_value},
+};
+
+const MICROS_PER_SECOND: u64 = 1_000_000;
 
 /// A line is not a valid item.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -70,145 +75,56 @@ impl<'a> ImportLine<'a> {
     /// # Errors
     /// Returns a description of why the line is invalid.
     pub fn parse(line: &'a [u8], lines: Lines) -> Result<Self, ImportLineError> {
-        let text = str::from_utf8(line).map_err(|error| {
-            line_error(format!("it is not valid UTF-8 at byte {}", error.valid_up_to() + 1))
-        })?;
-        if text.trim_start().starts_with('[') {
-            return Err(line_error(
-                "it is an array instead of an item; an array is accepted only if it is the entire \
-                 input"
-                    .into(),
-            ));
-        }
-        let invalid_item = |reason: String| line_error(format!("it is not a valid item: {reason}"));
-        let (mut ttl, mut unknown) = (None, None);
-        let mut redis_name = None;
-        let parsed = WireEntry::parse(text, |name, raw| {
-            match name {
-                "ttl" if ttl.replace(raw).is_some() => return Err("duplicate field `ttl`".into()),
-                "redis_name" => redis_name = Some(raw).filter(|raw| raw.get() != "null"),
-                // `paged` and `large` only describe how the value was stored and exported.
-                "ttl" | "paged" | "large" => {}
-                _ => _ = unknown.get_or_insert_with(|| name.to_owned()),
-            }
-            Ok(())
-        });
-        let (parsed, ttl) = (
-            parsed.map_err(|error| invalid_item(describe_json_error(&error)))?,
-            ttl.filter(|raw| raw.get() != "null"),
-        );
-        let has_later_members = unknown.is_some();
-        if let Some(name) = unknown.filter(|_| parsed.revision.is_none()) {
-            return Err(invalid_item(format!(
-                "unknown field `{name}`, expected one of `{}`, `ttl`",
-                WireEntry::NAMES.join("`, `")
-            )));
-        }
-        let raw_key = parsed.key.ok_or_else(|| invalid_item("missing field `key`".into()))?;
-        let value = parsed.value.ok_or_else(|| invalid_item("missing field `value`".into()))?;
-        let name: Cow<'_, str> =
-            parse_string(raw_key).map_err(|reason| line_error(format!("the key: {reason}")))?;
-        let key = Key::new(&name).map_err(|error| line_error(error.to_string()))?;
-        if let Some(raw) = redis_name
-            && !parse_string(raw)
-                .is_ok_and(|text| is_original_name(&name, &escape::to_bytes(&text)))
-        {
-            return Err(line_error("the key is not the shortened form of its redis_name".into()));
-        }
-        let exact_value = exact_document(text, value).filter(|_| parsed.encoding.is_none());
-        let encoding = parsed
-            .encoding
-            .map(parse_string)
-            .transpose()
-            .map_err(|reason| line_error(format!("encoding: {reason}")))?;
+        let text = line_text(line)?;
+        let LineFields { entry, ttl, redis_name, has_later_members } = LineFields::parse(text)?;
+        let raw_key = entry.key.ok_or_else(|| invalid_item("missing field `key`"))?;
+        let value = entry.value.ok_or_else(|| invalid_item("missing field `value`"))?;
+
+        let key = parse_key(raw_key, redis_name)?;
+        let encoding = entry.encoding.map(parse_encoding).transpose()?;
         check_value(value, encoding.as_deref())
             .map_err(|reason| line_error(format!("the value: {reason}")))?;
+        let exact_value = if encoding.is_none() { exact_document(text, value) } else { None };
         let expires_at =
-            parsed.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
-        match lines {
+            entry.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
+
+        let mut expiry = PutExpiry::default();
+        let contents = match lines {
             Lines::Puts(now) => {
-                let seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
-                let has_expired = expires_at.is_some_and(|at| at <= now);
-                let expires_at = expires_at.filter(|_| !has_expired);
-                if expires_at.is_some() && seconds.is_some() {
-                    return Err(line_error(
-                        "it has both ttl and expires_at; specify only one".into(),
-                    ));
+                expiry = PutExpiry::resolve(ttl, expires_at, now)?;
+                LineContents::Put {
+                    key: raw_key,
+                    value,
+                    is_base64: encoding.is_some(),
+                    content_type: entry.content_type,
+                    ttl: expiry.ttl,
+                    expires_at: expiry.expires_at,
                 }
-                // The server limits a TTL to ten years, but accepts a later expiry time.
-                let long_ttl = seconds.filter(|seconds| *seconds > TTL_SECONDS_MAX);
-                let wanted = expires_at.or(long_ttl.map(|seconds| {
-                    let micros = seconds.saturating_mul(1_000_000);
-                    Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros))
-                }));
-                let expires_at = wanted.and_then(|at| Ttl::until(at).deadline());
-                let expires_earlier = expires_at < wanted;
-                let ttl = seconds.filter(|_| long_ttl.is_none()).map(Ttl::from_seconds).transpose();
-                let ttl = ttl.map_err(|error| line_error(error.to_string()))?;
-                let is_base64 = parsed.encoding.is_some();
-                Ok(Self {
-                    key,
-                    has_expired,
-                    expires_earlier,
-                    has_later_members,
-                    redis_name,
-                    exact_value,
-                    contents: LineContents::Put {
-                        key: raw_key,
-                        value,
-                        is_base64,
-                        content_type: parsed.content_type,
-                        ttl,
-                        expires_at: expires_at
-                            .and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()),
-                    },
-                })
             }
-            Lines::Entries if ttl.is_some() => {
-                Err(line_error("it has a ttl, but a restored entry must use expires_at".into()))
-            }
-            Lines::Entries => {
-                // Other programs have no revisions, so the version is used instead. The version
-                // comes from the line itself, so a resumed or repeated import restores the same
-                // entry.
-                let entry = WireEntry { revision: parsed.revision.or(parsed.version), ..parsed };
-                check_metadata(&entry)?;
-                Ok(Self {
-                    key,
-                    has_expired: false,
-                    expires_earlier: false,
-                    has_later_members,
-                    redis_name,
-                    exact_value,
-                    contents: LineContents::Entry(entry),
-                })
-            }
-        }
+            Lines::Entries => LineContents::Entry(entry_to_restore(entry, ttl)?),
+        };
+
+        Ok(Self {
+            key,
+            has_expired: expiry.has_expired,
+            expires_earlier: expiry.expires_earlier,
+            has_later_members,
+            redis_name,
+            exact_value,
+            contents,
+        })
     }
 
     /// Appends the item as JSON.
     pub fn write_to(&self, out: &mut Vec<u8>) {
         match &self.contents {
-            LineContents::Entry(entry) => {
-                for (at, (name, text)) in entry.fields().enumerate() {
-                    let exact = self.exact_value.as_deref().filter(|_| name == "value");
-                    for part in [
-                        if at == 0 { "{\"" } else { ",\"" },
-                        name,
-                        "\":",
-                        exact.unwrap_or(text.get()),
-                    ] {
-                        out.extend_from_slice(part.as_bytes());
-                    }
-                }
-            }
+            LineContents::Entry(entry) => self.write_entry_fields(entry, out),
             LineContents::Put { key, value, is_base64, content_type, ttl, expires_at } => {
                 out.extend_from_slice(b"{\"key\":");
                 out.extend_from_slice(key.get().as_bytes());
                 out.extend_from_slice(b",\"value\":");
-                out.extend_from_slice(
-                    self.exact_value.as_deref().unwrap_or(value.get()).as_bytes(),
-                );
+                out.extend_from_slice(self.value_text(value).as_bytes());
+
                 if *is_base64 {
                     out.extend_from_slice(b",\"encoding\":\"base64\"");
                 }
@@ -232,36 +148,211 @@ impl<'a> ImportLine<'a> {
         }
         out.push(b'}');
     }
+
+    /// Appends the opening brace and the fields of a complete entry.
+    fn write_entry_fields(&self, entry: &WireEntry<'_>, out: &mut Vec<u8>) {
+        for (index, (name, raw)) in entry.fields().enumerate() {
+            let text = if name == "value" { self.value_text(raw) } else { raw.get() };
+
+            out.extend_from_slice(if index == 0 { b"{\"" } else { b",\"" });
+            out.extend_from_slice(name.as_bytes());
+            out.extend_from_slice(b"\":");
+            out.extend_from_slice(text.as_bytes());
+        }
+    }
+
+    /// Returns the text to send after `"value":`.
+    fn value_text<'b>(&'b self, value: &'b RawValue) -> &'b str {
+        self.exact_value.as_deref().unwrap_or(value.get())
+    }
+}
+
+/// The fields of a line, as raw JSON.
+struct LineFields<'a> {
+    entry: WireEntry<'a>,
+    ttl: Option<&'a RawValue>,
+    redis_name: Option<&'a RawValue>,
+    /// See [`ImportLine::has_later_members`].
+    has_later_members: bool,
+}
+
+impl<'a> LineFields<'a> {
+    fn parse(text: &'a str) -> Result<Self, ImportLineError> {
+        let mut ttl = None;
+        let mut redis_name = None;
+        let mut first_unknown = None;
+        let parsed = WireEntry::parse(text, |name, raw| {
+            match name {
+                "ttl" if ttl.is_some() => return Err("duplicate field `ttl`".into()),
+                "ttl" => ttl = Some(raw),
+                "redis_name" => redis_name = non_null(raw),
+                // `paged` and `large` only describe how the value was stored and exported.
+                "paged" | "large" => {}
+                _ if first_unknown.is_none() => first_unknown = Some(name.to_owned()),
+                _ => {}
+            }
+            Ok(())
+        });
+        let entry = parsed.map_err(|error| invalid_item(&describe_json_error(&error)))?;
+
+        if entry.revision.is_none()
+            && let Some(name) = &first_unknown
+        {
+            return Err(invalid_item(&format!(
+                "unknown field `{name}`, expected one of `{}`, `ttl`",
+                WireEntry::NAMES.join("`, `")
+            )));
+        }
+
+        Ok(Self {
+            entry,
+            ttl: ttl.and_then(non_null),
+            redis_name,
+            has_later_members: first_unknown.is_some(),
+        })
+    }
+}
+
+/// The expiry of a line that is imported as a put.
+#[derive(Default)]
+struct PutExpiry {
+    ttl: Option<Ttl>,
+    expires_at: Option<jiff::Timestamp>,
+    /// See [`ImportLine::has_expired`].
+    has_expired: bool,
+    /// See [`ImportLine::expires_earlier`].
+    expires_earlier: bool,
+}
+
+impl PutExpiry {
+    /// Converts the `ttl` and `expires_at` of a line into an expiry that the server accepts.
+    fn resolve(
+        ttl: Option<&RawValue>,
+        expires_at: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Result<Self, ImportLineError> {
+        let seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
+        let has_expired = expires_at.is_some_and(|at| at <= now);
+        let future_expiry = if has_expired { None } else { expires_at };
+
+        let expiry = match (seconds, future_expiry) {
+            (Some(_), Some(_)) => {
+                return Err(line_error("it has both ttl and expires_at; specify only one".into()));
+            }
+            // The server limits a TTL to ten years, but accepts a later expiry time.
+            (Some(seconds), None) if seconds > TTL_SECONDS_MAX => {
+                let micros = seconds.saturating_mul(MICROS_PER_SECOND);
+                Self::at(Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros)))
+            }
+            (Some(seconds), None) => {
+                let ttl =
+                    Ttl::from_seconds(seconds).map_err(|error| line_error(error.to_string()))?;
+                Self { ttl: Some(ttl), ..Self::default() }
+            }
+            (None, Some(time)) => Self::at(time),
+            (None, None) => Self::default(),
+        };
+        Ok(Self { has_expired, ..expiry })
+    }
+
+    /// Returns an expiry at `wanted`, clamped to the range that a [`Ttl`] supports.
+    fn at(wanted: Timestamp) -> Self {
+        let deadline = Ttl::until(wanted).deadline();
+        Self {
+            expires_at: deadline
+                .and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()),
+            expires_earlier: deadline < Some(wanted),
+            ..Self::default()
+        }
+    }
+}
+
+/// Returns a line as text, unless it is invalid UTF-8 or starts a JSON array.
+fn line_text(line: &[u8]) -> Result<&str, ImportLineError> {
+    let text = str::from_utf8(line).map_err(|error| {
+        line_error(format!("it is not valid UTF-8 at byte {}", error.valid_up_to() + 1))
+    })?;
+
+    if text.trim_start().starts_with('[') {
+        return Err(line_error(
+"it is an array instead of an item; an array is accepted only if it is the entire input"
+.into(),
+));
+    }
+    Ok(text)
+}
+
+fn non_null(raw: &RawValue) -> Option<&RawValue> {
+    (raw.get() != "null").then_some(raw)
+}
+
+/// Parses a key. If the line has a `redis_name`, the key must be the shortened form of that name.
+fn parse_key(raw_key: &RawValue, redis_name: Option<&RawValue>) -> Result<Key, ImportLineError> {
+    let name = parse_string(raw_key).map_err(|reason| line_error(format!("the key: {reason}")))?;
+    let key = Key::new(&name).map_err(|error| line_error(error.to_string()))?;
+
+    if let Some(raw) = redis_name
+        && !parse_string(raw).is_ok_and(|text| is_original_name(&name, &escape::to_bytes(&text)))
+    {
+        return Err(line_error("the key is not the shortened form of its redis_name".into()));
+    }
+    Ok(key)
+}
+
+fn parse_encoding(raw: &RawValue) -> Result<Cow<'_, str>, ImportLineError> {
+    parse_string(raw).map_err(|reason| line_error(format!("encoding: {reason}")))
 }
 
 /// Encodes an exported document as base64 if it has spaces around it, or if it is a string with
 /// optional escapes. An export adds no spaces, so they belong to the value.
 fn exact_document(line: &str, value: &RawValue) -> Option<String> {
-    let (before, document, after) = split_around_value(line, value)?;
+    let ValueSplit { before, value: document, after } = split_around_value(line, value)?;
     let is_exported = before.ends_with("\",\"value\":")
         && after.starts_with(",\"content_type\":\"application/json\"");
-    let has_escapes =
-        || document.starts_with('"') && (document.contains("\\u") || document.contains("\\/"));
-    (is_exported && (document.len() > value.get().len() || has_escapes()))
+    if !is_exported {
+        return None;
+    }
+
+    let has_spaces = document.len() > value.get().len();
+    (has_spaces || is_string_with_optional_escapes(document))
         .then(|| format!("\"{}\",\"encoding\":\"base64\"", STANDARD.encode(document)))
 }
 
-fn check_metadata(entry: &WireEntry<'_>) -> Result<(), ImportLineError> {
-    let missing = |name: &str| {
-        line_error(format!(
-            "it has no {name}, but --with-metadata needs version, created_at and updated_at; \
-             export the entries with these fields, or import them without --with-metadata"
-        ))
-    };
-    for (name, raw) in [("version", entry.version), ("revision", entry.revision)] {
-        let text = raw.ok_or_else(|| missing(name))?.get();
-        // The field is sent unchanged, so it must be a plain integer.
-        text.parse::<u64>()
-            .map_err(|_| line_error(format!("{name} must be an integer; got {text}")))?;
+fn is_string_with_optional_escapes(document: &str) -> bool {
+    document.starts_with('"') && (document.contains("\\u") || document.contains("\\/"))
+}
+
+/// Validates the metadata of a line for [`Lines::Entries`], and returns the entry to send.
+fn entry_to_restore<'a>(
+    entry: WireEntry<'a>,
+    ttl: Option<&RawValue>,
+) -> Result<WireEntry<'a>, ImportLineError> {
+    if ttl.is_some() {
+        return Err(line_error("it has a ttl, but a restored entry must use expires_at".into()));
     }
-    for (name, raw) in [("created_at", entry.created_at), ("updated_at", entry.updated_at)] {
-        parse_timestamp(name, raw.ok_or_else(|| missing(name))?)?;
-    }
+
+    // Other programs have no revisions, so the version is used instead. The version comes from the
+    // line itself, so a resumed or repeated import restores the same entry.
+    let entry = WireEntry { revision: entry.revision.or(entry.version), ..entry };
+
+    check_metadata_integer("version", entry.version)?;
+    check_metadata_integer("revision", entry.revision)?;
+    check_metadata_timestamp("created_at", entry.created_at)?;
+    check_metadata_timestamp("updated_at", entry.updated_at)?;
+    Ok(entry)
+}
+
+fn check_metadata_integer(name: &str, raw: Option<&RawValue>) -> Result<(), ImportLineError> {
+    let text = raw.ok_or_else(|| missing_metadata(name))?.get();
+    // The field is sent unchanged, so it must be a plain integer.
+    text.parse::<u64>()
+        .map_err(|_| line_error(format!("{name} must be an integer; got {text}")))?;
+    Ok(())
+}
+
+fn check_metadata_timestamp(name: &str, raw: Option<&RawValue>) -> Result<(), ImportLineError> {
+    let raw = raw.ok_or_else(|| missing_metadata(name))?;
+    parse_timestamp(name, raw)?;
     Ok(())
 }
 
@@ -280,15 +371,17 @@ fn parse_string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
 /// Validates a value locally, because the server's error would not identify the line.
 fn check_value(value: &RawValue, encoding: Option<&str>) -> Result<(), String> {
     if !value.get().starts_with('"') {
-        return if encoding.is_some() {
-            Err("only a string can have an encoding".into())
-        } else {
-            Value::json(value.get()).map(drop)
-        };
+        if encoding.is_some() {
+            return Err("only a string can have an encoding".into());
+        }
+        return Value::json(value.get()).map(drop);
     }
 
     let text = parse_string(value)?;
-    if encoding.is_some() { decode_value(text.into_owned(), encoding).map(drop) } else { Ok(()) }
+    if encoding.is_some() {
+        decode_value(text.into_owned(), encoding)?;
+    }
+    Ok(())
 }
 
 /// Parses an integer in any form that spreadsheets produce, such as `3600`, `3600.0` or `"3600"`.
@@ -297,12 +390,16 @@ fn parse_integer(name: &str, raw: &RawValue) -> Result<u64, ImportLineError> {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 
     let text = raw.get().trim_matches('"').trim();
-    let number = text
-        .parse::<f64>()
-        .ok()
-        .filter(|number| number.fract() == 0.0 && (0.0..EXACT_MAX).contains(number));
-    let found = text.parse().ok().or_else(|| number.map(|number| number as u64));
-    found.ok_or_else(|| line_error(format!("{name} must be an integer; got {}", raw.get())))
+    if let Ok(integer) = text.parse() {
+        return Ok(integer);
+    }
+
+    match text.parse::<f64>() {
+        Ok(number) if number.fract() == 0.0 && (0.0..EXACT_MAX).contains(&number) => {
+            Ok(number as u64)
+        }
+        _ => Err(line_error(format!("{name} must be an integer; got {}", raw.get()))),
+    }
 }
 
 /// Formats a parser error without Rust type names or the line number, which is always 1 within an
@@ -327,6 +424,17 @@ fn parse_timestamp(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineEr
         line_error(format!("{name} must be a timestamp such as 2026-11-22T21:00:00.000000Z"))
     })?;
     Ok(Timestamp::from_micros(parsed.as_microsecond()))
+}
+
+fn invalid_item(reason: &str) -> ImportLineError {
+    line_error(format!("it is not a valid item: {reason}"))
+}
+
+fn missing_metadata(name: &str) -> ImportLineError {
+    line_error(format!(
+        "it has no {name}, but --with-metadata needs version, created_at and updated_at; export \
+         the entries with these fields, or import them without --with-metadata"
+    ))
 }
 
 const fn line_error(reason: String) -> ImportLineError {

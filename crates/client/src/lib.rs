@@ -29,6 +29,7 @@ mod put;
 mod raw_pages;
 mod read_many;
 mod redis;
+mod response;
 mod restore;
 mod retries;
 mod send;

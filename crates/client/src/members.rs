@@ -73,7 +73,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn transfer_leadership(&self, id: &str) -> Result<(), ClientError> {
-        let (url, body) = (self.address.leader(), serde_json::json!({ "id": id }));
+        let url = self.address.leader();
+        let body = serde_json::json!({ "id": id });
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
             self.http.post(&url).json(&body)
         })

@@ -135,13 +135,17 @@ impl Pages {
     }
 
     async fn fetch(&self, url: &str) -> Result<PageResponse, ClientError> {
-        let build = || self.client.http.get(url);
-        self.client.send(RetrySafety::Read, AcceptedStatus::Success, build).await?.json()
+        self.client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(url))
+            .await?
+            .json()
     }
 
     pub(crate) fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
         let mut query = [&self.query, more].concat();
-        query.extend(self.limit.map(|limit| ("limit", limit.to_string())));
+        if let Some(limit) = self.limit {
+            query.push(("limit", limit.to_string()));
+        }
         match &self.next {
             NextPage::End => return None,
             NextPage::First => {}
@@ -155,13 +159,25 @@ impl Pages {
 impl PageQuery {
     fn to_pairs(&self) -> Vec<(&'static str, String)> {
         let mut pairs = Vec::new();
-        let mut push = |name, value: Option<String>| pairs.extend(value.map(|value| (name, value)));
-        push("start", self.start.as_ref().map(|key| key.as_str().into()));
-        push("end", self.end.as_ref().map(|key| key.as_str().into()));
-        push("prefix", self.prefix.clone());
-        push("contains", self.contains.clone());
-        push("reverse", self.reverse.then(|| "true".into()));
-        push("keys_only", self.keys_only.then(|| "true".into()));
+        if let Some(start) = &self.start {
+            pairs.push(("start", start.as_str().into()));
+        }
+        if let Some(end) = &self.end {
+            pairs.push(("end", end.as_str().into()));
+        }
+        if let Some(prefix) = &self.prefix {
+            pairs.push(("prefix", prefix.clone()));
+        }
+        if let Some(substring) = &self.contains {
+            pairs.push(("contains", substring.clone()));
+        }
+
+        if self.reverse {
+            pairs.push(("reverse", "true".into()));
+        }
+        if self.keys_only {
+            pairs.push(("keys_only", "true".into()));
+        }
         pairs
     }
 }

@@ -1,6 +1,6 @@
 //! Partially updates an entry with a JSON merge, an increment or a new expiry.
 
-use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key, Ttl};
+use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key};
 
 use crate::{
     Client, ClientError, Entry,
@@ -42,14 +42,19 @@ impl Client {
         expiry: Expiry,
         options: &PatchOptions,
     ) -> Result<PatchResponse, ClientError> {
-        let (url, body) = (self.address.key(key, &[]), patch_body(edit, expiry));
-        let build = || {
-            let request =
-                self.http.patch(&url).header("content-type", "application/json").body(body.clone());
-            with_conditions(request, options.condition, options.idempotency.as_ref())
-        };
+        let url = self.address.key(key, &[]);
+        let body = patch_body(edit, expiry);
+
+        let idempotency = options.idempotency.as_ref();
         let response = self
-            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
+            .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
+                let request = self
+                    .http
+                    .patch(&url)
+                    .header("content-type", "application/json")
+                    .body(body.clone());
+                with_conditions(request, options.condition, idempotency)
+            })
             .await?;
 
         response.check_key(key)?;
@@ -69,16 +74,18 @@ fn patch_body(edit: &Edit, expiry: Expiry) -> String {
     };
     let ttl = match expiry {
         Expiry::Keep => None,
-        Expiry::Set(ttl) => Some(ttl.map_or_else(
-            || "\"ttl\":null".to_owned(),
-            |ttl: Ttl| format!("\"ttl\":{}", ttl.as_seconds()),
-        )),
+        Expiry::Set(None) => Some("\"ttl\":null".to_owned()),
+        Expiry::Set(Some(ttl)) => Some(format!("\"ttl\":{}", ttl.as_seconds())),
     };
-    format!("{{{}}}", edit.into_iter().chain(ttl).collect::<Vec<_>>().join(","))
+
+    let fields: Vec<_> = edit.into_iter().chain(ttl).collect();
+    format!("{{{}}}", fields.join(","))
 }
 
 #[cfg(test)]
 mod tests {
+    use kvstore_types::Ttl;
+
     use super::*;
 
     #[test]

@@ -23,14 +23,12 @@ impl HttpsProxy {
     #[must_use]
     pub fn new(url: &str, except: &str) -> Self {
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        Self {
-            url,
-            except: except
-                .split([',', ' ', '\t', '\r', '\n'])
-                .filter(|host| !host.is_empty())
-                .map(str::to_ascii_lowercase)
-                .collect(),
-        }
+        let except = except
+            .split([',', ' ', '\t', '\r', '\n'])
+            .filter(|host| !host.is_empty())
+            .map(str::to_ascii_lowercase)
+            .collect();
+        Self { url, except }
     }
 
     /// Returns whether connections to the server at `url` bypass the proxy.
@@ -38,11 +36,8 @@ impl HttpsProxy {
         let Ok(url) = Url::parse(url) else { return false };
         let Some(host) = url.host().map(|host| host.to_owned()) else { return false };
 
-        is_loopback(&host)
-            || self
-                .except
-                .iter()
-                .any(|entry| matches_entry(&host, url.port_or_known_default(), entry))
+        let port = url.port_or_known_default();
+        is_loopback(&host) || self.except.iter().any(|entry| matches_entry(&host, port, entry))
     }
 
     /// Returns the proxy for `reqwest`, and its address for display, without any password from the
@@ -55,7 +50,8 @@ impl HttpsProxy {
 
         let port = url.port_or_known_default().map(|port| format!(":{port}")).unwrap_or_default();
         let address = format!("{}{port}", url.host_str().unwrap_or_default());
-        Ok((Proxy::https(url).map_err(|error| AddressError::Proxy(error.to_string()))?, address))
+        let proxy = Proxy::https(url).map_err(|error| AddressError::Proxy(error.to_string()))?;
+        Ok((proxy, address))
     }
 }
 
@@ -80,24 +76,41 @@ fn matches_entry(host: &Host<String>, port: Option<u16>, entry: &str) -> bool {
 
 /// Returns whether a host equals an exception, is one of its subdomains, or is in its network.
 fn matches_exception(host: &Host<String>, except: &str) -> bool {
-    let address: IpAddr = match host {
-        Host::Domain(name) => {
-            let (name, except) = (name.trim_end_matches('.'), except.trim_matches(['*', '.']));
-            return name
-                .strip_suffix(except)
-                .is_some_and(|before| before.is_empty() || before.ends_with('.'));
-        }
-        Host::Ipv4(address) => (*address).into(),
-        Host::Ipv6(address) => (*address).into(),
+    match host {
+        Host::Domain(name) => is_in_domain(name, except),
+        Host::Ipv4(address) => is_in_network((*address).into(), except),
+        Host::Ipv6(address) => is_in_network((*address).into(), except),
+    }
+}
+
+/// Returns whether `name` is `domain` or one of its subdomains.
+fn is_in_domain(name: &str, domain: &str) -> bool {
+    let name = name.trim_end_matches('.');
+    let domain = domain.trim_matches(['*', '.']);
+    name.strip_suffix(domain).is_some_and(|before| before.is_empty() || before.ends_with('.'))
+}
+
+/// Returns whether `address` is in `network`, which is a single address or uses CIDR notation.
+fn is_in_network(address: IpAddr, network: &str) -> bool {
+    let (network, prefix_length) = match network.split_once('/') {
+        Some((network, digits)) => (network, Some(digits)),
+        None => (network, None),
     };
-    let (network, bits) =
-        except.split_once('/').map_or((except, None), |(network, bits)| (network, Some(bits)));
     let Ok(network) = network.trim_matches(['[', ']']).parse::<IpAddr>() else { return false };
-    let ((address, width), (network, network_width)) =
-        (address_bits(address), address_bits(network));
-    let bits = bits.map_or(Some(width), |bits| bits.parse().ok().filter(|bits| *bits <= width));
-    width == network_width
-        && bits.is_some_and(|bits| (address ^ network).checked_shr(width - bits).unwrap_or(0) == 0)
+
+    let (address, width) = address_bits(address);
+    let (network, network_width) = address_bits(network);
+    if width != network_width {
+        return false;
+    }
+
+    let host_bits = match prefix_length.map(str::parse::<u32>) {
+        None => 0,
+        Some(Ok(length)) if length <= width => width - length,
+        Some(_) => return false,
+    };
+    // The shift overflows only for an IPv6 prefix of length 0, which matches every address.
+    (address ^ network).checked_shr(host_bits).unwrap_or(0) == 0
 }
 
 /// Returns an IP address as an integer, and its width in bits.

@@ -48,30 +48,36 @@ impl Client {
         value: Bytes,
         options: &PutOptions,
     ) -> Result<PutResponse, ClientError> {
-        let ttl = if options.keeps_expiry {
-            Some("keep".to_owned())
-        } else {
-            options.ttl.map(|ttl| ttl.as_seconds().to_string())
-        };
+        let url = self.address.key(key, &put_query(options));
         let media_type =
             options.media_type.as_ref().map_or("application/octet-stream", MediaType::as_str);
-        // Without `raw=true`, the server would parse a JSON body as an envelope around the value.
-        let query: Vec<_> =
-            ttl.into_iter().map(|ttl| ("ttl", ttl)).chain([("raw", "true".to_owned())]).collect();
-        let url = self.address.key(key, &query);
-        let build = || {
-            let request =
-                self.http.put(&url).header("content-type", media_type).body(value.clone());
-            with_conditions(request, options.condition, options.idempotency.as_ref())
-        };
+
+        let idempotency = options.idempotency.as_ref();
         let response = self
-            .send(RetrySafety::of(options.idempotency.as_ref()), AcceptedStatus::Success, build)
+            .send(RetrySafety::of(idempotency), AcceptedStatus::Success, || {
+                let request =
+                    self.http.put(&url).header("content-type", media_type).body(value.clone());
+                with_conditions(request, options.condition, idempotency)
+            })
             .await?;
 
         response.check_key(key)?;
         let ResponseEntry(entry) = response.json()?;
         Ok(PutResponse { entry, created: response.status == 201, replayed: response.replayed() })
     }
+}
+
+fn put_query(options: &PutOptions) -> Vec<(&'static str, String)> {
+    let mut query = Vec::new();
+    if options.keeps_expiry {
+        query.push(("ttl", "keep".to_owned()));
+    } else if let Some(ttl) = options.ttl {
+        query.push(("ttl", ttl.as_seconds().to_string()));
+    }
+
+    // Without `raw=true`, the server would parse a JSON body as an envelope around the value.
+    query.push(("raw", "true".to_owned()));
+    query
 }
 
 /// Formats a time as an HTTP date (RFC 9110, 5.6.7), which has a resolution of one second.

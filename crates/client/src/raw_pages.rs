@@ -65,11 +65,6 @@ struct WireTail<'a> {
     next_cursor: Option<Cow<'a, str>>,
 }
 
-fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
-    let JsonString(name) = parse(entry.key.map_or("null", RawValue::get))?;
-    Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
-}
-
 impl Pages {
     /// Makes the raw pages include [`RawPage::redis_names`].
     #[must_use]
@@ -88,8 +83,12 @@ impl Pages {
         let response = loop {
             let names = self.wants_redis_names.then(|| ("redis_names", "true".into()));
             let Some(url) = self.next_url_with(names.as_slice()) else { return Ok(None) };
-            let request = || self.client.http.get(&url);
-            match self.client.send(RetrySafety::Read, AcceptedStatus::Success, request).await {
+            let result = self
+                .client
+                .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+                .await;
+
+            match result {
                 // An earlier server has no such names, and rejects the parameter.
                 Err(error) if self.wants_redis_names && error.status() == Some(400) => {
                     self.wants_redis_names = false
@@ -97,24 +96,9 @@ impl Pages {
                 response => break response?,
             }
         };
-        let text = utf8(&response.body)?;
-        // Search from the end for the fields that follow the entries. Quotes inside strings are
-        // escaped, so a match is always a field name.
-        let tail = text
-            .rfind("\"has_more\":")
-            .and_then(|at| text.get(at..))
-            .map(|rest| format!("{{{rest}"));
-        let next = match tail.as_deref().map(serde_json::from_str::<WireTail<'_>>) {
-            Some(Ok(tail)) => {
-                NextPage::from_response(tail.has_more, tail.next_cursor.map(Cow::into_owned))?
-            }
-            _ => {
-                let page: RawPageResponse<'_, IgnoredAny> = parse(text)?;
-                NextPage::from_response(page.has_more, page.next_cursor.map(Cow::into_owned))?
-            }
-        };
-        let has_more = !matches!(next, NextPage::End);
-        self.next = next;
+
+        self.next = parse_next_page(utf8(&response.body)?)?;
+        let has_more = !matches!(self.next, NextPage::End);
         Ok(Some(RawPage { body: response.body, has_more }))
     }
 }
@@ -146,9 +130,8 @@ impl RawPage {
 
         let text = utf8(&self.body)?;
         // Most pages have no names, and need not be parsed.
-        if text
-            .rsplit_once(",\"has_more\":")
-            .is_some_and(|(start, _)| start.ends_with("\"redis_names\":{}"))
+        if let Some((before_tail, _)) = text.rsplit_once(",\"has_more\":")
+            && before_tail.ends_with("\"redis_names\":{}")
         {
             return Ok(HashMap::new());
         }
@@ -219,15 +202,9 @@ impl<'a> PageEntry<'a> {
 
     /// Appends the complete entry as a single line. A value with line breaks is encoded as base64.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let value = if self.json.contains(['\n', '\r']) {
-            parse::<WireEntry<'_>>(self.json).ok().and_then(|entry| entry.value)
-        } else {
-            None
-        };
-        let Some((before, value, after)) =
-            value.and_then(|value| split_around_value(self.json, value))
-        else {
-            return out.extend_from_slice(self.json.as_bytes());
+        let Some(ValueSplit { before, value, after }) = self.split_if_multiline() else {
+            out.extend_from_slice(self.json.as_bytes());
+            return;
         };
 
         out.extend_from_slice(before.as_bytes());
@@ -241,6 +218,17 @@ impl<'a> PageEntry<'a> {
     /// Fails if the JSON is not a valid entry.
     pub fn key(&self) -> Result<Key, ClientError> {
         parse_key(&parse(self.json)?)
+    }
+
+    /// Splits the entry around its value if the entry contains a line break. JSON that is not an
+    /// entry with a value is not split, because [`Self::write`] cannot return an error.
+    fn split_if_multiline(&self) -> Option<ValueSplit<'a>> {
+        if !self.json.contains(['\n', '\r']) {
+            return None;
+        }
+
+        let entry: WireEntry<'_> = parse(self.json).ok()?;
+        split_around_value(self.json, entry.value?)
     }
 }
 
@@ -276,38 +264,74 @@ impl PageValue<'_> {
     pub fn write(&self, out: &mut Vec<u8>) {
         let WireEntry { key, value, encoding, content_type, expires_at, .. } = self.entry;
         out.extend_from_slice(b"{\"key\":");
+        // `RawPage::values` has checked that every entry has a key.
         out.extend_from_slice(key.map_or("null", RawValue::get).as_bytes());
 
         if let Some(value) = value {
             out.extend_from_slice(b",\"value\":");
-            let value =
-                split_around_value(self.page, value).map_or(value.get(), |(_, value, _)| value);
-            out.extend_from_slice(ndjson_value(value).as_bytes());
+            let text =
+                split_around_value(self.page, value).map_or(value.get(), |split| split.value);
+            out.extend_from_slice(ndjson_value(text).as_bytes());
         }
-        for (name, raw) in [
-            (&b",\"encoding\":"[..], encoding),
-            (b",\"content_type\":", content_type),
-            (b",\"expires_at\":", expires_at),
-        ] {
-            if let Some(raw) = raw {
-                out.extend_from_slice(name);
-                out.extend_from_slice(raw.get().as_bytes());
-            }
-        }
+
+        write_optional_field(out, b",\"encoding\":", *encoding);
+        write_optional_field(out, b",\"content_type\":", *content_type);
+        write_optional_field(out, b",\"expires_at\":", *expires_at);
         out.push(b'}');
     }
 }
 
+/// JSON text that has been split around one of its values.
+pub(crate) struct ValueSplit<'a> {
+    pub(crate) before: &'a str,
+    /// The value, including the whitespace around it.
+    pub(crate) value: &'a str,
+    pub(crate) after: &'a str,
+}
+
 /// Splits `json` into the text before `value`, the value, and the text after it. Whitespace around
 /// the value counts as part of it, because the server adds no whitespace itself.
-pub(crate) fn split_around_value<'a>(
-    json: &'a str,
-    value: &RawValue,
-) -> Option<(&'a str, &'a str, &'a str)> {
-    let from = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
-    let before = json.get(..from)?.trim_ascii_end();
-    let after = json.get(from + value.get().len()..)?.trim_ascii_start();
-    Some((before, json.get(before.len()..json.len() - after.len())?, after))
+///
+/// `value` must be borrowed from `json`, because its address determines its position.
+pub(crate) fn split_around_value<'a>(json: &'a str, value: &RawValue) -> Option<ValueSplit<'a>> {
+    let start = value.get().as_ptr().addr().checked_sub(json.as_ptr().addr())?;
+    let end = start + value.get().len();
+
+    let before = json.get(..start)?.trim_ascii_end();
+    let after = json.get(end..)?.trim_ascii_start();
+    let value = json.get(before.len()..json.len() - after.len())?;
+    Some(ValueSplit { before, value, after })
+}
+
+fn write_optional_field(out: &mut Vec<u8>, prefix: &[u8], raw: Option<&RawValue>) {
+    if let Some(raw) = raw {
+        out.extend_from_slice(prefix);
+        out.extend_from_slice(raw.get().as_bytes());
+    }
+}
+
+/// Returns where the page after `text` starts. The whole page is parsed only if its last fields
+/// cannot be parsed on their own.
+fn parse_next_page(text: &str) -> Result<NextPage, ClientError> {
+    // Search from the end for the fields that follow the entries. Quotes inside strings are
+    // escaped, so a match is always a field name.
+    if let Some(start) = text.rfind("\"has_more\":")
+        && let Some(last_fields) = text.get(start..)
+    {
+        let object = format!("{{{last_fields}");
+        if let Ok(tail) = serde_json::from_str::<WireTail<'_>>(&object) {
+            return NextPage::from_response(tail.has_more, tail.next_cursor.map(Cow::into_owned));
+        }
+    }
+
+    let page: RawPageResponse<'_, IgnoredAny> = parse(text)?;
+    NextPage::from_response(page.has_more, page.next_cursor.map(Cow::into_owned))
+}
+
+fn parse_key(entry: &WireEntry<'_>) -> Result<Key, ClientError> {
+    // A missing key is parsed as `null`, which fails because it is not a string.
+    let JsonString(name) = parse(entry.key.map_or("null", RawValue::get))?;
+    Key::new(&name).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
 fn utf8(body: &[u8]) -> Result<&str, ClientError> {

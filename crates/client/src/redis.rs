@@ -23,9 +23,11 @@ impl Client {
     /// See [`ClientError`]. A Redis error has status 400, and its text is the problem's `detail`.
     pub async fn redis(&self, command: &[&str]) -> Result<Value, ClientError> {
         let url = self.address.redis();
-        let request = || self.http.post(&url).json(command);
-        let response =
-            self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, request).await?;
+        let response = self
+            .send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
+                self.http.post(&url).json(command)
+            })
+            .await?;
         Ok(response.json::<WireReply>()?.result)
     }
 }

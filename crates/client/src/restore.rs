@@ -37,9 +37,11 @@ impl Client {
     ) -> Result<RestoreResponse, ClientError> {
         let body = items.body(&format!("{{\"if_applied_revision\":{expected},"));
         let url = self.address.restore();
-        let build = || body.add_to(self.http.post(&url));
+
         let response = self
-            .send(RetrySafety::Idempotent, AcceptedStatus::Success, build)
+            .send(RetrySafety::Idempotent, AcceptedStatus::Success, || {
+                body.add_to(self.http.post(&url))
+            })
             .await
             .map_err(|error| match error {
                 // The precondition applies to the store and not to a key, so rereading a key would

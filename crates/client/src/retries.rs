@@ -44,10 +44,9 @@ impl Backoff {
             .saturating_mul(2_u64.saturating_pow(self.failures))
             .min(CLIENT_RETRY_WAIT_MS_MAX);
         self.failures = self.failures.saturating_add(1);
-        error
-            .retry_after()
-            .unwrap_or_default()
-            .saturating_add(Duration::from_millis(rand::random_range(longest / 2..=longest)))
+
+        let delay = Duration::from_millis(rand::random_range(longest / 2..=longest));
+        error.retry_after().unwrap_or_default().saturating_add(delay)
     }
 }
 
@@ -98,13 +97,33 @@ impl RetryState {
         error: &ClientError,
         has_responded: bool,
     ) -> Option<Duration> {
-        let is_keyed = self.safety == RetrySafety::Idempotent;
-        let is_safe = match self.safety {
+        // A 429 response does not count toward the limit.
+        if error.status() != Some(429) {
+            self.counted_failures += 1;
+        }
+
+        let allowed = self.retries_allowed(error, has_responded);
+        let has_retries_left = allowed > 0 && self.counted_failures <= allowed;
+        if !self.is_safe_to_retry(error) || !error.is_retryable() || !has_retries_left {
+            return None;
+        }
+
+        let delay = self.backoff.after(error);
+        let is_in_time = self.started.elapsed().saturating_add(delay) < self.timeout;
+        (is_in_time || self.has_grace_retry(error)).then_some(delay)
+    }
+
+    fn is_safe_to_retry(&self, error: &ClientError) -> bool {
+        match self.safety {
             RetrySafety::Probe => false,
             RetrySafety::Read | RetrySafety::Idempotent => true,
             RetrySafety::NonIdempotent => error.outcome() == WriteOutcome::NotApplied,
-        };
-        let allowed = match self.retries {
+        }
+    }
+
+    fn retries_allowed(&self, error: &ClientError, has_responded: bool) -> u32 {
+        let is_keyed = self.safety == RetrySafety::Idempotent;
+        match self.retries {
             Retries::AtMost(count) => count,
             Retries::UntilTimeout if has_responded => u32::MAX,
             Retries::UntilTimeout if matches!(error, ClientError::Interrupted { .. }) => {
@@ -112,18 +131,14 @@ impl RetryState {
             }
             Retries::UntilTimeout | Retries::KeyedWrites if is_keyed => CLIENT_BRIEF_RETRIES_MAX,
             Retries::UntilTimeout | Retries::KeyedWrites => 0,
-        };
-        self.counted_failures += u32::from(error.status() != Some(429));
-        if !is_safe || !error.is_retryable() || allowed == 0 || self.counted_failures > allowed {
-            return None;
         }
-        let next_delay = self.backoff.after(error);
-        // An idempotent write gets a few retries even after the timeout, because a retry reveals
-        // its outcome.
-        let has_grace_retry = is_keyed
+    }
+
+    /// An idempotent write gets a few retries even after the timeout, because a retry reveals its
+    /// outcome.
+    fn has_grace_retry(&self, error: &ClientError) -> bool {
+        self.safety == RetrySafety::Idempotent
             && self.counted_failures <= CLIENT_BRIEF_RETRIES_MAX
-            && matches!(error, ClientError::Interrupted { .. });
-        (has_grace_retry || self.started.elapsed().saturating_add(next_delay) < self.timeout)
-            .then_some(next_delay)
+            && matches!(error, ClientError::Interrupted { .. })
     }
 }

@@ -1,26 +1,19 @@
 //! Sends requests and retries them when that is safe.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::sync::atomic::Ordering;
 
-use bytes::{Bytes, BytesMut};
-use jiff::fmt::rfc2822::DateTimeParser;
-use kvstore_types::{Key, Revision, limits};
-use reqwest::{RequestBuilder, header::HeaderMap};
-use serde::{Deserialize, de::DeserializeOwned};
+use bytes::BytesMut;
+use kvstore_types::limits;
+use reqwest::RequestBuilder;
 
 pub(crate) use crate::retries::RetrySafety;
 use crate::{
-    Client, ClientError, Problem, WriteOutcome, address,
-    limits::{CLIENT_PROBE_BYTES_MAX, CLIENT_RETRY_AFTER_SECONDS_MAX},
+    Client, ClientError, WriteOutcome, limits::CLIENT_PROBE_BYTES_MAX, response::BufferedResponse,
     retries::RetryState,
 };
 
-/// A response whose body has been read completely.
-pub(crate) struct BufferedResponse {
-    pub(crate) status: u16,
-    pub(crate) headers: HeaderMap,
-    pub(crate) body: Bytes,
-}
+/// The most memory that is reserved for a body on the basis of its `Content-Length` alone.
+const BODY_PREALLOCATION_BYTES_MAX: u64 = 1 << 20;
 
 /// The statuses other than 2xx that a call accepts as a valid result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,10 +39,6 @@ impl AcceptedStatus {
     }
 }
 
-const PROBLEM_PREFIX: &str = "urn:kvstore:problem:";
-/// The problem `type` for a missing key.
-const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
-
 impl Client {
     /// Sends a request with retries and converts error responses into errors. `build` creates the
     /// request for each attempt.
@@ -60,7 +49,8 @@ impl Client {
         build: impl Fn() -> RequestBuilder,
     ) -> Result<BufferedResponse, ClientError> {
         self.send_with_retries(safety, || async {
-            self.read(self.send_once(build()).await?, accepted).await?.check_status(accepted)
+            let response = self.send_once(build()).await?;
+            self.read(response, accepted).await?.check_status(accepted)
         })
         .await
     }
@@ -71,7 +61,7 @@ impl Client {
         &self,
         build: impl Fn() -> RequestBuilder,
     ) -> Result<reqwest::Response, ClientError> {
-        let attempt = || async {
+        self.send_with_retries(RetrySafety::Read, || async {
             let response = self.send_once(build()).await?;
             if response.status().is_success() {
                 return Ok(response);
@@ -84,8 +74,8 @@ impl Client {
             Err(ClientError::BadAnswer(format!(
                 "expected a backup archive, but got status {status}"
             )))
-        };
-        self.send_with_retries(RetrySafety::Read, attempt).await
+        })
+        .await
     }
 
     async fn send_with_retries<T, F>(
@@ -104,18 +94,17 @@ impl Client {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            let Some(pause) =
-                attempts.next_delay(&error, self.has_responded.load(Ordering::Relaxed))
-            else {
-                // These errors only show that the last attempt was not applied, because they occur
-                // before the idempotency key is looked up. If an earlier attempt may have been
-                // applied, return its error, so that the outcome is reported as unknown.
-                let is_inconclusive = error.is_retryable()
-                    || matches!(error, ClientError::Untrusted { .. })
-                    || matches!(error.status(), Some(401 | 403 | 408 | 500..));
-                return Err(unknown_outcome_error
-                    .filter(|_| is_inconclusive && error.outcome() == WriteOutcome::NotApplied)
-                    .unwrap_or(error));
+
+            let has_responded = self.has_responded.load(Ordering::Relaxed);
+            let Some(pause) = attempts.next_delay(&error, has_responded) else {
+                // If an earlier attempt may have been applied, return its error, so that the
+                // outcome is reported as unknown.
+                return match unknown_outcome_error {
+                    Some(earlier_error) if rules_out_only_last_attempt(&error) => {
+                        Err(earlier_error)
+                    }
+                    _ => Err(error),
+                };
             };
 
             if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {
@@ -138,9 +127,9 @@ impl Client {
     ) -> Result<BufferedResponse, ClientError> {
         let status = response.status().as_u16();
         let headers = response.headers().clone();
-        let mut body = BytesMut::with_capacity(
-            response.content_length().map_or(0, |length| length.min(1 << 20) as usize),
-        );
+
+        let capacity = response.content_length().unwrap_or(0).min(BODY_PREALLOCATION_BYTES_MAX);
+        let mut body = BytesMut::with_capacity(capacity as usize);
         let limit = accepted.body_bytes_max();
         while let Some(chunk) =
             response.chunk().await.map_err(|error| self.transport_error(&error))?
@@ -172,13 +161,6 @@ impl Client {
     }
 
     pub(crate) fn transport_error(&self, error: &reqwest::Error) -> ClientError {
-        // The innermost cause is the most informative, for example "Connection refused".
-        let mut cause: &dyn std::error::Error = error;
-        while let Some(inner) = cause.source() {
-            cause = inner;
-        }
-        let reason =
-            if error.is_timeout() { "the request timed out".to_owned() } else { cause.to_string() };
         let url = self.url().to_owned();
         if error.is_connect()
             && let Some(tls_error) = kvstore_tls::tls_error(error)
@@ -192,168 +174,38 @@ impl Client {
                 ),
             };
         }
-        if error.is_connect() || error.is_builder() {
-            let reason = match &self.proxy {
-                Some(proxy) => format!("could not connect through the proxy {proxy}: {reason}"),
-                None => reason,
-            };
-            ClientError::Connect { url, reason }
+
+        let reason = if error.is_timeout() {
+            "the request timed out".to_owned()
         } else {
-            ClientError::Interrupted { url, reason }
+            root_cause(error).to_string()
+        };
+        if !error.is_connect() && !error.is_builder() {
+            return ClientError::Interrupted { url, reason };
         }
+
+        let reason = match &self.proxy {
+            Some(proxy) => format!("could not connect through the proxy {proxy}: {reason}"),
+            None => reason,
+        };
+        ClientError::Connect { url, reason }
     }
 }
 
-impl BufferedResponse {
-    fn is_from_kvstore(&self) -> bool {
-        if (200..300).contains(&self.status) {
-            // The only HTML that the API returns is a stored value.
-            !self.has_media_type("text/html") || self.headers.contains_key("kv-key")
-        } else {
-            self.problem().is_some_and(|problem| problem.kind.starts_with(PROBLEM_PREFIX))
-        }
-    }
+/// Returns whether an error only shows that the last attempt was not applied, because it occurs
+/// before the idempotency key is looked up.
+fn rules_out_only_last_attempt(error: &ClientError) -> bool {
+    let precedes_lookup = error.is_retryable()
+        || matches!(error, ClientError::Untrusted { .. })
+        || matches!(error.status(), Some(401 | 403 | 408 | 500..));
+    precedes_lookup && error.outcome() == WriteOutcome::NotApplied
+}
 
-    fn check_status(self, accepted: AcceptedStatus) -> Result<Self, ClientError> {
-        let status = self.status;
-        if (200..300).contains(&status) {
-            return Ok(self);
-        }
-        match (status, self.problem()) {
-            (404, Some(problem))
-                if accepted == AcceptedStatus::KeyNotFound && problem.kind == KEY_NOT_FOUND =>
-            {
-                Ok(self)
-            }
-            (503, None)
-                if accepted == AcceptedStatus::Unhealthy
-                    && self.has_media_type("application/json") =>
-            {
-                Ok(self)
-            }
-            (503, None)
-                if accepted == AcceptedStatus::Unready && self.has_media_type("text/plain") =>
-            {
-                Ok(self)
-            }
-            (412, Some(problem)) => Err(ClientError::ConditionFailed {
-                problem: problem.into(),
-                current: self.revision(),
-            }),
-            (429, problem) => {
-                let detail = "a proxy in front of the server is limiting the request rate".into();
-                let problem =
-                    problem.unwrap_or_else(|| Problem { status, detail, ..Problem::default() });
-                Err(ClientError::Refused {
-                    problem: Problem { retry_after: self.retry_after(), ..problem }.into(),
-                })
-            }
-            (400..500, Some(problem)) => Err(ClientError::Refused { problem: problem.into() }),
-            // This response comes from a proxy, because a kvstore server would have sent a problem
-            // document that states its size limit.
-            (413, None) => {
-                let detail =
-                    "a proxy in front of the server rejected the request body as too large".into();
-                Err(ClientError::Refused {
-                    problem: Problem { status, detail, ..Problem::default() }.into(),
-                })
-            }
-            // A TLS port explains in plain text that it received a plain HTTP request.
-            (400, None) if self.has_media_type("text/plain") => {
-                let detail = String::from_utf8_lossy(&self.body).trim().to_owned();
-                Err(ClientError::Refused {
-                    problem: Problem { status, detail, ..Problem::default() }.into(),
-                })
-            }
-            (500.., problem) => Err(self.failed(problem)),
-            (_, _) => {
-                Err(ClientError::BadAnswer(format!("status {status} without a problem document")))
-            }
-        }
+/// Returns the innermost cause, which is the most informative, for example "Connection refused".
+fn root_cause(error: &reqwest::Error) -> &dyn std::error::Error {
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
     }
-
-    fn failed(&self, problem: Option<Problem>) -> ClientError {
-        let problem = problem.unwrap_or_else(|| Problem {
-            status: self.status,
-            detail: "the server or a proxy in front of it failed without giving a reason".into(),
-            ..Problem::default()
-        });
-        let not_applied = problem.outcome.as_deref() == Some("not_applied");
-        ClientError::Failed {
-            outcome: if not_applied { WriteOutcome::NotApplied } else { WriteOutcome::Unknown },
-            retry_after: self.retry_after(),
-            problem: problem.into(),
-        }
-    }
-
-    /// Parses `Retry-After`, which is either a number of seconds or a date on the sender's clock
-    /// (RFC 9110, 10.2.3).
-    fn retry_after(&self) -> Option<Duration> {
-        let date = |name| DateTimeParser::new().parse_timestamp(self.header(name)?).ok();
-        let until = || {
-            Some(
-                date("retry-after")?.as_second()
-                    - date("date").unwrap_or_else(jiff::Timestamp::now).as_second(),
-            )
-        };
-        let seconds = self
-            .header("retry-after")?
-            .trim()
-            .parse()
-            .ok()
-            .or_else(|| u64::try_from(until()?).ok())?;
-        Some(Duration::from_secs(seconds.min(CLIENT_RETRY_AFTER_SECONDS_MAX)))
-    }
-
-    fn problem(&self) -> Option<Problem> {
-        #[derive(Deserialize)]
-        struct WireReason {
-            reason: String,
-        }
-        let mut problem = serde_json::from_slice::<Problem>(&self.body)
-            .ok()
-            .filter(|problem| problem.status == self.status)?;
-        // The reason code is appended to `detail`, because adding a field to `Problem` would break
-        // programs that construct that struct.
-        if let Ok(WireReason { reason }) = serde_json::from_slice(&self.body) {
-            problem.detail = format!("{} The reason code is {reason}.", problem.detail);
-        }
-        Some(problem)
-    }
-
-    fn has_media_type(&self, media_type: &str) -> bool {
-        self.header("content-type").is_some_and(|kind| kind.starts_with(media_type))
-    }
-
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name)?.to_str().ok()
-    }
-
-    /// Returns the revision from the `ETag`, with or without the `-raw` suffix.
-    pub(crate) fn revision(&self) -> Option<Revision> {
-        let tag = self.header("etag")?.trim_matches('"');
-        tag.strip_suffix("-raw").unwrap_or(tag).parse().ok().map(Revision)
-    }
-
-    pub(crate) fn replayed(&self) -> bool {
-        self.header("idempotency-replayed") == Some("true")
-    }
-
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
-        serde_json::from_slice(&self.body)
-            .map_err(|error| ClientError::BadAnswer(format!("the body cannot be parsed: {error}")))
-    }
-
-    /// Fails if the response is for a different key than the request, which means that a proxy
-    /// rewrote the path.
-    pub(crate) fn check_key(&self, key: &Key) -> Result<(), ClientError> {
-        let returned_key = self.header("kv-key").and_then(address::decode_key);
-        match returned_key {
-            Some(returned_key) if returned_key == key.as_str() => Ok(()),
-            Some(returned_key) => Err(ClientError::BadAnswer(format!(
-                "the request was for {key:?}, but the response is for {returned_key:?}"
-            ))),
-            None => Err(ClientError::BadAnswer("the KV-Key header is missing".into())),
-        }
-    }
+    cause
 }

@@ -117,9 +117,19 @@ impl Client {
         }
 
         let NewToken { name, rights, prefixes, ttl, requests_per_second } = token.clone();
-        let first = Some(Grant { rights, prefixes }).filter(|first| *first != Grant::default());
-        let grants: Vec<_> = first.iter().chain(grants).collect();
-        let body = serde_json::json!({ "name": name, "grants": grants, "ttl": ttl, "requests_per_second": requests_per_second });
+        let first = Grant { rights, prefixes };
+        let mut all_grants = Vec::with_capacity(grants.len() + 1);
+        if first != Grant::default() {
+            all_grants.push(&first);
+        }
+        all_grants.extend(grants);
+
+        let body = serde_json::json!({
+                    "name": name,
+                    "grants": all_grants,
+                    "ttl": ttl,
+                    "requests_per_second": requests_per_second,
+        });
         let url = self.address.tokens("");
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {
             self.http.post(&url).json(&body)

@@ -93,9 +93,14 @@ impl Client {
         delimiter: Option<&str>,
         cursor: Option<&str>,
     ) -> Result<UsagePage, ClientError> {
-        let query = [("prefix", Some(prefix)), ("delimiter", delimiter), ("cursor", cursor)];
-        let query: Vec<_> =
-            query.into_iter().filter_map(|(name, text)| Some((name, text?.to_owned()))).collect();
+        let mut query = vec![("prefix", prefix.to_owned())];
+        if let Some(delimiter) = delimiter {
+            query.push(("delimiter", delimiter.to_owned()));
+        }
+        if let Some(cursor) = cursor {
+            query.push(("cursor", cursor.to_owned()));
+        }
+
         let url = self.address.usage(&query);
         self.send(RetrySafety::Read, AcceptedStatus::Success, || self.http.get(&url)).await?.json()
     }

@@ -1,0 +1,187 @@
+//! Interprets the status, headers and body of a response, and converts failures into errors.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use jiff::fmt::rfc2822::DateTimeParser;
+use kvstore_types::{Key, Revision};
+use reqwest::header::HeaderMap;
+use serde::{Deserialize, de::DeserializeOwned};
+
+use crate::{
+    ClientError, Problem, WriteOutcome, address, limits::CLIENT_RETRY_AFTER_SECONDS_MAX,
+    send::AcceptedStatus,
+};
+
+const PROBLEM_PREFIX: &str = "urn:kvstore:problem:";
+/// The problem `type` for a missing key.
+const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
+
+/// A response whose body has been read completely.
+pub(crate) struct BufferedResponse {
+    pub(crate) status: u16,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+impl BufferedResponse {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
+    }
+
+    /// Returns the revision from the `ETag`, with or without the `-raw` suffix.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        let tag = self.header("etag")?.trim_matches('"');
+        tag.strip_suffix("-raw").unwrap_or(tag).parse().ok().map(Revision)
+    }
+
+    pub(crate) fn replayed(&self) -> bool {
+        self.header("idempotency-replayed") == Some("true")
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
+        serde_json::from_slice(&self.body)
+            .map_err(|error| ClientError::BadAnswer(format!("the body cannot be parsed: {error}")))
+    }
+
+    /// Fails if the response is for a different key than the request, which means that a proxy
+    /// rewrote the path.
+    pub(crate) fn check_key(&self, key: &Key) -> Result<(), ClientError> {
+        let returned_key = self.header("kv-key").and_then(address::decode_key);
+        match returned_key {
+            Some(returned_key) if returned_key == key.as_str() => Ok(()),
+            Some(returned_key) => Err(ClientError::BadAnswer(format!(
+                "the request was for {key:?}, but the response is for {returned_key:?}"
+            ))),
+            None => Err(ClientError::BadAnswer("the KV-Key header is missing".into())),
+        }
+    }
+
+    pub(crate) fn is_from_kvstore(&self) -> bool {
+        if (200..300).contains(&self.status) {
+            // The only HTML that the API returns is a stored value.
+            !self.has_media_type("text/html") || self.headers.contains_key("kv-key")
+        } else {
+            self.problem().is_some_and(|problem| problem.kind.starts_with(PROBLEM_PREFIX))
+        }
+    }
+
+    /// Returns the response if its status is 2xx or `accepted`, and the matching error otherwise.
+    pub(crate) fn check_status(self, accepted: AcceptedStatus) -> Result<Self, ClientError> {
+        if (200..300).contains(&self.status) {
+            return Ok(self);
+        }
+
+        let problem = self.problem();
+        if self.is_accepted(accepted, problem.as_ref()) {
+            Ok(self)
+        } else {
+            Err(self.to_error(problem))
+        }
+    }
+
+    fn is_accepted(&self, accepted: AcceptedStatus, problem: Option<&Problem>) -> bool {
+        match (accepted, self.status, problem) {
+            (AcceptedStatus::KeyNotFound, 404, Some(problem)) => problem.kind == KEY_NOT_FOUND,
+            (AcceptedStatus::Unhealthy, 503, None) => self.has_media_type("application/json"),
+            (AcceptedStatus::Unready, 503, None) => self.has_media_type("text/plain"),
+            _ => false,
+        }
+    }
+
+    fn to_error(&self, problem: Option<Problem>) -> ClientError {
+        match (self.status, problem) {
+            (412, Some(problem)) => {
+                ClientError::ConditionFailed { problem: problem.into(), current: self.revision() }
+            }
+            (429, problem) => self.rate_limited(problem),
+            (400..500, Some(problem)) => ClientError::Refused { problem: problem.into() },
+            // This response comes from a proxy, because a kvstore server would have sent a problem
+            // document that states its size limit.
+            (413, None) => {
+                let detail =
+                    "a proxy in front of the server rejected the request body as too large";
+                ClientError::Refused { problem: self.substitute_problem(detail).into() }
+            }
+            // A TLS port explains in plain text that it received a plain HTTP request.
+            (400, None) if self.has_media_type("text/plain") => {
+                let detail = String::from_utf8_lossy(&self.body);
+                ClientError::Refused { problem: self.substitute_problem(detail.trim()).into() }
+            }
+            (500.., problem) => self.failed(problem),
+            (status, _) => {
+                ClientError::BadAnswer(format!("status {status} without a problem document"))
+            }
+        }
+    }
+
+    fn rate_limited(&self, problem: Option<Problem>) -> ClientError {
+        let mut problem = problem.unwrap_or_else(|| {
+            self.substitute_problem("a proxy in front of the server is limiting the request rate")
+        });
+        problem.retry_after = self.retry_after();
+        ClientError::Refused { problem: problem.into() }
+    }
+
+    fn failed(&self, problem: Option<Problem>) -> ClientError {
+        let problem = problem.unwrap_or_else(|| {
+            let detail = "the server or a proxy in front of it failed without giving a reason";
+            self.substitute_problem(detail)
+        });
+
+        let not_applied = problem.outcome.as_deref() == Some("not_applied");
+        ClientError::Failed {
+            outcome: if not_applied { WriteOutcome::NotApplied } else { WriteOutcome::Unknown },
+            retry_after: self.retry_after(),
+            problem: problem.into(),
+        }
+    }
+
+    /// Builds a problem for an error response that has no problem document.
+    fn substitute_problem(&self, detail: &str) -> Problem {
+        Problem { status: self.status, detail: detail.to_owned(), ..Problem::default() }
+    }
+
+    /// Parses `Retry-After`, which is either a number of seconds or a date on the sender's clock
+    /// (RFC 9110, 10.2.3).
+    fn retry_after(&self) -> Option<Duration> {
+        let seconds = match self.header("retry-after")?.trim().parse::<u64>() {
+            Ok(seconds) => seconds,
+            Err(_) => self.seconds_until_retry_date()?,
+        };
+        Some(Duration::from_secs(seconds.min(CLIENT_RETRY_AFTER_SECONDS_MAX)))
+    }
+
+    /// Returns `None` if `Retry-After` is not a date, or if that date has passed.
+    fn seconds_until_retry_date(&self) -> Option<u64> {
+        let retry_at = self.date_header("retry-after")?;
+        let now = self.date_header("date").unwrap_or_else(jiff::Timestamp::now);
+        u64::try_from(retry_at.as_second() - now.as_second()).ok()
+    }
+
+    fn date_header(&self, name: &str) -> Option<jiff::Timestamp> {
+        DateTimeParser::new().parse_timestamp(self.header(name)?).ok()
+    }
+
+    fn problem(&self) -> Option<Problem> {
+        #[derive(Deserialize)]
+        struct WireReason {
+            reason: String,
+        }
+
+        let mut problem = serde_json::from_slice::<Problem>(&self.body)
+            .ok()
+            .filter(|problem| problem.status == self.status)?;
+
+        // The reason code is appended to `detail`, because adding a field to `Problem` would break
+        // programs that construct that struct.
+        if let Ok(WireReason { reason }) = serde_json::from_slice(&self.body) {
+            problem.detail = format!("{} The reason code is {reason}.", problem.detail);
+        }
+        Some(problem)
+    }
+
+    fn has_media_type(&self, media_type: &str) -> bool {
+        self.header("content-type").is_some_and(|kind| kind.starts_with(media_type))
+    }
+}
