@@ -89,6 +89,7 @@ impl Compression {
                     .set_parameter(CParameter::CompressionLevel(ZSTD_LEVEL))
                     .map_err(zstd_error)?;
                 context.set_parameter(CParameter::ChecksumFlag(true)).map_err(zstd_error)?;
+
                 let mut compressed = Vec::with_capacity(zstd_safe::compress_bound(bytes.len()));
                 context.compress2(&mut compressed, bytes).map_err(zstd_error)?;
                 Ok(compressed)
@@ -131,6 +132,7 @@ impl<R: BufRead> Read for ZstdReader<R> {
             if at_end && !self.in_frame {
                 return Ok(0);
             }
+
             let mut source = InBuffer::around(input);
             let mut target = OutBuffer::around(out);
             let remaining_hint =
@@ -139,6 +141,7 @@ impl<R: BufRead> Read for ZstdReader<R> {
             self.inner.consume(read);
             // A result of 0 means that a frame ended and all of its output has been returned.
             self.in_frame = remaining_hint != 0;
+
             if written > 0 || out.is_empty() {
                 return Ok(written);
             }

@@ -111,6 +111,7 @@ impl AppendTarget<'_> {
             };
             return send_either(array.get().len(), as_json, attached).await;
         }
+
         if array.get().len() <= REQUEST_JSON_BYTES_MAX {
             match as_json.await {
                 Err(error) if is_body_too_large(&error) || is_idempotency_mismatch(&error) => {}
@@ -159,6 +160,7 @@ async fn send_either<T>(
             result => result,
         };
     }
+
     match as_json.await {
         Err(first) if is_body_too_large(&first) || is_idempotency_mismatch(&first) => {
             attached.await.map_err(|second| if is_unsupported(&second) { first } else { second })

@@ -87,6 +87,7 @@ impl OutageTracker {
         if !error.is_retryable() {
             return None;
         }
+
         let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
         let remaining = self

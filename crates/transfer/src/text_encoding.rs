@@ -67,6 +67,7 @@ impl<R: BufRead> BufRead for Utf8Reader<R> {
                 .map_or(TextEncoding::Utf8, |(decode_unit, _)| TextEncoding::Utf16(decode_unit));
         }
         let TextEncoding::Utf16(decode_unit) = self.encoding else { return self.inner.fill_buf() };
+
         if self.read >= self.decoded.len() {
             self.decode_chunk(decode_unit)?;
         }

@@ -137,6 +137,7 @@ impl<'a> CollectionReader<'a> {
         let ListedEntry { expires_at } =
             serde_json::from_str(entry.json()).context(INVALID_ENTRY)?;
         self.redis_name = listing.redis_names()?.into_values().next();
+
         match self.read_page(None).await {
             Ok(Some(page)) => self.page_lines(page, expires_at, true).map(Some),
             Ok(None) => Ok(None),
@@ -187,10 +188,12 @@ impl<'a> CollectionReader<'a> {
                 self.key
             )));
         }
+
         let value = entry.value.as_deref().unwrap_or_default();
         if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
             return Ok(None);
         }
+
         let mut lines = serde_json::to_vec(&entry)?;
         if let Some(name) = &self.redis_name {
             json::add_field(&mut lines, "redis_name", name);
@@ -231,6 +234,7 @@ impl<'a> CollectionReader<'a> {
                 },
                 expires_at: expires_at.clone(),
             };
+
             let start = lines.len();
             serde_json::to_writer(&mut lines, &line)?;
             end_line(&mut lines, start);

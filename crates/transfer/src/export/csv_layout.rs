@@ -41,6 +41,7 @@ impl CsvLayout {
         if self.has_bom {
             out.extend_from_slice("\u{feff}".as_bytes());
         }
+
         let mut cells = vec!["key".to_owned()];
         cells.extend(self.fields().iter().map(|name| {
             let lower = name.to_lowercase();
@@ -79,6 +80,7 @@ impl CsvLayout {
                 EscapedCell::from_text(&content_type.unwrap_or_default()),
             ));
         }
+
         cells.push(expires_at.unwrap_or_default());
         cells.push(EscapedCell::from_json(&guard.hints.join(" ")).text);
         self.write(&cells, out);
@@ -96,6 +98,7 @@ impl CsvLayout {
             return None;
         };
         let RawFields(fields) = RawFields::parse(document).filter(|fields| !fields.0.is_empty())?;
+
         let mut cells = vec![None; columns.names().len()];
         let mut field_hints = Vec::new();
         for (name, member) in &fields {
@@ -121,6 +124,7 @@ impl CsvLayout {
             .quote_style(QuoteStyle::Necessary)
             .terminator(Terminator::CRLF);
         let mut writer = builder.from_writer(out);
+
         // Writing to a `Vec` cannot fail.
         let _ = writer.write_record(cells);
         let _ = writer.flush();
@@ -173,6 +177,7 @@ impl GuardColumn {
                 (text, EscapedCell::from_text(text))
             }
         };
+
         let cell = self.record_escapes("value", cell);
         self.hints
             .extend(is_too_long(&cell).then(|| format!("value-length:{}", utf16_length(text))));

@@ -38,6 +38,7 @@ impl DeferredKeys {
     pub(super) fn write(&mut self, offset: u64, keys: &[Key]) -> anyhow::Result<u64> {
         let records: Vec<u8> =
             keys.iter().flat_map(|key| key.as_bytes().iter().copied().chain([0])).collect();
+
         let written = self.file().and_then(|file| {
             file.write_all_at(&records, offset)?;
             file.sync_data()
@@ -53,6 +54,7 @@ impl DeferredKeys {
     pub(super) fn read(&mut self, offset: u64) -> anyhow::Result<(Key, u64)> {
         const UNREADABLE: &str =
             "cannot read the saved keys of the large collections; start over with --force";
+
         let mut buffer = [0; RECORD_BYTES_MAX];
         let length =
             self.file().and_then(|file| file.read_at(&mut buffer, offset)).context(UNREADABLE)?;

@@ -42,6 +42,7 @@ impl ExportLine {
     pub(super) fn parse(line: &[u8]) -> anyhow::Result<Self> {
         let WireLine { key, redis_name, value, encoding, content_type, expires_at } =
             serde_json::from_slice(line).context(INVALID_ENTRY)?;
+
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
         let text = || serde_json::from_str::<String>(value.get()).context(INVALID_ENTRY);
@@ -56,6 +57,7 @@ impl ExportLine {
             (false, None) => LineContent::Text(text()?),
             (false, Some(_)) => LineContent::Base64(text()?),
         };
+
         let content_type =
             if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
         Ok(Self { key, redis_name, content, content_type, expires_at })
@@ -108,6 +110,7 @@ pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
     if MEDIA_TYPE_FIELD.find(line).is_none() {
         return Ok(false);
     }
+
     let ExportLine { content, content_type, .. } = ExportLine::parse(line)?;
     let LineContent::Text(head) = content else { return Ok(false) };
     let summary = CollectionSummary::of(content_type.as_deref(), head.as_bytes());

@@ -103,11 +103,13 @@ impl ExportOptions {
             "the output is a Redis URL instead of a file; export with --format resp, and load the \
              result with `redis-cli --pipe`"
         );
+
         let has_csv_option = self.columns || self.bom || self.dialect != CsvDialect::default();
         ensure!(
             self.format == ExportFormat::Csv || !has_csv_option,
             "--columns, --delimiter, --decimal and --bom require --format csv"
         );
+
         ensure!(
             self.format == ExportFormat::Ndjson || !self.compact,
             "--compact only applies to NDJSON; the other formats contain documents unchanged"
@@ -151,6 +153,7 @@ impl ExportOptions {
                 has_collections,
             )
         });
+
         let mut fetcher = PageFetcher::new(
             client,
             query,
@@ -161,9 +164,11 @@ impl ExportOptions {
             partial_file.clone(),
         );
         fetcher.salvage = salvage;
+
         let deferred_keys =
             DeferredKeys::new(partial_file.as_deref().map(PartialFile::deferred_keys_path));
         let result = self.write(&mut fetcher, target, checkpoint, deferred_keys).await;
+
         let is_unresumable = result.as_ref().is_err_and(anyhow::Error::is::<UnresumableError>);
         Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file, is_unresumable }))
     }
@@ -183,6 +188,7 @@ impl ExportOptions {
             };
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
+
         let output_format = self.output_format(checkpoint.lock().columns.clone());
         let has_collections = checkpoint.lock().deferred_next > 0;
         let mut sink = ExportSink::new(
@@ -276,6 +282,7 @@ impl ExportOptions {
                 return direct(ExportTarget::Stdout(io::stdout()));
             }
         };
+
         if is_device_or_pipe(file) {
             // A device or pipe already exists and is written directly, without a partial file.
             ensure!(
@@ -364,6 +371,7 @@ impl ExportOutput {
             self.partial_file.iter().for_each(|partial_file| partial_file.remove());
             return "the export was abandoned".into();
         }
+
         handle_interruption(&self.checkpoint, self.partial_file.as_deref())
     }
 }
@@ -382,11 +390,13 @@ fn handle_interruption(
     let Some(partial_file) = partial_file else {
         return format!("the export stopped after {entries}; run it again");
     };
+
     let checkpoint = partial_file.suspend(checkpoint);
     if checkpoint.entries == 0 {
         partial_file.remove();
         return "the export stopped before writing any entries; run it again".into();
     }
+
     format!(
         "the export stopped after writing {} to {}; to continue, run the same command with \
          --resume (and without --force)",

@@ -102,6 +102,7 @@ impl<'a> PageFetcher<'a> {
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
         let mut position = self.query.clone();
+
         loop {
             let page = async {
                 match &self.salvage {
@@ -140,6 +141,7 @@ impl<'a> PageFetcher<'a> {
                     names.join(", ")
                 );
             }
+
             let mut reader = CollectionReader::new(
                 &self.client,
                 &self.outage,
@@ -157,10 +159,12 @@ impl<'a> PageFetcher<'a> {
                     sink.defer_again(&key)?;
                     busy.push(key.clone());
                 }
+
                 let writing = spawn_blocking(move || sink.write_collection(lines));
                 sink = writing.await.context(WRITER_FAILED)??;
             }
         }
+
         Ok((sink, PassOutcome::Complete))
     }
 
@@ -214,6 +218,7 @@ impl ProgressTracker {
         if self.save_task.as_ref().is_some_and(|save_task| !save_task.is_finished()) {
             return Ok(());
         }
+
         self.wait_for_save().await?;
         self.saved_at = Instant::now();
         self.save_task = Some(spawn_blocking(move || partial_file.save_checkpoint(&checkpoint)));

@@ -207,6 +207,7 @@ impl PartialFile {
                 self.path.display()
             );
         }
+
         if let Ok(old) = fs::metadata(&self.target_path) {
             self.handle
                 .set_permissions(old.permissions())
@@ -250,6 +251,7 @@ fn open(path: &Path) -> anyhow::Result<File> {
         // Continue without a lock on file systems that do not support locking.
         Ok(()) | Err(fs::TryLockError::Error(_)) => {}
     }
+
     // Another export may have finished and renamed the file between the open and the lock.
     let (opened, found) = (
         handle.metadata().with_context(write_error)?,

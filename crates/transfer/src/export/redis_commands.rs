@@ -86,6 +86,7 @@ impl RedisCommandWriter {
         } else {
             write_command(&[b"SET", &name, &value], out);
         }
+
         write_expiry(&name, expires_at.as_deref(), out)
     }
 

@@ -87,6 +87,7 @@ impl Salvage {
                 None => {
                     let next = self.first_key_after_damage(query).await?;
                     self.report(&describe_gap(query, next.as_ref()));
+
                     query.after = None;
                     if next.is_none() {
                         return Ok(None);
@@ -197,6 +198,7 @@ impl Salvage {
         if let Some(page) = shrink(ELEMENTS_MAX, read).await? {
             return Ok(page);
         }
+
         // This needs only the collection's head.
         let Some(end) = self.element_at(key, u64::MAX).await? else { return Ok(None) };
         let length = end.length;
@@ -247,6 +249,7 @@ fn describe_gap(query: &PageQuery, next: Option<&Key>) -> String {
         (None, Some(key)) => format!("up to {key:?}"),
         (None, None) => "up to the end".into(),
     };
+
     let prefix = query.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix:?}"));
     format!("the keys{} {from} and {until}", prefix.unwrap_or_default())
 }

@@ -60,6 +60,7 @@ impl ExportEntryFormat {
             scratch.extend_from_slice(lines.get(start..).unwrap_or_default());
             lines.truncate(start);
         }
+
         match self {
             Self::Csv(table) => return table.write_row(scratch, lines),
             Self::Resp(writer) => return writer.lock().write_line(scratch, lines),
@@ -161,6 +162,7 @@ impl ExportSink {
         {
             table.write_header(&mut lines);
         }
+
         Self {
             client,
             target,
@@ -270,6 +272,7 @@ impl ExportSink {
                  --start or --end"
             )));
         }
+
         self.unsaved_keys.push(key);
         Ok(())
     }
@@ -283,12 +286,14 @@ impl ExportSink {
             self.unsaved_keys.clear();
         }
         let file_bytes = self.write_lines()?;
+
         let mut checkpoint = self.checkpoint.lock();
         checkpoint.entries += self.count;
         checkpoint.bytes += self.lines.len() as u64;
         checkpoint.file_bytes += file_bytes;
         checkpoint.last_key = last_key.map(|key| key.as_str().to_owned());
         checkpoint.deferred_end = deferred_end;
+
         self.lines.clear();
         self.count = 0;
         Ok(())
@@ -300,6 +305,7 @@ impl ExportSink {
         if deferred_next >= deferred_end {
             return Ok(None);
         }
+
         let (key, next) = self.deferred_keys.read(deferred_next)?;
         self.collection = CollectionProgress { file_bytes: 0, deferred_next: next };
         Ok(Some(key))
@@ -318,6 +324,7 @@ impl ExportSink {
     pub(super) fn write_collection(mut self, lines: CollectionLines) -> anyhow::Result<Self> {
         self.lines = self.format.convert_collection(lines.lines)?;
         self.collection.file_bytes += self.write_lines()?;
+
         let mut checkpoint = self.checkpoint.lock();
         checkpoint.bytes += self.lines.len() as u64;
         if let Some(is_exported) = lines.end {
@@ -326,6 +333,7 @@ impl ExportSink {
             checkpoint.deferred_next = self.collection.deferred_next;
         }
         drop(checkpoint);
+
         self.lines.clear();
         Ok(self)
     }
@@ -351,6 +359,7 @@ impl ExportSink {
         if !self.lines.is_empty() {
             self.write_chunk(None)?;
         }
+
         if self.checkpoint.lock().file_bytes == 0 && self.compression != Compression::None {
             // Write an empty frame, because an empty file is not valid gzip or zstd.
             let empty = self.compression.compress(b"").and_then(|compressed| {
@@ -358,6 +367,7 @@ impl ExportSink {
             });
             self.checkpoint.lock().file_bytes = empty.context(WRITE_FAILED)? as u64;
         }
+
         match self.target {
             ExportTarget::File(file) => match file.sync_all() {
                 // Devices and pipes cannot be synced and report `InvalidInput`.

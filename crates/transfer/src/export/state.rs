@@ -94,6 +94,7 @@ impl ExportState {
     /// Loads the state of an interrupted export, if there is one.
     pub(super) fn load(file: &ResumeFile) -> anyhow::Result<Option<Self>> {
         let Some(text) = file.read()? else { return Ok(None) };
+
         let path = file.path().display();
         let state: Self = serde_json::from_slice(&text).with_context(|| {
             format!(
@@ -101,6 +102,7 @@ impl ExportState {
                  --resume"
             )
         })?;
+
         ensure!(
             matches!(state.format, FORMAT | FORMAT_WITH_DEFERRED_KEYS),
             "{path} was written by another version of kvstore; resume with that version, or start \
@@ -133,6 +135,7 @@ impl std::fmt::Display for ExportPlan {
                 write!(f, " {flag} {value:?}")?;
             }
         }
+
         if self.with_metadata {
             f.write_str(" --with-metadata")?;
         }

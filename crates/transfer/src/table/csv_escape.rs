@@ -58,6 +58,7 @@ impl EscapedCell {
             }
             escaped.push_str(segment);
         }
+
         Self {
             has_leading_escape: has_leading_escape && !text.is_empty(),
             text: escaped,
@@ -120,6 +121,7 @@ fn is_negative_number(text: &str) -> bool {
     let Some(number) = text.strip_prefix('-') else { return false };
     let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+
     digits.starts_with(|character: char| character.is_ascii_digit())
         && digits.bytes().all(|character| character.is_ascii_digit() || character == b'.')
         && !exponent.is_empty()

@@ -62,6 +62,7 @@ pub(crate) fn from_cell(
     if let Some(boolean) = parse_boolean(&text) {
         return Ok(Some(boolean.to_owned()));
     }
+
     if text.starts_with(['{', '[']) {
         let document = serde_json::from_str::<&RawValue>(&text).map_err(|error| {
             format!("the cell is not valid JSON: {error}; {IMPORT_AS_STRING_HINT}")

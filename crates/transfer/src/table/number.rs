@@ -79,6 +79,7 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
     let is_rounded = exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
     let last_digit_place_value = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
+
     error == 0.0
         || (is_inexact && error <= EXACT_ERROR_MAX * exact.abs())
         || (is_rounded && error < last_digit_place_value)
@@ -99,6 +100,7 @@ pub(super) fn is_ambiguous(cell: &str) -> bool {
     else {
         return false;
     };
+
     is_digits(integer_part)
         && integer_part.len() <= 3
         && !integer_part.starts_with('0')

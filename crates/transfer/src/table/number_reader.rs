@@ -71,6 +71,7 @@ impl NumberReader {
         if !is_number(&number) {
             return Ok(None);
         }
+
         let separators = [DecimalSeparator::Point, DecimalSeparator::Comma];
         if let Some(separator) = separators.into_iter().find(|each| cell.contains(each.as_str())) {
             self.check_separator(cell, separator)?;
