@@ -80,7 +80,8 @@ fn put_query(options: &PutOptions) -> Vec<(&'static str, String)> {
     query
 }
 
-/// Formats a time as an HTTP date (RFC 9110, 5.6.7), which has a resolution of one second.
+/// Formats a time as an HTTP date (RFC 9110, 5.6.7), which has a resolution of one second. A time
+/// that `jiff` cannot represent is formatted as the Unix epoch.
 pub(crate) fn http_date(time: Timestamp) -> String {
     let instant = jiff::Timestamp::from_microsecond(time.as_micros()).unwrap_or_default();
     jiff::fmt::rfc2822::DateTimePrinter::new()

@@ -137,8 +137,9 @@ impl<R: BufRead> Read for ZstdReader<R> {
             let mut target = OutBuffer::around(out);
             let remaining_hint =
                 self.context.decompress_stream(&mut target, &mut source).map_err(zstd_error)?;
-            let (read, written) = (source.pos(), target.pos());
-            self.inner.consume(read);
+            let written = target.pos();
+            let consumed = source.pos();
+            self.inner.consume(consumed);
             // A result of 0 means that a frame ended and all of its output has been returned.
             self.in_frame = remaining_hint != 0;
 

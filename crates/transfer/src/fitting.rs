@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kvstore_client::{AppendOptions, AppendResponse, Client, ClientError, EncodedItems};
 use kvstore_types::{CollectionKind, IdempotencyKey, Key, MediaType, Revision, escape};
-use serde_json::value::RawValue;
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::{
     json::{self, RawFields},
@@ -30,7 +30,8 @@ pub fn is_body_too_large(error: &ClientError) -> bool {
     let ClientError::Refused { problem } = error else { return false };
     let exceeds_transaction =
         problem.errors.iter().any(|error| error.detail.contains("(max_body_bytes)"));
-    problem.status == 413 && problem.errors.is_empty() || exceeds_transaction
+    let is_rejected_whole = problem.status == 413 && problem.errors.is_empty();
+    is_rejected_whole || exceeds_transaction
 }
 
 /// Returns whether another request has already used the idempotency key.
@@ -51,8 +52,11 @@ pub async fn send_items(
     if items.len() != 1 {
         return as_json.await;
     }
-    let attached =
-        async { request.send(client, attach_value(items).as_ref().unwrap_or(items)).await };
+
+    let attached = async {
+        let with_attachment = attach_value(items);
+        request.send(client, with_attachment.as_ref().unwrap_or(items)).await
+    };
     send_either(items.bytes(), as_json, attached).await
 }
 
@@ -97,18 +101,7 @@ impl AppendTarget<'_> {
         let as_json = self.send(array, options);
         let count = elements.len() + options.groups.len();
         if count <= 1 {
-            let attached = async {
-                let mut options = options.clone();
-                // Even an empty attachment raises the size limit for a long name.
-                options.attached =
-                    elements.first().copied().map_or(Some(Vec::new()), unescaped_strings);
-                let rest = if options.attached.is_some() {
-                    serde_json::from_str("[]").map_err(invalid)?
-                } else {
-                    array
-                };
-                self.send(rest, &options).await
-            };
+            let attached = self.send_attached(array, elements.first().copied(), options);
             return send_either(array.get().len(), as_json, attached).await;
         }
 
@@ -118,21 +111,33 @@ impl AppendTarget<'_> {
                 result => return result,
             }
         }
-        let (start, end) = elements.split_at(elements.len().min(count / 2));
-        let mut first = options.clone();
-        let mut second = options.clone();
-        second.groups = first.groups.split_off(count / 2 - start.len());
-        second.replace = false;
-        second.redis_name = None;
-        let second_key =
-            |key: &IdempotencyKey| IdempotencyKey::new(&format!("{}+{count}", key.as_str()));
-        second.idempotency =
-            options.idempotency.as_ref().map(second_key).transpose().map_err(invalid)?;
-        // Before the last entry, `last_id` would make the server reject the IDs that follow.
-        first.last_id.take_if(|_| !end.is_empty());
-        let [start, end] = [start, end].map(serde_json::value::to_raw_value);
-        Box::pin(self.append(&start.map_err(invalid)?, &first)).await?;
-        Box::pin(self.append(&end.map_err(invalid)?, &second)).await
+
+        let (first, second) = split_request(&elements, options)?;
+        Box::pin(self.append(&first.array, &first.options)).await?;
+        Box::pin(self.append(&second.array, &second.options)).await
+    }
+
+    /// Sends `element`, the only one in `array`, as an attachment. An element that does not consist
+    /// of strings is sent as JSON.
+    async fn send_attached(
+        &self,
+        array: &RawValue,
+        element: Option<&RawValue>,
+        options: &AppendOptions,
+    ) -> Result<AppendResponse, ClientError> {
+        let mut options = options.clone();
+        options.attached = match element {
+            Some(element) => unescaped_strings(element),
+            // Even an empty attachment raises the size limit for a long name.
+            None => Some(Vec::new()),
+        };
+
+        let rest = if options.attached.is_some() {
+            serde_json::from_str("[]").map_err(invalid)?
+        } else {
+            array
+        };
+        self.send(rest, &options).await
     }
 
     async fn send(
@@ -146,14 +151,48 @@ impl AppendTarget<'_> {
     }
 }
 
+/// One half of an append request.
+struct HalfRequest {
+    array: Box<RawValue>,
+    options: AppendOptions,
+}
+
+/// Divides the elements, followed by the consumer groups, evenly between two requests.
+fn split_request(
+    elements: &[&RawValue],
+    options: &AppendOptions,
+) -> Result<(HalfRequest, HalfRequest), ClientError> {
+    let count = elements.len() + options.groups.len();
+    let (first_elements, second_elements) = elements.split_at(elements.len().min(count / 2));
+
+    let mut first = options.clone();
+    let second_groups = first.groups.split_off(count / 2 - first_elements.len());
+    // Before the last entry, `last_id` would make the server reject the IDs that follow.
+    if !second_elements.is_empty() {
+        first.last_id = None;
+    }
+
+    let mut second = options.clone();
+    second.groups = second_groups;
+    second.replace = false;
+    second.redis_name = None;
+    if let Some(key) = &options.idempotency {
+        let derived_key = format!("{}+{count}", key.as_str());
+        second.idempotency = Some(IdempotencyKey::new(&derived_key).map_err(invalid)?);
+    }
+
+    Ok((
+        HalfRequest { array: to_raw_value(first_elements).map_err(invalid)?, options: first },
+        HalfRequest { array: to_raw_value(second_elements).map_err(invalid)?, options: second },
+    ))
+}
+
 /// Sends one value or element in the form that suits its size, or else in the other form.
 async fn send_either<T>(
     json_bytes: usize,
     as_json: impl Future<Output = Result<T, ClientError>>,
     attached: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, ClientError> {
-    // An earlier server does not know attachments.
-    let is_unsupported = |error: &ClientError| error.status() == Some(415);
     if json_bytes > REQUEST_JSON_BYTES_MAX {
         return match attached.await {
             Err(error) if is_unsupported(&error) => as_json.await,
@@ -169,27 +208,48 @@ async fn send_either<T>(
     }
 }
 
+/// An earlier server does not know attachments.
+fn is_unsupported(error: &ClientError) -> bool {
+    error.status() == Some(415)
+}
+
 /// Moves the value of the only item to an attachment. Returns `None` if the item is invalid.
 fn attach_value(items: &EncodedItems) -> Option<EncodedItems> {
     let fields = RawFields::parse(str::from_utf8(items.get(0)?).ok()?)?;
-    let text_of = |name| serde_json::from_str::<String>(fields.get(name)?).ok();
     let literal = fields.get("value")?;
-    let content_type = text_of("content_type")
-        .or_else(|| (!literal.starts_with('"')).then(|| MediaType::JSON.into()));
-    let media_type = content_type.as_deref().map(MediaType::new).transpose().ok()?;
-    let value = match text_of("encoding") {
-        Some(_) => STANDARD.decode(text_of("value")?).ok()?,
-        None if media_type.as_ref().is_some_and(MediaType::is_json) => literal.into(),
-        None => text_of("value")?.into(),
+    let content_type = match string_field(&fields, "content_type") {
+        None if !literal.starts_with('"') => Some(MediaType::JSON.into()),
+        content_type => content_type,
     };
-    let content_type = content_type.as_deref().map(json::string);
-    let others = (fields.0.iter().map(|(name, json)| (&**name, json.get())))
-        .filter(|(name, _)| !["value", "encoding", "content_type"].contains(name))
-        .chain(content_type.as_deref().map(|json| ("content_type", json)));
+
+    let media_type = content_type.as_deref().map(MediaType::new).transpose().ok()?;
+    let value = match string_field(&fields, "encoding") {
+        Some(_) => STANDARD.decode(string_field(&fields, "value")?).ok()?,
+        None if media_type.as_ref().is_some_and(MediaType::is_json) => literal.into(),
+        None => string_field(&fields, "value")?.into(),
+    };
+
+    // Removing all items keeps the other properties of the batch, such as being an undo.
     let mut attached = items.filter(|_| false);
-    attached.push(json::object(others.chain([("value", "\"\"")])).as_bytes());
+    attached.push(item_without_value(&fields, content_type.as_deref()).as_bytes());
     attached.attach(value);
     Some(attached)
+}
+
+/// Rebuilds an item with an empty value, as an attachment requires.
+fn item_without_value(fields: &RawFields<'_>, content_type: Option<&str>) -> String {
+    let content_type = content_type.map(json::string);
+    let kept = fields
+        .0
+        .iter()
+        .map(|(name, json)| (name.as_str(), json.get()))
+        .filter(|(name, _)| !matches!(*name, "value" | "encoding" | "content_type"));
+    let content_type_field = content_type.as_deref().map(|json| ("content_type", json));
+    json::object(kept.chain(content_type_field).chain([("value", "\"\"")]))
+}
+
+fn string_field(fields: &RawFields<'_>, name: &str) -> Option<String> {
+    serde_json::from_str(fields.get(name)?).ok()
 }
 
 fn unescaped_strings(element: &RawValue) -> Option<Vec<Vec<u8>>> {

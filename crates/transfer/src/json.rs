@@ -79,19 +79,31 @@ pub fn explain_syntax_error(
     error: &serde_json::Error,
     format_position: impl FnOnce(&str) -> String,
 ) -> Option<String> {
-    let line = json.split('\n').nth(error.line().checked_sub(1)?)?;
-    let start: usize = json.split_inclusive('\n').take(error.line() - 1).map(str::len).sum();
-    let (before, rest) = json.split_at_checked(start + error.column().checked_sub(1)?)?;
-    if let Some(stray) = StrayText::in_json(before, rest).filter(|_| error.is_syntax()) {
-        return Some(stray.message(&format_position(before.get(start..)?)));
+    let line_index = error.line().checked_sub(1)?;
+    let column_index = error.column().checked_sub(1)?;
+    let line = json.split('\n').nth(line_index)?;
+    let line_start: usize = json.split_inclusive('\n').take(line_index).map(str::len).sum();
+
+    let (before, rest) = json.split_at_checked(line_start + column_index)?;
+    if error.is_syntax()
+        && let Some(stray) = StrayText::in_json(before, rest)
+    {
+        return Some(stray.message(&format_position(before.get(line_start..)?)));
     }
-    let is_letter = |character: char| character.is_ascii_alphabetic();
-    let before = line.get(..error.column().checked_sub(1)?)?.trim_end_matches(is_letter);
-    let word = line.get(before.len()..)?.split(|character| !is_letter(character)).next()?;
-    ["nan", "inf", "infinity"].iter().any(|name| word.eq_ignore_ascii_case(name)).then(|| {
+
+    // The parser may have stopped in the middle of a word.
+    let before_word = line
+        .get(..column_index)?
+        .trim_end_matches(|character: char| character.is_ascii_alphabetic());
+    let from_word = line.get(before_word.len()..)?;
+    let word = from_word.split(|character: char| !character.is_ascii_alphabetic()).next()?;
+
+    let is_non_finite =
+        ["nan", "inf", "infinity"].iter().any(|name| word.eq_ignore_ascii_case(name));
+    is_non_finite.then(|| {
         format!(
             "{word} at {} is not valid JSON; replace it with null, or put it in quotes",
-            format_position(before)
+            format_position(before_word)
         )
     })
 }

@@ -4,12 +4,13 @@
 use crate::limits::{IMPORT_LINE_BYTES_MAX, LARGE_LINE_BYTES_MAX};
 
 pub(crate) const MARKED_START: &[u8] = b"{\"large\":true,\"key\":";
+/// An editor may add a byte order mark and a carriage return.
+const EDITOR_BYTES_MAX: usize = "\u{feff}\r".len();
 
 /// Ends the object at `start`, whose first field is `key`, and marks the line if necessary.
 pub(crate) fn end_line(lines: &mut Vec<u8>, start: usize) {
     lines.push(b'\n');
-    // An editor may add a byte order mark and a carriage return.
-    if lines.len() - start + 4 > IMPORT_LINE_BYTES_MAX {
+    if lines.len() - start + EDITOR_BYTES_MAX > IMPORT_LINE_BYTES_MAX {
         lines.splice(start..start + "{\"key\":".len(), MARKED_START.iter().copied());
     }
 }

@@ -24,11 +24,20 @@ impl NamedKey {
     pub fn with_prefix(&self, old: &str, new: &str) -> Result<Self, String> {
         let key = self.key.as_str();
         let (_, stored_name) = redis_names::split_database(key);
-        let is_empty = redis_names::name_of(stored_name).is_empty();
-        let name = self.redis_name.as_deref().unwrap_or(if is_empty { "" } else { stored_name });
-        let whole = [key.strip_suffix(stored_name).unwrap_or_default(), name].concat();
-        let rest =
-            whole.strip_prefix(old).or(key.strip_prefix(old)).ok_or("the key lacks the prefix")?;
+        let name = match &self.redis_name {
+            Some(original_name) => original_name,
+            None if redis_names::name_of(stored_name).is_empty() => "",
+            None => stored_name,
+        };
+
+        // `split_database` returns a suffix of the key, so this cannot fail.
+        let database_prefix = key.strip_suffix(stored_name).unwrap_or_default();
+        let unshortened = [database_prefix, name].concat();
+        let rest = unshortened
+            .strip_prefix(old)
+            .or(key.strip_prefix(old))
+            .ok_or("the key lacks the prefix")?;
+
         let renamed = [new, rest].concat();
         let (database, name) = redis_names::split_database(&renamed);
         match Key::new(&renamed) {

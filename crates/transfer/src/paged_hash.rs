@@ -21,16 +21,17 @@ pub(crate) struct HashLine {
 impl HashLine {
     /// Returns `None` unless the line is large and a paged hash could hold its value exactly.
     pub(crate) fn parse(line: &[u8]) -> Option<Self> {
-        // The error for a string would be slow to build, because it quotes the whole string.
-        let has_string = |at: usize| line.get(at + VALUE_FIELD.len()) == Some(&b'"');
-        if line.len() <= HASH_DOCUMENT_KB_MAX_DEFAULT << 10
-            || memchr::memmem::find(line, VALUE_FIELD).is_some_and(has_string)
-        {
+        if line.len() <= HASH_DOCUMENT_KB_MAX_DEFAULT << 10 {
             return None;
         }
+        // The error for a string would be slow to build, because it quotes the whole string.
+        if has_string_value(line) {
+            return None;
+        }
+
         let line: Self = serde_json::from_slice(line).ok()?;
-        let survives = |text: &String| escape::to_text(&escape::to_bytes(text)) == **text;
-        let is_exact = line.value.keys().chain(line.value.values()).all(survives);
+        let is_exact =
+            line.value.keys().chain(line.value.values()).all(|text| survives_unescaping(text));
         (is_exact && !line.value.is_empty()).then_some(line)
     }
 }
@@ -39,4 +40,14 @@ impl HashLine {
 pub(crate) fn mark_as_paged(lines: &mut Vec<u8>) {
     lines.pop();
     lines.extend_from_slice(b",\"paged\":true}");
+}
+
+fn has_string_value(line: &[u8]) -> bool {
+    memchr::memmem::find(line, VALUE_FIELD)
+        .is_some_and(|at| line.get(at + VALUE_FIELD.len()) == Some(&b'"'))
+}
+
+/// Returns whether text is unchanged after it is converted to bytes and escaped again.
+fn survives_unescaping(text: &str) -> bool {
+    escape::to_text(&escape::to_bytes(text)) == text
 }

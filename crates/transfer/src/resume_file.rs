@@ -43,23 +43,11 @@ impl ResumeFile {
 
     /// Atomically replaces the state. If this fails, the previous state remains intact.
     pub(crate) fn replace(&self, state: &impl Serialize) -> io::Result<()> {
-        let new = with_suffix(&self.0, ".new");
-        let saved = (|| {
-            // Restrict access to the owner, because the state can contain keys and the server's
-            // URL.
-            let mut file = OpenOptions::new()
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .mode(0o600)
-                .open(&new)?;
-            file.write_all(&serde_json::to_vec(state)?)?;
-            file.sync_all()?;
-            fs::rename(&new, &self.0)
-        })();
+        let temporary_path = with_suffix(&self.0, ".new");
+        let saved = self.write_and_rename(&temporary_path, state);
         if saved.is_err() {
             // Remove the temporary file, which would waste space on a full disk.
-            let _ = fs::remove_file(&new);
+            let _ = fs::remove_file(&temporary_path);
         }
         saved
     }
@@ -69,6 +57,20 @@ impl ResumeFile {
         // Ignore errors. If the file remains, a resumed command detects that the work is already
         // done.
         let _ = fs::remove_file(&self.0);
+    }
+
+    fn write_and_rename(&self, temporary_path: &Path, state: &impl Serialize) -> io::Result<()> {
+        // Restrict access to the owner, because the state can contain keys and the server's URL.
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(temporary_path)?;
+
+        file.write_all(&serde_json::to_vec(state)?)?;
+        file.sync_all()?;
+        fs::rename(temporary_path, &self.0)
     }
 }
 

@@ -40,19 +40,16 @@ impl OutageTracker {
         retry_for: Duration,
         printer: Arc<dyn MessageSink>,
     ) -> (Self, Client) {
-        (
-            Self {
-                inner: Arc::new(OutageTrackerInner { retry_for, printer, state: Mutex::default() }),
-            },
-            client.with_retries(Retries::AtMost(0)),
-        )
+        let inner = Arc::new(OutageTrackerInner { retry_for, printer, state: Mutex::default() });
+        (Self { inner }, client.with_retries(Retries::AtMost(0)))
     }
 
     /// Records a successful request, which ends any outage.
     pub(crate) fn record_success(&self) {
         let mut state = self.inner.state.lock();
         state.since = None;
-        if std::mem::take(&mut state.is_reported) {
+        if state.is_reported {
+            state.is_reported = false;
             self.inner.printer.show("the server is responding again");
         }
     }
@@ -90,20 +87,24 @@ impl OutageTracker {
 
         let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
-        let remaining = self
-            .inner
-            .retry_for
-            .checked_sub(since.elapsed())
-            .filter(|remaining| *remaining > error.retry_after().unwrap_or_default())?;
-        if error.status() == Some(429) {
-            if !std::mem::replace(&mut state.is_limit_reported, true) {
-                self.inner.printer.show(&format!("{error}; continuing at a lower rate"));
-            }
-        } else if !std::mem::replace(&mut state.is_reported, true) {
-            self.inner
-                .printer
-                .show(&format!("{error}; retrying for up to {} s", self.inner.retry_for.as_secs()));
+        let remaining = self.inner.retry_for.checked_sub(since.elapsed())?;
+        if remaining <= error.retry_after().unwrap_or_default() {
+            return None;
         }
+
+        self.report_once(&mut state, error);
         Some(backoff.after(error).min(remaining))
+    }
+
+    fn report_once(&self, state: &mut OutageState, error: &ClientError) {
+        let is_rate_limited = error.status() == Some(429);
+        if is_rate_limited && !state.is_limit_reported {
+            state.is_limit_reported = true;
+            self.inner.printer.show(&format!("{error}; continuing at a lower rate"));
+        } else if !is_rate_limited && !state.is_reported {
+            state.is_reported = true;
+            let seconds = self.inner.retry_for.as_secs();
+            self.inner.printer.show(&format!("{error}; retrying for up to {seconds} s"));
+        }
     }
 }

@@ -1,13 +1,18 @@
 //! Converts an input stream from the UTF-16 that PowerShell and Notepad write to UTF-8, without
 //! loading it into memory.
 
-use std::io::{self, BufRead, Read};
+use std::{
+    io::{self, BufRead, Read},
+    ops::Range,
+};
 
 use kvstore_text::{UnitDecoder, invalid_utf_16};
 pub(crate) use kvstore_text::{detect_utf_16, strip_bom};
 
 /// The number of UTF-8 bytes that are decoded at a time.
 const CHUNK_BYTES: usize = 64 << 10;
+/// The UTF-16 code units that begin a surrogate pair.
+const HIGH_SURROGATES: Range<u16> = 0xd800..0xdc00;
 
 /// A reader that converts UTF-16 to UTF-8. Any other input is passed through unchanged.
 pub(crate) struct Utf8Reader<R> {
@@ -30,13 +35,24 @@ impl<R: BufRead> Utf8Reader<R> {
         Self { inner, encoding: TextEncoding::Unknown, decoded: Vec::new(), read: 0 }
     }
 
+    /// Detects the encoding, and skips the byte order mark of UTF-16.
+    fn detect_encoding(&mut self) -> io::Result<TextEncoding> {
+        let Some((decode_unit, bom_len)) = detect_utf_16(self.inner.fill_buf()?) else {
+            return Ok(TextEncoding::Utf8);
+        };
+        self.inner.consume(bom_len);
+        Ok(TextEncoding::Utf16(decode_unit))
+    }
+
     /// Decodes the next chunk into the buffer, which stays empty at the end of the input.
     fn decode_chunk(&mut self, decode_unit: UnitDecoder) -> io::Result<()> {
-        (self.read, self.decoded) = (0, Vec::with_capacity(CHUNK_BYTES));
+        self.read = 0;
+        self.decoded = Vec::with_capacity(CHUNK_BYTES);
+
         while self.decoded.len() < CHUNK_BYTES {
             let Some(first) = self.next_unit(decode_unit)? else { break };
             let second =
-                if (0xd800..0xdc00).contains(&first) { self.next_unit(decode_unit)? } else { None };
+                if HIGH_SURROGATES.contains(&first) { self.next_unit(decode_unit)? } else { None };
             for character in char::decode_utf16([Some(first), second].into_iter().flatten()) {
                 let character = character.map_err(|_| invalid_utf_16())?;
                 self.decoded.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -53,7 +69,9 @@ impl<R: BufRead> Utf8Reader<R> {
 
     fn next_byte(&mut self) -> io::Result<Option<u8>> {
         let byte = self.inner.fill_buf()?.first().copied();
-        self.inner.consume(usize::from(byte.is_some()));
+        if byte.is_some() {
+            self.inner.consume(1);
+        }
         Ok(byte)
     }
 }
@@ -61,17 +79,16 @@ impl<R: BufRead> Utf8Reader<R> {
 impl<R: BufRead> BufRead for Utf8Reader<R> {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
         if matches!(self.encoding, TextEncoding::Unknown) {
-            let found = detect_utf_16(self.inner.fill_buf()?);
-            self.inner.consume(found.map_or(0, |(_, bom_len)| bom_len));
-            self.encoding = found
-                .map_or(TextEncoding::Utf8, |(decode_unit, _)| TextEncoding::Utf16(decode_unit));
+            self.encoding = self.detect_encoding()?;
         }
         let TextEncoding::Utf16(decode_unit) = self.encoding else { return self.inner.fill_buf() };
 
         if self.read >= self.decoded.len() {
             self.decode_chunk(decode_unit)?;
         }
-        Ok(self.decoded.get(self.read..).unwrap_or_default())
+        self.decoded.get(self.read..).ok_or_else(|| {
+            io::Error::other("internal error: the read position is outside the decoded text")
+        })
     }
 
     fn consume(&mut self, bytes: usize) {

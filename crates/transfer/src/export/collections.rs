@@ -18,7 +18,7 @@ use serde_json::value::RawValue;
 use super::{
     line::{INVALID_ENTRY, write_compact},
     salvage::{Salvage, is_unreadable},
-    sink::{CollectionLines, ExportEntryFormat, UnresumableError},
+    sink::{CollectionLines, CollectionStatus, ExportEntryFormat, UnresumableError},
 };
 use crate::{
     append_line::{AppendField, AppendLine},
@@ -59,6 +59,13 @@ struct ReadAttempt {
     cursor: String,
 }
 
+/// The place of a page in its attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PagePosition {
+    First,
+    Later,
+}
+
 impl<'a> CollectionReader<'a> {
     pub(super) const fn new(
         client: &'a Client,
@@ -84,37 +91,28 @@ impl<'a> CollectionReader<'a> {
     /// Returns the lines for the next page.
     pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
         loop {
-            let lines = match self.attempt.take() {
+            let result = match self.attempt.take() {
                 Some(attempt) => self.later_page(attempt).await,
                 None => self.first_page().await,
             };
-            let lines = match (lines, self.salvage) {
-                (Err(error), Some(salvage)) if error.downcast_ref().is_some_and(is_unreadable) => {
-                    let key = &self.key;
-                    salvage.report(&match self.position {
-                        0 => format!("the collection {key:?}"),
-                        read => format!("the rest of the collection {key:?} after {read} elements"),
-                    });
-                    return Ok(CollectionLines { lines: Vec::new(), end: Some(self.has_lines) });
-                }
-                (lines, _) => lines?,
-            };
-            if let Some(lines) = lines {
+            if let Some(salvage) = self.salvage
+                && let Err(error) = &result
+                && error.downcast_ref().is_some_and(is_unreadable)
+            {
+                return Ok(self.skip_rest(salvage));
+            }
+
+            if let Some(lines) = result? {
                 self.has_lines = true;
                 return Ok(lines);
             }
-            self.failed_attempts += 1;
-            self.position = 0;
-            let mut lines = Vec::new();
-            if std::mem::take(&mut self.has_lines) {
-                serde_json::to_writer(
-                    &mut lines,
-                    &AppendLine::deletion(&self.key, self.redis_name.clone()),
-                )?;
-                lines.push(b'\n');
+
+            let lines = self.abandon_attempt()?;
+            if self.has_given_up() {
+                return Ok(CollectionLines { lines, status: CollectionStatus::Omitted });
             }
-            if !lines.is_empty() || self.has_given_up() {
-                return Ok(CollectionLines { lines, end: self.has_given_up().then_some(false) });
+            if !lines.is_empty() {
+                return Ok(CollectionLines { lines, status: CollectionStatus::Unfinished });
             }
         }
     }
@@ -124,26 +122,70 @@ impl<'a> CollectionReader<'a> {
         self.failed_attempts >= EXPORT_COLLECTION_ATTEMPTS_MAX
     }
 
+    /// Reports the remaining elements as unreadable, and ends the collection without them.
+    fn skip_rest(&self, salvage: &Salvage) -> CollectionLines {
+        let key = &self.key;
+        let skipped = match self.position {
+            0 => format!("the collection {key:?}"),
+            read => format!("the rest of the collection {key:?} after {read} elements"),
+        };
+        salvage.report(&skipped);
+
+        let status =
+            if self.has_lines { CollectionStatus::Exported } else { CollectionStatus::Omitted };
+        CollectionLines { lines: Vec::new(), status }
+    }
+
+    /// Prepares for the next attempt. If the abandoned attempt produced lines, returns a line that
+    /// deletes the key.
+    fn abandon_attempt(&mut self) -> anyhow::Result<Vec<u8>> {
+        self.failed_attempts += 1;
+        self.position = 0;
+        if !self.has_lines {
+            return Ok(Vec::new());
+        }
+
+        self.has_lines = false;
+        let deletion = AppendLine::deletion(&self.key, self.redis_name.clone());
+        let mut line = serde_json::to_vec(&deletion)?;
+        line.push(b'\n');
+        Ok(line)
+    }
+
     /// Starts an attempt. Returns `None` if the key changed between the requests.
     async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
         // A listing has the original name, and does not assemble the value of a hash.
-        let [start, end] = [&self.key; 2].map(|key| Some(key.clone()));
-        let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
-        let list = || async { self.client.pages(&query).with_redis_names().next_raw().await };
-        let listing = self.outage.retry(list).await?.context(INVALID_ENTRY)?;
-        let Some(entry) = listing.entries()?.iter().next() else {
-            return Ok(Some(CollectionLines { lines: Vec::new(), end: Some(false) }));
+        let query = PageQuery {
+            start: Some(self.key.clone()),
+            end: Some(self.key.clone()),
+            keys_only: true,
+            ..PageQuery::default()
         };
+        let listing = self
+            .outage
+            .retry(|| async { self.client.pages(&query).with_redis_names().next_raw().await })
+            .await?
+            .context(INVALID_ENTRY)?;
+        let Some(entry) = listing.entries()?.iter().next() else {
+            return Ok(Some(CollectionLines {
+                lines: Vec::new(),
+                status: CollectionStatus::Omitted,
+            }));
+        };
+
         let ListedEntry { expires_at } =
             serde_json::from_str(entry.json()).context(INVALID_ENTRY)?;
         self.redis_name = listing.redis_names()?.into_values().next();
 
         match self.read_page(None).await {
-            Ok(Some(page)) => self.page_lines(page, expires_at, true).map(Some),
+            Ok(Some(page)) => self.page_lines(page, expires_at, PagePosition::First).map(Some),
             Ok(None) => Ok(None),
+            // The key now holds a string or a JSON document.
             Err(error) if error.status() == Some(409) => {
-                let entry = self.outage.retry(|| self.client.get(&self.key)).await?;
-                entry.map_or(Ok(None), |entry| self.ordinary_line(entry))
+                match self.outage.retry(|| self.client.get(&self.key)).await? {
+                    Some(entry) => self.ordinary_line(entry),
+                    None => Ok(None),
+                }
             }
             Err(error) => Err(error.into()),
         }
@@ -156,7 +198,7 @@ impl<'a> CollectionReader<'a> {
     ) -> anyhow::Result<Option<CollectionLines>> {
         match self.read_page(Some(&attempt.cursor)).await {
             Ok(Some(page)) if page.continues(attempt.kind, attempt.revision) => {
-                self.page_lines(page, attempt.expires_at, false).map(Some)
+                self.page_lines(page, attempt.expires_at, PagePosition::Later).map(Some)
             }
             Ok(_) => Ok(None),
             // The key now holds another value, for which the cursor is not valid.
@@ -169,10 +211,12 @@ impl<'a> CollectionReader<'a> {
         &mut self,
         cursor: Option<&str>,
     ) -> Result<Option<ElementsResponse>, ClientError> {
-        let (client, key) = (self.client, &self.key);
+        let key = &self.key;
         match self.salvage {
             Some(salvage) => salvage.elements(key, cursor, &mut self.position).await,
-            None => self.outage.retry(|| client.read_elements(key, cursor, ELEMENTS_MAX)).await,
+            None => {
+                self.outage.retry(|| self.client.read_elements(key, cursor, ELEMENTS_MAX)).await
+            }
         }
     }
 
@@ -199,28 +243,52 @@ impl<'a> CollectionReader<'a> {
             json::add_field(&mut lines, "redis_name", name);
         }
         if matches!(*self.format, ExportEntryFormat::CompactValues) {
-            write_compact(&std::mem::take(&mut lines), &mut lines)?;
+            let original = std::mem::take(&mut lines);
+            write_compact(&original, &mut lines)?;
         }
         end_line(&mut lines, 0);
-        Ok(Some(CollectionLines { lines, end: Some(true) }))
+
+        Ok(Some(CollectionLines { lines, status: CollectionStatus::Exported }))
     }
 
-    /// Converts a page to lines that are no larger than the batches of an import.
+    /// Converts a page to lines, and records where the attempt continues.
     fn page_lines(
         &mut self,
         page: ElementsResponse,
         expires_at: Option<String>,
-        mut replace: bool,
+        position: PagePosition,
     ) -> anyhow::Result<CollectionLines> {
-        let (mut lines, mut rest) = (Vec::new(), page.elements.as_slice());
         self.position += page.elements.len() as u64;
+        let lines = self.encode_page(&page, expires_at.as_deref(), position)?;
+
+        let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
+        let Some(cursor) = next_cursor.or(groups_cursor) else {
+            self.attempt = None;
+            return Ok(CollectionLines { lines, status: CollectionStatus::Exported });
+        };
+
+        self.attempt = Some(ReadAttempt { kind, revision, expires_at, cursor });
+        Ok(CollectionLines { lines, status: CollectionStatus::Unfinished })
+    }
+
+    /// Encodes a page as at least one line. No line is larger than the batches of an import.
+    fn encode_page(
+        &self,
+        page: &ElementsResponse,
+        expires_at: Option<&str>,
+        position: PagePosition,
+    ) -> anyhow::Result<Vec<u8>> {
         let is_last_page = page.next_cursor.is_none() || !page.groups.is_empty();
+        let mut lines = Vec::new();
+        let mut rest = page.elements.as_slice();
+
         loop {
             let (elements, after) = rest.split_at(elements_in_next_line(rest));
             rest = after;
+
+            let replace = position == PagePosition::First && lines.is_empty();
             // Before the last entry, `last_id` would make the server reject the IDs that follow.
-            let last_id = page.last_id.clone().filter(|_| is_last_page && rest.is_empty());
-            let replace = std::mem::take(&mut replace);
+            let last_id = if is_last_page && rest.is_empty() { page.last_id.clone() } else { None };
             let line = AppendLine {
                 _large: false,
                 key: self.key.as_str().to_owned(),
@@ -232,33 +300,29 @@ impl<'a> CollectionReader<'a> {
                     elements,
                     groups: page.groups.clone(),
                 },
-                expires_at: expires_at.clone(),
+                expires_at: expires_at.map(str::to_owned),
             };
 
             let start = lines.len();
             serde_json::to_writer(&mut lines, &line)?;
             end_line(&mut lines, start);
             if rest.is_empty() {
-                break;
+                return Ok(lines);
             }
         }
-        let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
-        self.attempt = next_cursor.or(groups_cursor).map(|cursor| ReadAttempt {
-            kind,
-            revision,
-            expires_at,
-            cursor,
-        });
-        Ok(CollectionLines { lines, end: self.attempt.is_none().then_some(true) })
     }
 }
 
 /// Returns how many of the elements go into the next line. A large element gets a separate line.
 fn elements_in_next_line(elements: &[Box<RawValue>]) -> usize {
     let mut bytes = 0;
-    let fitting = elements.iter().take(IMPORT_BATCH_ITEMS_MAX).take_while(|element| {
-        bytes += element.get().len() + 1;
-        bytes <= IMPORT_BATCH_BYTES_MAX
-    });
-    fitting.count().max(1).min(elements.len())
+    let mut count = 0;
+    for element in elements.iter().take(IMPORT_BATCH_ITEMS_MAX) {
+        bytes += element.get().len() + ",".len();
+        if count > 0 && bytes > IMPORT_BATCH_BYTES_MAX {
+            break;
+        }
+        count += 1;
+    }
+    count
 }

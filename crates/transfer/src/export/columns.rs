@@ -28,16 +28,13 @@ impl ExportColumns {
         for value in page.values()?.iter() {
             line.clear();
             value.write(&mut line);
-            let LineContent::Document(document) = ExportLine::parse(&line)?.content else {
-                continue;
-            };
-            for (name, _) in RawFields::parse(&document).unwrap_or_default().0 {
-                if self.names.len() < EXPORT_COLUMNS_MAX
-                    && !self.positions.contains_key(&name)
-                    && fits_header(&name)
-                {
-                    self.positions.insert(name.clone(), self.names.len());
-                    self.names.push(name);
+
+            // Only a JSON object has fields.
+            if let LineContent::Document(document) = ExportLine::parse(&line)?.content
+                && let Some(RawFields(fields)) = RawFields::parse(&document)
+            {
+                for (name, _) in fields {
+                    self.add(name);
                 }
             }
         }
@@ -50,6 +47,15 @@ impl ExportColumns {
 
     pub(super) fn position(&self, name: &str) -> Option<usize> {
         self.positions.get(name).copied()
+    }
+
+    /// Adds a column, unless it exists already or the header cannot hold it.
+    fn add(&mut self, name: String) {
+        let has_room = self.names.len() < EXPORT_COLUMNS_MAX;
+        if has_room && !self.positions.contains_key(&name) && fits_header(&name) {
+            self.positions.insert(name.clone(), self.names.len());
+            self.names.push(name);
+        }
     }
 }
 

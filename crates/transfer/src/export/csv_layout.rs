@@ -25,6 +25,8 @@ use crate::{
 
 /// The columns that follow the key and the document fields.
 const LAST_COLUMNS: [&str; 5] = ["value", "encoding", "content_type", "expires_at", "guard"];
+/// The buffer size of the CSV writer, which is created anew for each row.
+const WRITER_BUFFER_BYTES: usize = 256;
 
 /// The CSV dialect and column layout of an export.
 pub(super) struct CsvLayout {
@@ -43,15 +45,7 @@ impl CsvLayout {
         }
 
         let mut cells = vec!["key".to_owned()];
-        cells.extend(self.fields().iter().map(|name| {
-            let lower = name.to_lowercase();
-            if lower == "key" || lower.starts_with(RESERVED_PREFIX) {
-                EscapedCell::with_leading_escape(name)
-            } else {
-                EscapedCell::from_text(name)
-            }
-            .text
-        }));
+        cells.extend(self.fields().iter().map(|name| header_cell(name)));
         let prefix = if self.columns.is_some() { RESERVED_PREFIX } else { "" };
         cells.extend(LAST_COLUMNS.map(|name| format!("{prefix}{name}")));
         self.write(&cells, out);
@@ -62,23 +56,22 @@ impl CsvLayout {
         let ExportLine { key, content, content_type, expires_at, .. } = ExportLine::parse(line)?;
         let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
         let mut cells = vec![guard.key_cell(&key)];
-        if let Some((fields, field_hints)) = self.field_cells(&content) {
-            cells.extend(fields);
+
+        if let Some(fields) = self.field_cells(&content) {
+            cells.extend(fields.cells);
+            // The columns `value`, `encoding` and `content_type` stay empty.
             cells.extend([String::new(), String::new(), String::new()]);
-            guard.hints.extend(field_hints);
+            guard.hints.extend(fields.hints);
         } else {
-            cells.resize(1 + self.fields().len(), String::new());
             let content = spreadsheet_safe(content);
+            let encoding = if matches!(content, LineContent::Base64(_)) { "base64" } else { "" };
+            let content_type = EscapedCell::from_text(&content_type.unwrap_or_default());
+
+            // The columns of the document fields stay empty.
+            cells.resize(1 + self.fields().len(), String::new());
             cells.push(guard.value_cell(&content, self.decimal));
-            cells.push(if matches!(content, LineContent::Base64(_)) {
-                "base64".to_owned()
-            } else {
-                String::new()
-            });
-            cells.push(guard.record_escapes(
-                "content_type",
-                EscapedCell::from_text(&content_type.unwrap_or_default()),
-            ));
+            cells.push(encoding.to_owned());
+            cells.push(guard.record_escapes("content_type", content_type));
         }
 
         cells.push(expires_at.unwrap_or_default());
@@ -93,33 +86,43 @@ impl CsvLayout {
 
     /// Returns one cell per document field, plus any hints for the `guard` column. Returns `None`
     /// if the document could not be reconstructed from the cells.
-    fn field_cells(&self, content: &LineContent) -> Option<(Vec<String>, Option<String>)> {
+    fn field_cells(&self, content: &LineContent) -> Option<FieldCells> {
         let (Some(columns), LineContent::Document(document)) = (&self.columns, content) else {
             return None;
         };
         let RawFields(fields) = RawFields::parse(document).filter(|fields| !fields.0.is_empty())?;
 
         let mut cells = vec![None; columns.names().len()];
-        let mut field_hints = Vec::new();
+        let mut hinted_fields = Vec::new();
         for (name, member) in &fields {
             let cell = field::to_cell(member.get(), self.decimal)
                 .filter(|cell| !is_too_long(&cell.text))?;
             if cell.needs_hint {
-                field_hints.push((name.as_str(), member.get()));
+                hinted_fields.push((name.as_str(), member.get()));
             }
-            if cells.get_mut(columns.position(name)?)?.replace(cell.text).is_some() {
+
+            let slot = cells.get_mut(columns.position(name)?)?;
+            // One cell cannot hold both values of a repeated field.
+            if slot.is_some() {
                 return None;
             }
+            *slot = Some(cell.text);
         }
-        let field_hints = (!field_hints.is_empty()).then(|| json::object(field_hints));
-        (!field_hints.as_deref().is_some_and(is_too_long))
-            .then(|| (cells.into_iter().map(Option::unwrap_or_default).collect(), field_hints))
+
+        let hints = (!hinted_fields.is_empty()).then(|| json::object(hinted_fields));
+        if hints.as_deref().is_some_and(is_too_long) {
+            return None;
+        }
+
+        // A field that this document lacks gets an empty cell.
+        let cells = cells.into_iter().map(Option::unwrap_or_default).collect();
+        Some(FieldCells { cells, hints })
     }
 
     fn write(&self, cells: &[String], out: &mut Vec<u8>) {
         let mut builder = WriterBuilder::new();
         builder
-            .buffer_capacity(256)
+            .buffer_capacity(WRITER_BUFFER_BYTES)
             .delimiter(self.delimiter)
             .quote_style(QuoteStyle::Necessary)
             .terminator(Terminator::CRLF);
@@ -129,6 +132,13 @@ impl CsvLayout {
         let _ = writer.write_record(cells);
         let _ = writer.flush();
     }
+}
+
+/// A document that is spread over the columns of its fields.
+struct FieldCells {
+    cells: Vec<String>,
+    /// A JSON object with the fields that their cells cannot represent exactly.
+    hints: Option<String>,
 }
 
 /// Builds the `guard` cell of a row from space-separated hints.
@@ -145,15 +155,17 @@ impl GuardColumn {
         if is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.']) {
             return key.to_owned();
         }
-        let cell = self.record_escapes(
-            "key",
-            if key.trim() == key {
-                EscapedCell::from_text(key)
-            } else {
-                EscapedCell::with_leading_escape(key)
-            },
-        );
-        self.hints.extend(key.contains('\r').then(|| format!("key-length:{}", utf16_length(key))));
+
+        let escaped = if key.trim() == key {
+            EscapedCell::from_text(key)
+        } else {
+            EscapedCell::with_leading_escape(key)
+        };
+        let cell = self.record_escapes("key", escaped);
+
+        if key.contains('\r') {
+            self.hints.push(format!("key-length:{}", utf16_length(key)));
+        }
         cell
     }
 
@@ -161,15 +173,16 @@ impl GuardColumn {
         let (text, cell) = match content {
             LineContent::Document(document) if is_number(document.trim_ascii()) => {
                 let number = document.trim_ascii();
-                self.hints
-                    .extend((!survives_spreadsheet(number)).then(|| format!("value:{number}")));
+                if !survives_spreadsheet(number) {
+                    self.hints.push(format!("value:{number}"));
+                }
                 return decimal.format_number(number);
             }
             LineContent::Text(text) if is_quantity(text) => {
                 let cell = decimal.format_number(text);
-                self.hints.extend(
-                    (!survives_spreadsheet(text) || cell != *text).then(|| format!("value:{text}")),
-                );
+                if !survives_spreadsheet(text) || cell != *text {
+                    self.hints.push(format!("value:{text}"));
+                }
                 return cell;
             }
             LineContent::Document(document) => (document, EscapedCell::from_json(document)),
@@ -179,17 +192,31 @@ impl GuardColumn {
         };
 
         let cell = self.record_escapes("value", cell);
-        self.hints
-            .extend(is_too_long(&cell).then(|| format!("value-length:{}", utf16_length(text))));
+        if is_too_long(&cell) {
+            self.hints.push(format!("value-length:{}", utf16_length(text)));
+        }
         cell
     }
 
     fn record_escapes(&mut self, name: &str, cell: EscapedCell) -> String {
-        self.hints.extend((self.lists_escapes && cell.has_leading_escape).then(|| name.to_owned()));
-        self.hints.extend(
-            (self.lists_escapes && cell.has_inner_escapes).then(|| format!("{name}-inner")),
-        );
+        if self.lists_escapes && cell.has_leading_escape {
+            self.hints.push(name.to_owned());
+        }
+        if self.lists_escapes && cell.has_inner_escapes {
+            self.hints.push(format!("{name}-inner"));
+        }
         cell.text
+    }
+}
+
+/// Returns the header of a document field. A name that looks like one of the export's own columns
+/// is escaped.
+fn header_cell(name: &str) -> String {
+    let lowercase = name.to_lowercase();
+    if lowercase == "key" || lowercase.starts_with(RESERVED_PREFIX) {
+        EscapedCell::with_leading_escape(name).text
+    } else {
+        EscapedCell::from_text(name).text
     }
 }
 

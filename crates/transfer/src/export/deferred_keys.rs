@@ -8,6 +8,7 @@
 //! Each key in the file ends with NUL, which a key cannot contain.
 
 use std::{
+    ffi::CStr,
     fs::{File, OpenOptions},
     io,
     os::unix::fs::{FileExt, OpenOptionsExt},
@@ -58,9 +59,11 @@ impl DeferredKeys {
         let mut buffer = [0; RECORD_BYTES_MAX];
         let length =
             self.file().and_then(|file| file.read_at(&mut buffer, offset)).context(UNREADABLE)?;
-        let end = memchr::memchr(0, &buffer).filter(|end| *end < length).context(UNREADABLE)?;
-        let key = Key::from_bytes(buffer.get(..end).unwrap_or_default()).context(UNREADABLE)?;
-        Ok((key, offset + end as u64 + 1))
+
+        let bytes = buffer.get(..length).context(UNREADABLE)?;
+        let record = CStr::from_bytes_until_nul(bytes).ok().context(UNREADABLE)?;
+        let key = Key::from_bytes(record.to_bytes()).context(UNREADABLE)?;
+        Ok((key, offset + record.to_bytes_with_nul().len() as u64))
     }
 
     fn file(&mut self) -> io::Result<&File> {

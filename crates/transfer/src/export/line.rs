@@ -12,6 +12,8 @@ use serde_json::value::RawValue;
 
 use crate::json;
 
+pub(super) const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";
+
 pub(super) struct ExportLine {
     pub(super) key: String,
     pub(super) redis_name: Option<String>,
@@ -45,31 +47,19 @@ impl ExportLine {
 
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
-        let text = || serde_json::from_str::<String>(value.get()).context(INVALID_ENTRY);
         let content = match (is_document, encoding) {
             (true, None) => {
                 LineContent::Document(with_spaces(line, value).context(INVALID_ENTRY)?.to_owned())
             }
-            (true, Some(_)) => LineContent::Document(
-                String::from_utf8(STANDARD.decode(text()?).context(INVALID_ENTRY)?)
-                    .context(INVALID_ENTRY)?,
-            ),
-            (false, None) => LineContent::Text(text()?),
-            (false, Some(_)) => LineContent::Base64(text()?),
+            (true, Some(_)) => LineContent::Document(decode_document(value)?),
+            (false, None) => LineContent::Text(parse_string(value)?),
+            (false, Some(_)) => LineContent::Base64(parse_string(value)?),
         };
 
         let content_type =
             if is_document { Some(MediaType::JSON.to_owned()) } else { content_type };
         Ok(Self { key, redis_name, content, content_type, expires_at })
     }
-}
-
-/// Returns a document with the spaces around it, which belong to the value.
-fn with_spaces<'a>(line: &'a [u8], document: &RawValue) -> Option<&'a str> {
-    let (before, rest) =
-        line.split_at_checked(document.get().as_ptr().addr().checked_sub(line.as_ptr().addr())?)?;
-    let after = rest.get(document.get().len()..)?.trim_ascii_start();
-    str::from_utf8(line.get(before.trim_ascii_end().len()..line.len() - after.len())?).ok()
 }
 
 /// Appends an NDJSON line to `out`. A document that was base64-encoded because it contains line
@@ -84,16 +74,19 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
             expires_at,
         } = ExportLine::parse(line)?
     {
+        let required_fields =
+            [("key", json::string(&key)), ("value", json::on_one_line(&document))];
         let optional_fields = [
             ("content_type", content_type),
             ("expires_at", expires_at),
             ("redis_name", redis_name),
         ];
-        let optional_fields = optional_fields
+
+        let present_fields = optional_fields
             .into_iter()
             .filter_map(|(name, text)| Some((name, json::string(&text?))));
-        let fields = [("key", json::string(&key)), ("value", json::on_one_line(&document))];
-        out.extend_from_slice(json::object(fields.into_iter().chain(optional_fields)).as_bytes());
+        let fields = required_fields.into_iter().chain(present_fields);
+        out.extend_from_slice(json::object(fields).as_bytes());
     } else {
         out.extend_from_slice(line);
     }
@@ -117,4 +110,24 @@ pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
     Ok(summary.is_some_and(|summary| summary.is_paged))
 }
 
-pub(super) const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";
+/// Returns a document with the spaces around it, which belong to the value. `document` must be
+/// borrowed from `line`, because its address determines its position.
+fn with_spaces<'a>(line: &'a [u8], document: &RawValue) -> Option<&'a str> {
+    let offset = document.get().as_ptr().addr().checked_sub(line.as_ptr().addr())?;
+    let (before, rest) = line.split_at_checked(offset)?;
+    let after = rest.get(document.get().len()..)?;
+
+    let start = before.trim_ascii_end().len();
+    let end = line.len() - after.trim_ascii_start().len();
+    str::from_utf8(line.get(start..end)?).ok()
+}
+
+/// Decodes a document that was exported as base64.
+fn decode_document(value: &RawValue) -> anyhow::Result<String> {
+    let bytes = STANDARD.decode(parse_string(value)?).context(INVALID_ENTRY)?;
+    String::from_utf8(bytes).context(INVALID_ENTRY)
+}
+
+fn parse_string(value: &RawValue) -> anyhow::Result<String> {
+    serde_json::from_str(value.get()).context(INVALID_ENTRY)
+}

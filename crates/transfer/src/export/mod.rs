@@ -14,6 +14,7 @@ mod columns;
 mod csv_layout;
 mod deferred_keys;
 mod line;
+mod page_item;
 mod paging;
 mod partial_file;
 mod redis_commands;
@@ -41,7 +42,7 @@ use self::{
     csv_layout::CsvLayout,
     deferred_keys::DeferredKeys,
     paging::PageFetcher,
-    partial_file::{PartialFile, StartMode},
+    partial_file::{PartialFile, StartMode, StartedFile},
     salvage::Salvage,
     sink::{ExportEntryFormat, ExportSink, ExportTarget, UnresumableError},
     state::{ExportCheckpoint, ExportPlan},
@@ -130,18 +131,12 @@ impl ExportOptions {
         frontend: &dyn Frontend,
     ) -> anyhow::Result<(anyhow::Result<PassOutcome>, ExportOutput)> {
         let ExportDestination { target, partial_file, checkpoint } = destination;
-        let after = checkpoint.resume_key()?;
+        let query = self.page_query(checkpoint.resume_key()?);
         let progress = frontend.start_progress(ProgressTotal::Unknown, checkpoint.amount());
         let checkpoint = Arc::new(Mutex::new(checkpoint));
-        let query = PageQuery {
-            start: self.start.clone(),
-            end: self.end.clone(),
-            after,
-            prefix: self.prefix.clone(),
-            ..PageQuery::default()
-        };
-        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let partial_file = partial_file.map(Arc::new);
+
+        let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let salvage = self.skip_unreadable.then(|| {
             let messages = progress.message_sink();
             let has_collections = self.format != ExportFormat::Csv;
@@ -170,7 +165,18 @@ impl ExportOptions {
         let result = self.write(&mut fetcher, target, checkpoint, deferred_keys).await;
 
         let is_unresumable = result.as_ref().is_err_and(anyhow::Error::is::<UnresumableError>);
-        Ok((result, ExportOutput { checkpoint: fetcher.end().await, partial_file, is_unresumable }))
+        let checkpoint = fetcher.end().await;
+        Ok((result, ExportOutput { checkpoint, partial_file, is_unresumable }))
+    }
+
+    fn page_query(&self, after: Option<Key>) -> PageQuery {
+        PageQuery {
+            start: self.start.clone(),
+            end: self.end.clone(),
+            after,
+            prefix: self.prefix.clone(),
+            ..PageQuery::default()
+        }
     }
 
     async fn write(
@@ -180,6 +186,7 @@ impl ExportOptions {
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
         deferred_keys: DeferredKeys,
     ) -> anyhow::Result<PassOutcome> {
+        // The header precedes all rows, so the columns need a pass of their own.
         if self.columns && checkpoint.lock().columns.is_none() {
             let (columns, PassOutcome::Complete) =
                 fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?
@@ -199,21 +206,28 @@ impl ExportOptions {
             checkpoint,
             deferred_keys,
         );
-        let mut end = PassOutcome::Complete;
+
         // Ordinary entries must precede the collections. If a resumed export has already written a
         // collection, do not list the range again, because it may contain new keys.
+        let mut outcome = PassOutcome::Complete;
         if !has_collections {
-            (sink, end) = fetcher.for_each_page(sink, ExportSink::write).await?;
+            (sink, outcome) = fetcher.for_each_page(sink, ExportSink::write).await?;
         }
-        for key in fetcher.salvage.iter().flat_map(Salvage::take_damaged_hashes) {
-            sink.defer_again(&key)?;
+
+        if let Some(salvage) = &fetcher.salvage {
+            for key in salvage.take_damaged_hashes() {
+                sink.defer_again(&key)?;
+            }
         }
-        if end == PassOutcome::Complete {
-            (sink, end) = fetcher.write_collections(sink).await?;
+        if outcome == PassOutcome::Complete {
+            (sink, outcome) = fetcher.write_collections(sink).await?;
         }
-        sink.warnings().iter().for_each(|warning| fetcher.warn(warning));
+
+        for warning in sink.warnings() {
+            fetcher.warn(&warning);
+        }
         spawn_blocking(move || sink.finish()).await.context("the writer thread failed")??;
-        Ok(end)
+        Ok(outcome)
     }
 
     fn output_format(&self, columns: Option<Vec<String>>) -> ExportEntryFormat {
@@ -242,13 +256,13 @@ impl ExportOptions {
         ];
         let mut layout: String =
             flags.into_iter().filter_map(|(is_given, flag)| is_given.then_some(flag)).collect();
-        layout.extend(
-            self.dialect
-                .delimiter
-                .map(|delimiter| format!(" --delimiter {:?}", char::from(delimiter))),
-        );
-        layout
-            .extend(self.dialect.decimal.map(|decimal| format!(" --decimal {}", decimal.as_str())));
+
+        if let Some(delimiter) = self.dialect.delimiter {
+            layout.push_str(&format!(" --delimiter {:?}", char::from(delimiter)));
+        }
+        if let Some(decimal) = self.dialect.decimal {
+            layout.push_str(&format!(" --decimal {}", decimal.as_str()));
+        }
         layout
     }
 
@@ -267,19 +281,15 @@ impl ExportOptions {
     /// Fails if the file cannot be created, or if an earlier export exists and the options allow
     /// neither replacing nor resuming it.
     pub fn open_destination(&self, server: &str) -> anyhow::Result<ExportDestination> {
-        let direct = |target| {
-            Ok(ExportDestination {
-                target,
-                partial_file: None,
-                checkpoint: ExportCheckpoint::default(),
-            })
-        };
+        if self.dry_run {
+            return Ok(ExportDestination::direct(ExportTarget::Discard));
+        }
+
         let file = match &self.file {
-            _ if self.dry_run => return direct(ExportTarget::Discard),
             Some(file) if !self.to_stdout() => file,
             _ => {
                 ensure!(!self.resume, "--resume requires an output file");
-                return direct(ExportTarget::Stdout(io::stdout()));
+                return Ok(ExportDestination::direct(ExportTarget::Stdout(io::stdout())));
             }
         };
 
@@ -290,33 +300,43 @@ impl ExportOptions {
                 "cannot resume because {} is not a regular file; omit --resume",
                 file.display()
             );
-            let opened = OpenOptions::new().write(true).open(file);
-            return direct(ExportTarget::File(
-                opened.with_context(|| format!("cannot write {}", file.display()))?,
-            ));
+            let device = OpenOptions::new()
+                .write(true)
+                .open(file)
+                .with_context(|| format!("cannot write {}", file.display()))?;
+            return Ok(ExportDestination::direct(ExportTarget::File(device)));
         }
-        let mode = match (self.resume, self.force) {
-            (true, _) => StartMode::Resume,
-            (_, true) => StartMode::Replace,
-            _ => StartMode::New,
-        };
-        let key = |key: &Option<Key>| key.as_ref().map(|key| key.as_str().to_owned());
-        let plan = ExportPlan {
+
+        let StartedFile { partial_file, writer, checkpoint } =
+            PartialFile::start(file, self.start_mode(), self.plan(server))?;
+        Ok(ExportDestination {
+            target: ExportTarget::File(writer),
+            partial_file: Some(partial_file),
+            checkpoint,
+        })
+    }
+
+    const fn start_mode(&self) -> StartMode {
+        if self.resume {
+            StartMode::Resume
+        } else if self.force {
+            StartMode::Replace
+        } else {
+            StartMode::New
+        }
+    }
+
+    fn plan(&self, server: &str) -> ExportPlan {
+        ExportPlan {
             server: server.to_owned(),
             prefix: self.prefix.clone(),
-            start: key(&self.start),
-            end: key(&self.end),
+            start: self.start.as_ref().map(|key| key.as_str().to_owned()),
+            end: self.end.as_ref().map(|key| key.as_str().to_owned()),
             with_metadata: self.with_metadata,
             compression: self.compression().as_str().to_owned(),
             is_table: self.format == ExportFormat::Csv,
             layout: self.layout_flags(),
-        };
-        let (partial_file, target, checkpoint) = PartialFile::start(file, mode, plan)?;
-        Ok(ExportDestination {
-            target: ExportTarget::File(target),
-            partial_file: Some(partial_file),
-            checkpoint,
-        })
+        }
     }
 }
 
@@ -334,6 +354,11 @@ impl ExportDestination {
     /// Fails if the saved key is invalid.
     pub fn resume_key(&self) -> anyhow::Result<Option<Key>> {
         self.checkpoint.resume_key()
+    }
+
+    /// Returns a destination without a partial file, which cannot be resumed.
+    fn direct(target: ExportTarget) -> Self {
+        Self { target, partial_file: None, checkpoint: ExportCheckpoint::default() }
     }
 }
 
@@ -368,7 +393,9 @@ impl ExportOutput {
     /// continue.
     pub fn suspend(&self) -> String {
         if self.is_unresumable {
-            self.partial_file.iter().for_each(|partial_file| partial_file.remove());
+            if let Some(partial_file) = &self.partial_file {
+                partial_file.remove();
+            }
             return "the export was abandoned".into();
         }
 

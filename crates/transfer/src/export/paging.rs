@@ -6,9 +6,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 use kvstore_client::{Backoff, Client, PageQuery, Pages, RawPage};
-use kvstore_types::limits::PAGE_ENTRIES_MAX;
+use kvstore_types::{Key, limits::PAGE_ENTRIES_MAX};
 use parking_lot::Mutex;
 use tokio::{
     task::{JoinHandle, spawn_blocking},
@@ -16,7 +16,10 @@ use tokio::{
 };
 
 use super::{
-    collections::CollectionReader, partial_file::PartialFile, salvage::Salvage, sink::ExportSink,
+    collections::CollectionReader,
+    partial_file::PartialFile,
+    salvage::Salvage,
+    sink::{CollectionStatus, ExportSink},
     state::ExportCheckpoint,
 };
 use crate::{
@@ -104,21 +107,23 @@ impl<'a> PageFetcher<'a> {
         let mut position = self.query.clone();
 
         loop {
-            let page = async {
+            // Fetch the next page while the previous one is being written.
+            let request = async {
                 match &self.salvage {
                     Some(salvage) => Ok(salvage.next_page(&mut position, limit).await?),
                     None => next_page(&mut pages, &self.outage).await,
                 }
             };
-            let page = self.tracker.run(signals, page).await;
+            let fetched = self.tracker.run(signals, request).await;
             let sink: S = writing.await.context(WRITER_FAILED)??;
-            let page = match page? {
-                Some(Some(page)) => page,
-                Some(None) => return Ok((sink, PassOutcome::Complete)),
-                None => return Ok((sink, PassOutcome::Interrupted)),
+
+            let page = match fetched? {
+                RequestOutcome::Finished(Some(page)) => page,
+                RequestOutcome::Finished(None) => return Ok((sink, PassOutcome::Complete)),
+                RequestOutcome::Interrupted => return Ok((sink, PassOutcome::Interrupted)),
             };
-            limit = (limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1))
-                .clamp(1, PAGE_ENTRIES_MAX);
+
+            limit = next_page_limit(limit, &page);
             pages.limit(limit);
             writing = spawn_blocking(move || write(sink, &page));
         }
@@ -130,16 +135,13 @@ impl<'a> PageFetcher<'a> {
         mut sink: ExportSink,
     ) -> anyhow::Result<(ExportSink, PassOutcome)> {
         let signals = Self::signals(&mut self.signals, self.frontend)?;
-        let mut busy = Vec::new();
+        let mut busy_keys = Vec::new();
+
         while let Some(key) = sink.next_collection()? {
-            if busy.first() == Some(&key) {
-                let names: Vec<_> = busy.iter().map(|key| format!("{key:?}")).collect();
-                bail!(
-                    "{} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} attempts and could \
-                     not be exported, but all other keys were; pause the programs that write \
-                     there, or use `kvstore backup`",
-                    names.join(", ")
-                );
+            // A busy key is queued again behind all others, so only busy keys remain when the first
+            // one comes up again.
+            if busy_keys.first() == Some(&key) {
+                return Err(busy_keys_error(&busy_keys));
             }
 
             let mut reader = CollectionReader::new(
@@ -149,15 +151,18 @@ impl<'a> PageFetcher<'a> {
                 sink.format(),
                 self.salvage.as_ref(),
             );
-            let mut is_complete = false;
-            while !is_complete {
-                let Some(lines) = self.tracker.run(signals, reader.next()).await? else {
+            let mut status = CollectionStatus::Unfinished;
+            while status == CollectionStatus::Unfinished {
+                let RequestOutcome::Finished(lines) =
+                    self.tracker.run(signals, reader.next()).await?
+                else {
                     return Ok((sink, PassOutcome::Interrupted));
                 };
-                is_complete = lines.end.is_some();
+                status = lines.status;
+
                 if reader.has_given_up() {
                     sink.defer_again(&key)?;
-                    busy.push(key.clone());
+                    busy_keys.push(key.clone());
                 }
 
                 let writing = spawn_blocking(move || sink.write_collection(lines));
@@ -174,9 +179,18 @@ impl<'a> PageFetcher<'a> {
         slot: &'s mut Option<Box<dyn StopSignals>>,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<&'s mut dyn StopSignals> {
-        let signals = slot.take().map_or_else(|| frontend.register_signals(), Ok);
-        Ok(&mut **slot.insert(signals.context("failed to register signal handlers")?))
+        let signals = match slot.take() {
+            Some(signals) => signals,
+            None => frontend.register_signals().context("failed to register signal handlers")?,
+        };
+        Ok(&mut **slot.insert(signals))
     }
+}
+
+/// How a request that a signal can cancel has ended.
+enum RequestOutcome<T> {
+    Finished(T),
+    Interrupted,
 }
 
 /// Displays the progress of an export and saves checkpoints periodically.
@@ -191,17 +205,17 @@ struct ProgressTracker {
 }
 
 impl ProgressTracker {
-    /// Tracks the progress while `request` runs. Returns `None` if a signal arrives first.
+    /// Tracks the progress until `request` finishes or a signal arrives.
     async fn run<T>(
         &mut self,
         signals: &mut dyn StopSignals,
         request: impl Future<Output = anyhow::Result<T>>,
-    ) -> anyhow::Result<Option<T>> {
+    ) -> anyhow::Result<RequestOutcome<T>> {
         tokio::pin!(request);
         loop {
             tokio::select! {
-                response = &mut request => return response.map(Some),
-                () = signals.next() => return Ok(None),
+                response = &mut request => return response.map(RequestOutcome::Finished),
+                () = signals.next() => return Ok(RequestOutcome::Interrupted),
                 _ = self.ticks.tick() => self.tick().await?,
             }
         }
@@ -210,12 +224,11 @@ impl ProgressTracker {
     async fn tick(&mut self) -> anyhow::Result<()> {
         let checkpoint = self.checkpoint.lock().clone();
         self.progress.update(checkpoint.amount());
-        let Some(partial_file) =
-            self.partial_file.clone().filter(|_| self.saved_at.elapsed() >= CHECKPOINT_INTERVAL)
-        else {
-            return Ok(());
-        };
-        if self.save_task.as_ref().is_some_and(|save_task| !save_task.is_finished()) {
+
+        let Some(partial_file) = self.partial_file.clone() else { return Ok(()) };
+        let is_due = self.saved_at.elapsed() >= CHECKPOINT_INTERVAL;
+        let is_saving = self.save_task.as_ref().is_some_and(|save_task| !save_task.is_finished());
+        if !is_due || is_saving {
             return Ok(());
         }
 
@@ -240,6 +253,23 @@ impl ProgressTracker {
         self.progress.end(checkpoint.amount());
         checkpoint
     }
+}
+
+/// Scales the number of entries that `page` was requested with, so that the next page has about
+/// [`EXPORT_PAGE_BYTES`].
+fn next_page_limit(limit: usize, page: &RawPage) -> usize {
+    let scaled = limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1);
+    scaled.clamp(1, PAGE_ENTRIES_MAX)
+}
+
+fn busy_keys_error(keys: &[Key]) -> anyhow::Error {
+    let names: Vec<_> = keys.iter().map(|key| format!("{key:?}")).collect();
+    anyhow!(
+        "{} changed during each of {EXPORT_COLLECTION_ATTEMPTS_MAX} attempts and could not be \
+         exported, but all other keys were; pause the programs that write there, or use \
+         `kvstore backup`",
+        names.join(", ")
+    )
 }
 
 /// Fetches the next page, retrying while the server is unavailable.

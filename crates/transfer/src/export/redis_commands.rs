@@ -46,43 +46,54 @@ pub(super) struct RedisCommandWriter {
 impl RedisCommandWriter {
     /// Appends the commands for an entry, or for a line that appends to a collection.
     pub(super) fn write_line(&mut self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        if let Ok(AppendLine { key, redis_name, append, expires_at, .. }) =
-            serde_json::from_slice(line)
-        {
-            let name = self.select(&key, redis_name.as_deref(), append.replace, out)?;
-            write_collection(&name, append, out);
-            return write_expiry(&name, expires_at.as_deref(), out);
+        match serde_json::from_slice(line) {
+            Ok(append_line) => self.write_append(append_line, out),
+            Err(_) => self.write_entry(ExportLine::parse(line)?, out),
         }
-        let ExportLine { key, redis_name, content, content_type, expires_at } =
-            ExportLine::parse(line)?;
-        let name = self.select(&key, redis_name.as_deref(), true, out)?;
+    }
+
+    fn write_append(
+        &mut self,
+        line: AppendLine<Vec<ExportedElement>>,
+        out: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let AppendLine { key, redis_name, append, expires_at, .. } = line;
+        let name = self.select(&key, redis_name.as_deref(), out);
+        // Only the first line of a collection has `replace`.
+        if append.replace {
+            self.record_lost_name(&key, redis_name.as_deref())?;
+        }
+
+        write_collection(&name, append, out);
+        write_expiry(&name, expires_at.as_deref(), out)
+    }
+
+    fn write_entry(&mut self, line: ExportLine, out: &mut Vec<u8>) -> anyhow::Result<()> {
+        let ExportLine { key, redis_name, content, content_type, expires_at } = line;
+        let name = self.select(&key, redis_name.as_deref(), out);
+        self.record_lost_name(&key, redis_name.as_deref())?;
+
         let media_type = content_type.and_then(|text| MediaType::new(&text).ok());
-        let (value, is_document) = match content {
-            LineContent::Document(json) => (json.into_bytes(), true),
-            LineContent::Text(text) => (text.into_bytes(), false),
-            LineContent::Base64(text) => (STANDARD.decode(text).context(INVALID_ENTRY)?, false),
+        let is_document = matches!(content, LineContent::Document(_));
+        let value = match content {
+            LineContent::Document(text) | LineContent::Text(text) => text.into_bytes(),
+            LineContent::Base64(text) => STANDARD.decode(text).context(INVALID_ENTRY)?,
         };
-        let fields = is_document.then(|| RawFields::parse(str::from_utf8(&value).ok()?)).flatten();
-        if let Some(RawFields(fields)) = fields {
+
+        if is_document
+            && let Ok(json) = str::from_utf8(&value)
+            && let Some(RawFields(fields)) = RawFields::parse(json)
+        {
             if fields.is_empty() {
                 self.losses.add(EMPTY_HASH, &Key::new(&key)?);
                 return Ok(());
             }
             let elements = fields.into_iter().map(hash_element).collect();
-            let kind = CollectionKind::Hash;
-            write_collection(
-                &name,
-                AppendField { kind, replace: true, last_id: None, elements, groups: Vec::new() },
-                out,
-            );
+            let hash = InlineCollection { elements, last_id: None };
+            write_inline_collection(&name, CollectionKind::Hash, hash, out);
         } else if let Some(kind) = CollectionKind::of(media_type.as_ref()) {
-            let InlineCollection { elements, last_id } =
-                serde_json::from_slice(&value).context(INVALID_ENTRY)?;
-            write_collection(
-                &name,
-                AppendField { kind, replace: true, last_id, elements, groups: Vec::new() },
-                out,
-            );
+            let collection = serde_json::from_slice(&value).context(INVALID_ENTRY)?;
+            write_inline_collection(&name, kind, collection, out);
         } else {
             write_command(&[b"SET", &name, &value], out);
         }
@@ -91,24 +102,25 @@ impl RedisCommandWriter {
     }
 
     /// Selects the database of a key and returns the key's Redis name.
-    fn select(
-        &mut self,
-        key: &str,
-        redis_name: Option<&str>,
-        is_first_line: bool,
-        out: &mut Vec<u8>,
-    ) -> anyhow::Result<Vec<u8>> {
+    fn select(&mut self, key: &str, redis_name: Option<&str>, out: &mut Vec<u8>) -> Vec<u8> {
         let (database, name) = match redis_names::split_database(key) {
             (_, "") => (0, key),
             split => split,
         };
-        if self.database.replace(database) != Some(database) {
+
+        if self.database != Some(database) {
+            self.database = Some(database);
             write_command(&[b"SELECT", database.to_string().as_bytes()], out);
         }
-        if is_first_line && redis_name.is_none() && redis_names::is_shortened(key) {
+        redis_names::name_of(redis_name.unwrap_or(name))
+    }
+
+    /// Records a loss if the key is a shortened name whose original is not stored.
+    fn record_lost_name(&mut self, key: &str, redis_name: Option<&str>) -> anyhow::Result<()> {
+        if redis_name.is_none() && redis_names::is_shortened(key) {
             self.losses.add(NAME_SHORTENED, &Key::new(key)?);
         }
-        Ok(redis_names::name_of(redis_name.unwrap_or(name)))
+        Ok(())
     }
 }
 
@@ -119,37 +131,32 @@ fn hash_element((name, value): (String, &RawValue)) -> ExportedElement {
     ExportedElement::Several(vec![name, text])
 }
 
+fn write_inline_collection(
+    name: &[u8],
+    kind: CollectionKind,
+    collection: InlineCollection,
+    out: &mut Vec<u8>,
+) {
+    let InlineCollection { elements, last_id } = collection;
+    let append = AppendField { kind, replace: true, last_id, elements, groups: Vec::new() };
+    write_collection(name, append, out);
+}
+
 fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out: &mut Vec<u8>) {
     let AppendField { kind, replace, last_id, elements, groups } = append;
     if replace {
         write_command(&[b"DEL", name], out);
     }
-    let (command, elements_per_command): (&[u8], _) = match kind {
-        CollectionKind::List => (b"RPUSH", IMPORT_BATCH_ITEMS_MAX),
-        CollectionKind::SortedSet => (b"ZADD", IMPORT_BATCH_ITEMS_MAX),
-        CollectionKind::Hash => (b"HSET", IMPORT_BATCH_ITEMS_MAX),
-        CollectionKind::Stream => (b"XADD", 1),
-        _ => (b"SADD", IMPORT_BATCH_ITEMS_MAX),
-    };
-    for chunk in elements.chunks(elements_per_command) {
-        let mut texts = Vec::new();
-        for element in chunk {
-            match element {
-                ExportedElement::One(text) => texts.push(text),
-                // ZADD takes the score before the member.
-                ExportedElement::Several(pair) if kind == CollectionKind::SortedSet => {
-                    texts.extend(pair.iter().rev());
-                }
-                ExportedElement::Several(several) => texts.extend(several),
-            }
-        }
-        let arguments: Vec<_> = texts.into_iter().map(|text| escape::to_bytes(text)).collect();
-        let arguments = [command, name].into_iter().chain(arguments.iter().map(Vec::as_slice));
-        write_command(&arguments.collect::<Vec<_>>(), out);
-    }
+    write_elements(name, kind, &elements, out);
+
+    // Only a stream has a last ID and consumer groups.
     let Some(last_id) = last_id else { return };
-    groups.iter().for_each(|record| write_group_record(name, &last_id, record, out));
+    for record in &groups {
+        write_group_record(name, &last_id, record, out);
+    }
+
     match elements.last() {
+        // The last `XADD` has already set the ID.
         Some(ExportedElement::Several(entry)) if entry.first() == Some(&last_id) => return,
         // Adding an entry and trimming it at once creates an empty stream.
         None if replace => write_command(&[b"XADD", name, b"MAXLEN", b"0", b"0-1", b"x", b""], out),
@@ -158,31 +165,95 @@ fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out:
     write_command(&[b"XSETID", name, last_id.as_bytes()], out);
 }
 
-fn write_group_record(key: &[u8], last_id: &str, record: &GroupRecord, out: &mut Vec<u8>) {
-    let (command, names, rest) = match record {
-        GroupRecord::Stream { entries_added: added, max_deleted_entry_id: deleted } => {
-            ("XSETID", vec![], format!("{last_id} ENTRIESADDED {added} MAXDELETEDID {deleted}"))
-        }
-        GroupRecord::Group { name, last_delivered_id: id, entries_read } => (
-            "XGROUP CREATE",
-            vec![name],
-            format!("{id} ENTRIESREAD {}", entries_read.map_or(-1, i128::from)),
-        ),
-        GroupRecord::Consumer { group, name, .. } => {
-            ("XGROUP CREATECONSUMER", vec![group, name], String::new())
-        }
-        GroupRecord::Pending { group, consumer, id, delivery_time: time, deliveries } => (
-            "XCLAIM",
-            vec![group, consumer],
-            format!("0 {id} TIME {time} RETRYCOUNT {deliveries} FORCE JUSTID"),
-        ),
-        _ => return,
+fn write_elements(
+    name: &[u8],
+    kind: CollectionKind,
+    elements: &[ExportedElement],
+    out: &mut Vec<u8>,
+) {
+    let (command, elements_per_command): (&[u8], _) = match kind {
+        CollectionKind::List => (b"RPUSH", IMPORT_BATCH_ITEMS_MAX),
+        CollectionKind::SortedSet => (b"ZADD", IMPORT_BATCH_ITEMS_MAX),
+        CollectionKind::Hash => (b"HSET", IMPORT_BATCH_ITEMS_MAX),
+        CollectionKind::Stream => (b"XADD", 1),
+        _ => (b"SADD", IMPORT_BATCH_ITEMS_MAX),
     };
-    let names = Vec::from_iter(names.into_iter().map(|name| escape::to_bytes(name)));
-    let words = |text| str::split_whitespace(text).map(str::as_bytes);
-    let arguments =
-        words(command).chain([key]).chain(names.iter().map(Vec::as_slice)).chain(words(&rest));
-    write_command(&Vec::from_iter(arguments), out);
+
+    for chunk in elements.chunks(elements_per_command) {
+        let strings = element_strings(kind, chunk);
+        let mut arguments = vec![command, name];
+        arguments.extend(strings.iter().map(Vec::as_slice));
+        write_command(&arguments, out);
+    }
+}
+
+/// Returns the unescaped strings of the elements, in the order in which Redis expects them.
+fn element_strings(kind: CollectionKind, elements: &[ExportedElement]) -> Vec<Vec<u8>> {
+    let mut texts = Vec::new();
+    for element in elements {
+        match element {
+            ExportedElement::One(text) => texts.push(text),
+            // ZADD takes the score before the member.
+            ExportedElement::Several(pair) if kind == CollectionKind::SortedSet => {
+                texts.extend(pair.iter().rev());
+            }
+            ExportedElement::Several(several) => texts.extend(several),
+        }
+    }
+
+    texts.into_iter().map(|text| escape::to_bytes(text)).collect()
+}
+
+/// A command that restores one [`GroupRecord`]. The key of the stream follows `command`.
+struct GroupCommand<'a> {
+    command: &'static str,
+    /// The escaped names of the group and the consumer, which may contain spaces.
+    names: Vec<&'a str>,
+    /// The remaining arguments, separated by spaces.
+    rest: String,
+}
+
+impl<'a> GroupCommand<'a> {
+    /// Returns `None` for an unknown type of record.
+    fn from_record(record: &'a GroupRecord, last_id: &str) -> Option<Self> {
+        Some(match record {
+            GroupRecord::Stream { entries_added: added, max_deleted_entry_id: deleted } => Self {
+                command: "XSETID",
+                names: vec![],
+                rest: format!("{last_id} ENTRIESADDED {added} MAXDELETEDID {deleted}"),
+            },
+            GroupRecord::Group { name, last_delivered_id: id, entries_read } => Self {
+                command: "XGROUP CREATE",
+                names: vec![name],
+                rest: format!("{id} ENTRIESREAD {}", entries_read.map_or(-1, i128::from)),
+            },
+            GroupRecord::Consumer { group, name, .. } => Self {
+                command: "XGROUP CREATECONSUMER",
+                names: vec![group, name],
+                rest: String::new(),
+            },
+            GroupRecord::Pending { group, consumer, id, delivery_time: time, deliveries } => Self {
+                command: "XCLAIM",
+                names: vec![group, consumer],
+                rest: format!("0 {id} TIME {time} RETRYCOUNT {deliveries} FORCE JUSTID"),
+            },
+            _ => return None,
+        })
+    }
+}
+
+fn write_group_record(key: &[u8], last_id: &str, record: &GroupRecord, out: &mut Vec<u8>) {
+    let Some(GroupCommand { command, names, rest }) = GroupCommand::from_record(record, last_id)
+    else {
+        return;
+    };
+    let names: Vec<_> = names.into_iter().map(escape::to_bytes).collect();
+
+    let mut arguments: Vec<_> = command.split_whitespace().map(str::as_bytes).collect();
+    arguments.push(key);
+    arguments.extend(names.iter().map(Vec::as_slice));
+    arguments.extend(rest.split_whitespace().map(str::as_bytes));
+    write_command(&arguments, out);
 }
 
 fn write_expiry(name: &[u8], expires_at: Option<&str>, out: &mut Vec<u8>) -> anyhow::Result<()> {

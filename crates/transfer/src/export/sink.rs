@@ -12,26 +12,32 @@ use std::{
 };
 
 use anyhow::Context;
-use kvstore_client::{Client, ClientError, PageEntry, PageValue, RawPage};
+use kvstore_client::{Client, ClientError, RawPage};
 use kvstore_text::escape_json;
-use kvstore_types::{Key, limits::HASH_CONVERTED_FIELDS_MAX};
+use kvstore_types::Key;
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 
 use super::{
     csv_layout::CsvLayout,
     deferred_keys::DeferredKeys,
     line::{is_paged_collection, write_compact},
+    page_item::{PageItem, PagedHashDetector},
     redis_commands::RedisCommandWriter,
     state::ExportCheckpoint,
 };
 use crate::{
-    compression::Compression,
-    import::DataLosses,
-    json,
-    large_line::end_line,
-    paged_hash::{HashLine, mark_as_paged},
+    compression::Compression, import::DataLosses, json, large_line::end_line,
+    paged_hash::mark_as_paged,
 };
+
+/// Buffered lines are written once they reach this size.
+const CHUNK_BYTES: usize = 256 << 10;
+/// The chunk size for compressed output, which is larger to improve the compression ratio.
+const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
+
+const NAME_DROPPED: &str = "had a long Redis name, of which CSV keeps only the shortened form";
+const WRITE_FAILED: &str =
+    "cannot write the entries; free up disk space, or export to another location";
 
 /// The output format of an entry.
 pub(super) enum ExportEntryFormat {
@@ -57,7 +63,7 @@ impl ExportEntryFormat {
     ) -> anyhow::Result<()> {
         if matches!(self, Self::CompactValues | Self::Csv(_) | Self::Resp(_)) {
             scratch.clear();
-            scratch.extend_from_slice(lines.get(start..).unwrap_or_default());
+            scratch.extend_from_slice(last_line(lines, start)?);
             lines.truncate(start);
         }
 
@@ -90,9 +96,18 @@ pub(super) struct UnresumableError(pub(super) String);
 /// Some of the lines of a large collection.
 pub(super) struct CollectionLines {
     pub(super) lines: Vec<u8>,
-    /// `None` if more lines follow, `Some(true)` if these lines complete the collection, and
-    /// `Some(false)` if the key was deleted or kept changing.
-    pub(super) end: Option<bool>,
+    pub(super) status: CollectionStatus,
+}
+
+/// The state of a large collection after some of its lines.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CollectionStatus {
+    /// More lines follow.
+    Unfinished,
+    /// These lines complete the collection.
+    Exported,
+    /// The key was deleted, kept changing or was unreadable.
+    Omitted,
 }
 
 /// The progress of the collection that is being written. It is applied to the checkpoint only when
@@ -118,12 +133,14 @@ impl ExportTarget {
             Self::Discard => Ok(()),
         }
     }
-}
 
-/// Buffered lines are written once they reach this size.
-const CHUNK_BYTES: usize = 256 << 10;
-/// The chunk size for compressed output, which is larger to improve the compression ratio.
-const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
+    /// Writes one compressed chunk and returns its size.
+    fn write_compressed(&mut self, compression: Compression, bytes: &[u8]) -> io::Result<usize> {
+        let compressed = compression.compress(bytes)?;
+        self.write_all(&compressed)?;
+        Ok(compressed.len())
+    }
+}
 
 /// Writes pages of entries to the output.
 pub(super) struct ExportSink {
@@ -194,73 +211,92 @@ impl ExportSink {
     pub(super) fn write(mut self, page: &RawPage) -> anyhow::Result<Self> {
         let names = page.redis_names()?;
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
-            self.write_items(page.entries()?.iter(), &names, PageEntry::write, PageEntry::key)?;
+            self.write_items(page.entries()?.iter(), &names)?;
         } else {
-            self.write_items(page.values()?.iter(), &names, PageValue::write, PageValue::key)?;
+            self.write_items(page.values()?.iter(), &names)?;
         }
         Ok(self)
     }
 
-    /// Writes the items of a page. `write` appends the NDJSON line of an item.
-    fn write_items<T>(
+    /// Writes the items of a page. The last chunk ends with the page.
+    fn write_items(
         &mut self,
-        items: impl Iterator<Item = T>,
+        items: impl Iterator<Item = impl PageItem>,
         redis_names: &HashMap<String, String>,
-        write: impl Fn(&T, &mut Vec<u8>),
-        key: impl Fn(&T) -> Result<Key, ClientError>,
     ) -> anyhow::Result<()> {
         let chunk_bytes = if self.compression == Compression::None {
             CHUNK_BYTES
         } else {
             COMPRESSED_CHUNK_BYTES
         };
-        let (mut last, mut scratch) = (None, Vec::new());
-        // A restore cannot create pages. It keeps the metadata of a hash unless the hash has too
-        // many fields for a later write to convert it.
-        let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
-        let fields_min = if has_metadata { HASH_CONVERTED_FIELDS_MAX } else { 0 };
-        let mut asks_server =
-            !matches!(*self.format, ExportEntryFormat::Csv(_) | ExportEntryFormat::Resp(_));
+        let mut hashes = PagedHashDetector::new(&self.format);
+        let mut scratch = Vec::new();
+        let mut last_buffered = None;
+
         for item in items {
             let start = self.lines.len();
-            write(&item, &mut self.lines);
-            if !redis_names.is_empty()
-                && let Some(name) = redis_names.get(key(&item)?.as_str())
-            {
-                json::add_field(&mut self.lines, "redis_name", name);
-                if matches!(*self.format, ExportEntryFormat::Csv(_)) {
-                    self.losses.add(NAME_DROPPED, &key(&item)?);
-                }
-            }
-            let (line, mut is_paged_hash) = (self.lines.get(start..).unwrap_or_default(), false);
-            if asks_server
-                && line.len() > fields_min
-                && HashLine::parse(line).is_some_and(|hash| hash.value.len() > fields_min)
-            {
-                // The line is complete either way, so an outage is left to the next listing.
-                match Handle::current().block_on(self.client.read_elements(&key(&item)?, None, 1)) {
-                    Ok(page) => is_paged_hash = page.is_some(),
-                    Err(error) => asks_server = error.status() == Some(409),
-                }
-            }
-            if is_paged_collection(line)? || is_paged_hash && has_metadata {
-                self.lines.truncate(start);
-                self.defer(key(&item)?)?;
+            item.write_line(&mut self.lines);
+            self.add_redis_name(&item, redis_names)?;
+            self.finish_or_defer(&item, start, &mut hashes, &mut scratch)?;
+
+            if self.lines.len() < chunk_bytes {
+                last_buffered = Some(item);
             } else {
-                if is_paged_hash {
-                    mark_as_paged(&mut self.lines);
-                }
-                self.format.finish_line(&mut self.lines, start, &mut scratch)?;
-                self.count += 1;
+                self.write_chunk(Some(&item.parse_key()?))?;
+                last_buffered = None;
             }
-            last = if self.lines.len() < chunk_bytes {
-                Some(item)
-            } else {
-                self.write_chunk(Some(&key(&item)?))?;
-                None
-            };
         }
-        last.map_or(Ok(()), |item| self.write_chunk(Some(&key(&item)?)))
+
+        if let Some(item) = last_buffered {
+            self.write_chunk(Some(&item.parse_key()?))?;
+        }
+        Ok(())
+    }
+
+    /// Adds the original Redis name to the last line if the item's key is a shortened name.
+    fn add_redis_name(
+        &mut self,
+        item: &impl PageItem,
+        redis_names: &HashMap<String, String>,
+    ) -> Result<(), ClientError> {
+        if redis_names.is_empty() {
+            return Ok(());
+        }
+
+        let key = item.parse_key()?;
+        if let Some(name) = redis_names.get(key.as_str()) {
+            json::add_field(&mut self.lines, "redis_name", name);
+            if matches!(*self.format, ExportEntryFormat::Csv(_)) {
+                self.losses.add(NAME_DROPPED, &key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts the item's line, which begins at `start`, to the output format. If the item must be
+    /// exported as a large collection, removes the line and defers the key instead.
+    fn finish_or_defer(
+        &mut self,
+        item: &impl PageItem,
+        start: usize,
+        hashes: &mut PagedHashDetector,
+        scratch: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let line = last_line(&self.lines, start)?;
+        let is_paged_hash = hashes.is_paged(&self.client, item, line)?;
+        let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
+        if is_paged_collection(line)? || (is_paged_hash && has_metadata) {
+            self.lines.truncate(start);
+            self.defer(item.parse_key()?)?;
+            return Ok(());
+        }
+
+        if is_paged_hash {
+            mark_as_paged(&mut self.lines);
+        }
+        self.format.finish_line(&mut self.lines, start, scratch)?;
+        self.count += 1;
+        Ok(())
     }
 
     /// Postpones a large collection until all other entries have been written.
@@ -327,8 +363,10 @@ impl ExportSink {
 
         let mut checkpoint = self.checkpoint.lock();
         checkpoint.bytes += self.lines.len() as u64;
-        if let Some(is_exported) = lines.end {
-            checkpoint.entries += u64::from(is_exported);
+        if lines.status == CollectionStatus::Exported {
+            checkpoint.entries += 1;
+        }
+        if lines.status != CollectionStatus::Unfinished {
             checkpoint.file_bytes += self.collection.file_bytes;
             checkpoint.deferred_next = self.collection.deferred_next;
         }
@@ -347,9 +385,7 @@ impl ExportSink {
                 self.target.write_all(escaped.as_bytes()).map(|()| self.lines.len())
             }
             Compression::None => self.target.write_all(&self.lines).map(|()| self.lines.len()),
-            compression => compression.compress(&self.lines).and_then(|compressed| {
-                self.target.write_all(&compressed).map(|()| compressed.len())
-            }),
+            compression => self.target.write_compressed(compression, &self.lines),
         };
         Ok(written.context(WRITE_FAILED)? as u64)
     }
@@ -362,10 +398,9 @@ impl ExportSink {
 
         if self.checkpoint.lock().file_bytes == 0 && self.compression != Compression::None {
             // Write an empty frame, because an empty file is not valid gzip or zstd.
-            let empty = self.compression.compress(b"").and_then(|compressed| {
-                self.target.write_all(&compressed).map(|()| compressed.len())
-            });
-            self.checkpoint.lock().file_bytes = empty.context(WRITE_FAILED)? as u64;
+            let written =
+                self.target.write_compressed(self.compression, b"").context(WRITE_FAILED)?;
+            self.checkpoint.lock().file_bytes = written as u64;
         }
 
         match self.target {
@@ -382,6 +417,7 @@ impl ExportSink {
     }
 }
 
-const NAME_DROPPED: &str = "had a long Redis name, of which CSV keeps only the shortened form";
-const WRITE_FAILED: &str =
-    "cannot write the entries; free up disk space, or export to another location";
+/// Returns the last line of the buffer, which begins at `start`.
+fn last_line(lines: &[u8], start: usize) -> anyhow::Result<&[u8]> {
+    lines.get(start..).context("internal error: an exported line starts outside the buffer")
+}

@@ -81,8 +81,14 @@ impl ExportCheckpoint {
 }
 
 impl ExportState {
-    pub(super) fn new(plan: ExportPlan, replaces: bool) -> Self {
-        Self { format: FORMAT, plan, replaces, reached: ExportCheckpoint::default() }
+    /// Returns the state of a new export that must not replace an existing file.
+    pub(super) fn new(plan: ExportPlan) -> Self {
+        Self { format: FORMAT, plan, replaces: false, reached: ExportCheckpoint::default() }
+    }
+
+    /// Returns the state of a new export that may replace an existing file.
+    pub(super) fn replacing(plan: ExportPlan) -> Self {
+        Self { replaces: true, ..Self::new(plan) }
     }
 
     /// Returns this state with a later checkpoint.
@@ -143,6 +149,9 @@ impl std::fmt::Display for ExportPlan {
             f.write_str(" --format csv")?;
         }
         f.write_str(&self.layout)?;
-        if self.compression == "none" { Ok(()) } else { write!(f, ", with {}", self.compression) }
+        if self.compression != "none" {
+            write!(f, ", with {}", self.compression)?;
+        }
+        Ok(())
     }
 }

@@ -8,6 +8,8 @@ use super::parse_boolean;
 
 const SEPARATORS: [char; 6] = [',', ';', '\t', '\r', '\n', '|'];
 const FORMULA_PREFIXES: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+/// The length of the shortest abbreviation of a month.
+const MONTH_LETTERS_MIN: usize = 3;
 const MONTHS: [&str; 12] = [
     "january",
     "february",
@@ -51,10 +53,12 @@ impl EscapedCell {
     fn new(text: &str, has_leading_escape: bool) -> Self {
         let mut escaped = String::with_capacity(text.len() + 1);
         let mut has_inner_escapes = false;
-        for (at, segment) in text.split_inclusive(SEPARATORS).enumerate() {
-            if if at == 0 { has_leading_escape } else { is_formula(segment) } {
+        for (index, segment) in text.split_inclusive(SEPARATORS).enumerate() {
+            if index == 0 && has_leading_escape {
                 escaped.push('\'');
-                has_inner_escapes |= at > 0;
+            } else if index > 0 && is_formula(segment) {
+                escaped.push('\'');
+                has_inner_escapes = true;
             }
             escaped.push_str(segment);
         }
@@ -74,14 +78,12 @@ pub(crate) fn strip_leading_escape(cell: &str) -> &str {
 
 /// Removes the apostrophes that were added after separators.
 pub(crate) fn strip_inner_escapes(cell: &str) -> String {
-    let segments = cell.split_inclusive(SEPARATORS).enumerate();
-    segments
-        .map(
-            |(at, segment)| {
-                if at > 0 && is_formula(segment) { strip_leading_escape(segment) } else { segment }
-            },
-        )
-        .collect()
+    let mut text = String::with_capacity(cell.len());
+    for (index, segment) in cell.split_inclusive(SEPARATORS).enumerate() {
+        let may_be_escaped = index > 0 && is_formula(segment);
+        text.push_str(if may_be_escaped { strip_leading_escape(segment) } else { segment });
+    }
+    text
 }
 
 /// Removes all escapes from a cell.
@@ -92,16 +94,27 @@ pub(crate) fn unescape(cell: &str) -> String {
 /// Returns whether a spreadsheet might interpret a string as a number, date, time or boolean, and
 /// save it in a different format.
 pub(crate) fn is_convertible(text: &str) -> bool {
-    let is_date_word = |word: &str| {
-        let is_prefix_of = |month: &str| {
-            month.get(..word.len()).is_some_and(|first| first.eq_ignore_ascii_case(word))
-        };
-        ["", "e", "t", "am", "pm"].iter().any(|part| part.eq_ignore_ascii_case(word))
-            || (word.len() >= 3 && MONTHS.into_iter().any(is_prefix_of))
-    };
-    parse_boolean(text).is_some()
-        || (text.split(|character: char| !character.is_alphabetic()).all(is_date_word)
-            && text.contains(|character: char| character.is_ascii_digit()))
+    if parse_boolean(text).is_some() {
+        return true;
+    }
+
+    let mut words = text.split(|character: char| !character.is_alphabetic());
+    words.all(is_number_or_date_word) && text.contains(|character: char| character.is_ascii_digit())
+}
+
+/// Returns whether a run of letters can occur in a number, a date or a time.
+fn is_number_or_date_word(word: &str) -> bool {
+    let is_marker =
+        ["", "e", "t", "am", "pm"].iter().any(|marker| marker.eq_ignore_ascii_case(word));
+    is_marker || is_month(word)
+}
+
+/// Returns whether a word is the full or abbreviated name of a month.
+fn is_month(word: &str) -> bool {
+    word.len() >= MONTH_LETTERS_MIN
+        && MONTHS.iter().any(|month| {
+            month.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
+        })
 }
 
 fn needs_leading_escape(text: &str) -> bool {

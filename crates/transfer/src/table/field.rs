@@ -11,6 +11,8 @@ use super::{
 };
 use crate::json;
 
+const IMPORT_AS_STRING_HINT: &str = "start the cell with an apostrophe to import it as a string";
+
 /// The cell of a document field.
 pub(crate) struct FieldCell {
     pub(crate) text: String,
@@ -45,45 +47,53 @@ pub(crate) fn from_cell(
     hint: Option<&str>,
     numbers: &NumberReader,
 ) -> Result<Option<String>, String> {
-    if let Some(hint) = hint {
-        let is_unchanged =
-            to_cell(hint, numbers.default).is_some_and(|written| written.text == cell);
-        if is_unchanged || is_reformatted(cell, hint.trim_matches('"')) {
-            return Ok(Some(hint.to_owned()));
-        }
+    if let Some(hint) = hint
+        && matches_hint(cell, hint, numbers.default)
+    {
+        return Ok(Some(hint.to_owned()));
     }
-    let text = unescape(cell);
     if cell.is_empty() {
         return Ok(None);
     }
-    if cell.starts_with('\'') || hint.is_some_and(|hint| hint.starts_with('"')) {
-        return Ok(Some(json::string(&text)));
-    }
-    if let Some(boolean) = parse_boolean(&text) {
-        return Ok(Some(boolean.to_owned()));
+
+    let text = unescape(cell);
+    let is_string = cell.starts_with('\'') || hint.is_some_and(|hint| hint.starts_with('"'));
+    if is_string { Ok(Some(json::string(&text))) } else { infer_value(&text, numbers).map(Some) }
+}
+
+/// Returns whether a cell still holds the value of its hint, so that no user has edited it.
+fn matches_hint(cell: &str, hint: &str, decimal: DecimalSeparator) -> bool {
+    let is_unchanged = to_cell(hint, decimal).is_some_and(|written| written.text == cell);
+    is_unchanged || is_reformatted(cell, hint.trim_matches('"'))
+}
+
+/// Converts unescaped text to the JSON value that it looks like.
+fn infer_value(text: &str, numbers: &NumberReader) -> Result<String, String> {
+    if let Some(boolean) = parse_boolean(text) {
+        return Ok(boolean.to_owned());
     }
 
     if text.starts_with(['{', '[']) {
-        let document = serde_json::from_str::<&RawValue>(&text).map_err(|error| {
+        let document = serde_json::from_str::<&RawValue>(text).map_err(|error| {
             format!("the cell is not valid JSON: {error}; {IMPORT_AS_STRING_HINT}")
         })?;
-        return Ok(Some(document.get().to_owned()));
+        return Ok(document.get().to_owned());
     }
-    if let Some(number) = numbers.parse(&text)? {
-        return Ok(Some(number));
+
+    if let Some(number) = numbers.parse(text)? {
+        return Ok(number);
     }
-    if is_convertible(&text) && !begins_with_date(&text) {
+
+    if is_convertible(text) && !begins_with_date(text) {
         return Err(format!(
             "{text:?} may be a number that a spreadsheet has converted; enter the original \
              number, or {IMPORT_AS_STRING_HINT}"
         ));
     }
-    Ok(Some(json::string(&text)))
+    Ok(json::string(text))
 }
 
-const IMPORT_AS_STRING_HINT: &str = "start the cell with an apostrophe to import it as a string";
-
 fn begins_with_date(text: &str) -> bool {
-    text.get(..10)
+    text.get(.."YYYY-MM-DD".len())
         .is_some_and(|date| date.contains('-') && date.parse::<jiff::civil::Date>().is_ok())
 }

@@ -14,6 +14,9 @@ use self::number::DecimalSeparator;
 /// The prefix of the columns that are not document fields, in an export with `--columns`.
 pub(crate) const RESERVED_PREFIX: &str = "kv:";
 
+const TRUE_WORDS: &[&str] = &["true", "wahr", "vrai", "verdadero", "vero", "waar"];
+const FALSE_WORDS: &[&str] = &["false", "falsch", "faux", "falso", "onwaar"];
+
 /// The delimiter and decimal separator of a CSV file. `None` selects the default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CsvDialect {
@@ -39,9 +42,12 @@ pub(crate) fn utf16_length(cell: &str) -> usize {
 
 /// Converts a spreadsheet boolean in one of several Western European languages to JSON.
 pub(crate) fn parse_boolean(cell: &str) -> Option<&'static str> {
-    let is_among = |words: &[&str]| words.iter().any(|word| cell.trim().eq_ignore_ascii_case(word));
-    if is_among(&["true", "wahr", "vrai", "verdadero", "vero", "waar"]) {
-        return Some("true");
+    let cell = cell.trim();
+    if TRUE_WORDS.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+        Some("true")
+    } else if FALSE_WORDS.iter().any(|word| cell.eq_ignore_ascii_case(word)) {
+        Some("false")
+    } else {
+        None
     }
-    is_among(&["false", "falsch", "faux", "falso", "onwaar"]).then_some("false")
 }

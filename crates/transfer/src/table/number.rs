@@ -64,17 +64,18 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
     if cell == number {
         return true;
     }
-    let (true, Ok(saved), Ok(exact)) =
-        (is_number(&cell), cell.parse::<f64>(), number.parse::<f64>())
-    else {
+    if !is_number(&cell) {
         return false;
-    };
-    // A spreadsheet clamps numbers that are outside its range.
-    let [saved, exact] = [saved, exact].map(|number| number.clamp(f64::MIN, f64::MAX));
+    }
+
+    let Some(saved) = parse_clamped(&cell) else { return false };
+    let Some(exact) = parse_clamped(number) else { return false };
     let error = (saved - exact).abs();
-    let (mantissa, exponent) = cell
-        .split_once(['e', 'E'])
-        .map_or((&*cell, None), |(mantissa, exponent)| (mantissa, exponent.parse().ok()));
+
+    let (mantissa, exponent) = match cell.split_once(['e', 'E']) {
+        Some((mantissa, exponent)) => (mantissa, exponent.parse::<f64>().ok()),
+        None => (cell.as_str(), None),
+    };
     let decimals = mantissa.split_once('.').map_or(0, |(_, decimals)| decimals.len());
     let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
     let is_rounded = exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
@@ -110,6 +111,12 @@ pub(super) fn is_ambiguous(cell: &str) -> bool {
 
 pub(crate) fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|character| character.is_ascii_digit())
+}
+
+/// Parses a number as a spreadsheet does, which clamps numbers that are outside its range.
+fn parse_clamped(number: &str) -> Option<f64> {
+    let number: f64 = number.parse().ok()?;
+    Some(number.clamp(f64::MIN, f64::MAX))
 }
 
 fn digits(number: &str) -> usize {

@@ -20,18 +20,25 @@ const NUMBER_DISPLAY_CHARS_MAX: usize = 30;
 pub(crate) struct NumberReader {
     /// The configured separator, or the usual one for the file's delimiter.
     pub(crate) default: DecimalSeparator,
-    /// The separator of the file, and a clause that explains the choice.
-    decision: OnceCell<(DecimalSeparator, String)>,
+    decision: OnceCell<Decision>,
     is_probing: Cell<bool>,
     warning: Cell<Option<String>>,
     has_warned: Cell<bool>,
 }
 
+/// The decimal separator of a file.
+struct Decision {
+    separator: DecimalSeparator,
+    /// A clause that explains the choice.
+    reason: String,
+}
+
 impl NumberReader {
     /// Creates a reader that ignores ambiguous numbers until [`Self::end_probe`] is called.
     pub(crate) fn new(dialect: CsvDialect, delimiter: u8) -> Self {
-        let configured = dialect.decimal.map(|separator| {
-            (separator, format!("--decimal selects a decimal {}", name(separator)))
+        let configured = dialect.decimal.map(|separator| Decision {
+            separator,
+            reason: format!("--decimal selects a decimal {}", name(separator)),
         });
         Self {
             default: dialect.decimal(delimiter),
@@ -74,50 +81,66 @@ impl NumberReader {
 
         let separators = [DecimalSeparator::Point, DecimalSeparator::Comma];
         if let Some(separator) = separators.into_iter().find(|each| cell.contains(each.as_str())) {
-            self.check_separator(cell, separator)?;
+            match self.decision.get() {
+                Some(decision) => self.check_separator(cell, separator, decision)?,
+                None => self.decide_separator(cell, separator)?,
+            }
         }
         Ok(Some(number))
     }
 
-    fn check_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
-        let (shown, name) = (|| shorten(cell, NUMBER_DISPLAY_CHARS_MAX), name(separator));
-        match self.decision.get() {
-            Some((decided, reason)) if *decided == separator => {
-                // Warn if an ambiguous number is read with an unusual separator. Otherwise, one
-                // stray `1.5` in a German file would silently turn `1.250` (meaning 1250) into
-                // 1.25.
-                if separator != self.default && is_ambiguous(cell) && !self.has_warned.replace(true)
-                {
-                    self.warning.set(Some(format!(
-                        "{cell} is ambiguous and was read with a decimal {name}, because {reason}; \
-                         if the {name} marks thousands, save numbers without it, or else confirm \
-                         it with --decimal"
-                    )));
-                }
+    /// Checks that a number uses the separator of the file.
+    fn check_separator(
+        &self,
+        cell: &str,
+        separator: DecimalSeparator,
+        decision: &Decision,
+    ) -> Result<(), String> {
+        let name = name(separator);
+        let reason = &decision.reason;
+        if separator != decision.separator {
+            return Err(format!(
+                "{} contains a {name}, but {reason}; save all numbers with the same decimal \
+                 separator and without thousands separators",
+                shorten(cell, NUMBER_DISPLAY_CHARS_MAX)
+            ));
+        }
+
+        // Warn if an ambiguous number is read with an unusual separator. Otherwise, one stray `1.5`
+        // in a German file would silently turn `1.250` (meaning 1250) into 1.25.
+        if separator != self.default && is_ambiguous(cell) && !self.has_warned.get() {
+            self.has_warned.set(true);
+            self.warning.set(Some(format!(
+                "{cell} is ambiguous and was read with a decimal {name}, because {reason}; if the \
+                 {name} marks thousands, save numbers without it, or else confirm it with --decimal"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Adopts the separator of a number for the file. The probe ignores ambiguous numbers.
+    fn decide_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
+        let name = name(separator);
+        if is_ambiguous(cell) {
+            if self.is_probing.get() {
                 return Ok(());
             }
-            Some((_, reason)) => {
-                return Err(format!(
-                    "{} contains a {name}, but {reason}; save all numbers with the same decimal \
-                     separator and without thousands separators",
-                    shown()
-                ));
-            }
-            None if !is_ambiguous(cell) => {}
-            None if self.is_probing.get() => return Ok(()),
-            None if separator != self.default => {
+            if separator != self.default {
                 return Err(format!(
                     "{cell} is ambiguous, because the separator could mark thousands or decimals; \
                      save numbers without thousands separators, or set --decimal"
                 ));
             }
-            None => self.warning.set(Some(format!(
+
+            self.warning.set(Some(format!(
                 "{cell} is ambiguous and was read with a decimal {name}; if the {name} marks \
                  thousands, save numbers without it, or else confirm it with --decimal"
-            ))),
+            )));
         }
-        self.decision
-            .get_or_init(|| (separator, format!("the number {} has a decimal {name}", shown())));
+
+        let shown = shorten(cell, NUMBER_DISPLAY_CHARS_MAX);
+        let reason = format!("the number {shown} has a decimal {name}");
+        self.decision.get_or_init(|| Decision { separator, reason });
         Ok(())
     }
 }
