@@ -98,6 +98,7 @@ impl RedisPage {
                 _ => RedisElement::Member(member),
             });
         }
+
         Ok(Self { elements, next: (cursor != 0).then_some((cursor, 0)) })
     }
 
@@ -151,6 +152,7 @@ impl CollectionCopy<'_, '_> {
             Ok(page) => self.copy_pages(page, &mut trailer, &mut bytes)?,
             Err(error) => Err(error),
         };
+
         if let Err(reason) = copied {
             self.writer.abandon()?;
             return self
@@ -158,6 +160,7 @@ impl CollectionCopy<'_, '_> {
                 .unsupported(self.key, &format!("cannot be read: {reason}"))
                 .map(|()| bytes);
         }
+
         if self.kind == CollectionKind::Stream {
             self.read_stream_info(&mut trailer)?;
         }
@@ -181,6 +184,7 @@ impl CollectionCopy<'_, '_> {
             *bytes += page.bytes() as u64;
             trailer.has_field_ttls = trailer.has_field_ttls || self.has_field_ttls(&page)?;
             pending.append(&mut page.elements);
+
             // In the random order of a scan, each member would make the server rewrite a page.
             let pending_bytes = *bytes - written_bytes + size_of_val(&*pending) as u64;
             let is_sorted_set = self.kind == CollectionKind::SortedSet;
@@ -189,6 +193,7 @@ impl CollectionCopy<'_, '_> {
                 pending.drain(..).try_for_each(|element| self.writer.element(element))?;
                 written_bytes = *bytes;
             }
+
             let Some(next) = page.next else { return Ok(Ok(())) };
             page = match self.fetch(next, count)? {
                 Ok(page) => page,
@@ -208,6 +213,7 @@ impl CollectionCopy<'_, '_> {
                 Ok(page) => page,
                 Err(error) => return Ok(Err(error)),
             };
+
             let is_atomic = page.next.is_none();
             let copied = self.copy_pages(page, &mut CollectionTrailer::default(), bytes)?;
             if copied.is_err() || is_atomic || self.connection.run_all(&ends)? == before {
@@ -215,6 +221,7 @@ impl CollectionCopy<'_, '_> {
             }
             self.writer.restart();
         }
+
         Ok(Err(format!(
             "the list changed during each of {REDIS_LIST_ATTEMPTS_MAX} attempts; stop the programs \
              that write to it, or import an RDB file"
@@ -226,6 +233,7 @@ impl CollectionCopy<'_, '_> {
         {
             return Ok(false);
         }
+
         let mut command = cmd("HPTTL");
         command.arg(&self.key.name).arg("FIELDS").arg(page.elements.len());
         for element in &page.elements {
@@ -233,6 +241,7 @@ impl CollectionCopy<'_, '_> {
                 command.arg(field);
             }
         }
+
         // A server that does not know the command has no such TTLs.
         let ttls: Vec<i64> = self.connection.run(&command)?.unwrap_or_default();
         Ok(ttls.iter().any(|millis| *millis >= 0))
@@ -240,6 +249,7 @@ impl CollectionCopy<'_, '_> {
 
     fn read_stream_info(&mut self, trailer: &mut CollectionTrailer) -> anyhow::Result<()> {
         let info = self.connection.run(cmd("XINFO").arg("STREAM").arg(&self.key.name))?;
+
         // Without XINFO, the last ID is that of the last entry.
         let mut info: HashMap<String, Value> = info.unwrap_or_default();
         let last_id = parse_reply::<String>(info.remove("last-generated-id"));

@@ -36,6 +36,7 @@ pub(super) fn notes(
             missing.join(", ")
         ));
     }
+
     let setting = connection
         .run::<(String, String)>(cmd("CONFIG").arg("GET").arg("notify-keyspace-events"))?;
     if let Ok((_, events)) = setting
@@ -46,6 +47,7 @@ pub(super) fn notes(
              that the events your applications need exist"
         ));
     }
+
     Ok(notes)
 }
 

@@ -36,6 +36,7 @@ impl RedisConnection {
         ensure!(!scheme.contains("sentinel"), "the URL names a Redis Sentinel; {SENTINEL_HINT}");
         check_credentials(url)?;
         let url = &with_database_in_path(url)?;
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -51,6 +52,7 @@ impl RedisConnection {
         if pipeline.is_empty() {
             return Ok(Vec::new());
         }
+
         let replies = self.connection.send_packed_commands(pipeline, 0, pipeline.len());
         let runtime = self.runtime.as_ref().context("the connection to Redis is closed")?;
         runtime.block_on(replies).context("the connection to Redis failed")
@@ -101,6 +103,7 @@ fn with_database_in_path(url: &str) -> anyhow::Result<String> {
         number.parse::<u32>().is_ok() && numbers.chain([path]).all(|other| other == number),
         "a Redis URL with db= must name one database by its number, as in redis://host:6379?db=1"
     );
+
     Ok(format!("{scheme}://{host}/{number}?{rest}"))
 }
 
@@ -108,6 +111,7 @@ fn with_database_in_path(url: &str) -> anyhow::Result<String> {
 fn names_database(url: &str) -> bool {
     let url = url.split('#').next().unwrap_or_default();
     let (address, query) = url.split_once('?').unwrap_or((url, ""));
+
     match address.split_once("://") {
         Some((scheme, rest)) if !scheme.contains("unix") => {
             rest.trim_end_matches('/').contains('/')
@@ -130,6 +134,7 @@ async fn connect(
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
     let info = client.get_connection_info();
+
     let ConnectionAddr::TcpTls { host, port, insecure: false, .. } = info.addr() else {
         let connection = client
             .get_multiplexed_async_connection_with_config(&config)
@@ -144,13 +149,16 @@ async fn connect(
             })?;
         return Ok((connection, info.redis_settings().db()));
     };
+
     let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
         .await
         .context("the connection timed out")
         .context(UNREACHABLE)??;
+
     let login = MultiplexedConnection::new_with_config(info.redis_settings(), stream, config);
     let (connection, driver) =
         login.await.map_err(|error| anyhow!(explain_login_error(&error, info.addr())))?;
+
     // The task exits when the connection closes.
     tokio::spawn(driver);
     Ok((connection, info.redis_settings().db()))
@@ -178,6 +186,7 @@ async fn connect_tls(
             .map_err(|reason| anyhow!(reason))?;
     let name = ServerName::try_from(host.to_owned())
         .with_context(|| format!("{host:?} is not a valid server name"))?;
+
     let stream = TcpStream::connect((host, port)).await.context(UNREACHABLE)?;
     let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     stream.map_err(|error| match tls::tls_error(&error) {
@@ -198,6 +207,7 @@ fn check_credentials(url: &str) -> anyhow::Result<()> {
     else {
         return Ok(());
     };
+
     bail!(
         "the URL contains {character} before the @; percent-encode special characters in the \
          password as %23 (#), %2F (/), %3F (?), %40 (@) and %25 (%)"

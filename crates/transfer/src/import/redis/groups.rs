@@ -55,6 +55,7 @@ pub(super) fn copy_groups(
         }
         // Pages overlap by one entry, because exclusive ranges need Redis 6.2.
         let mut start = Some("-".to_owned());
+
         while let Some(from) = start {
             let page: Vec<(String, Vec<u8>, u64, u64)> = connection
                 .run(cmd("XPENDING").arg(key).arg(&group).arg((
@@ -64,6 +65,7 @@ pub(super) fn copy_groups(
                 )))?
                 .map_err(failed)?;
             start = page.get(REDIS_PAGE_ELEMENTS_MAX - 1).map(|(id, ..)| id.clone());
+
             for (id, consumer, idle, deliveries) in page {
                 let (group, consumer, delivery_time) = (text(&group), text(&consumer), ago(idle));
                 visitor.group_record(GroupRecord::Pending {

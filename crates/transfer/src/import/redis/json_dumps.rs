@@ -52,6 +52,7 @@ fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
             .and_then(|kind| parse_elements(kind, key.value.get()))
             .is_some(),
     };
+
     (is_redis_type && key.key.is_none()).then_some(key)
 }
 
@@ -91,6 +92,7 @@ pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<anyhow::Result<JsonDum
         if !is_item_field && json.peek().ok()? != Some(b'{') {
             return None;
         }
+
         let value = json.value().ok()?;
         if item_fields.is_empty() && parse_wrapper(value).is_some() {
             wrappers += 1;
@@ -141,6 +143,7 @@ pub(super) fn read(
             write_item(json.value()?, writer)?;
             continue;
         }
+
         json.open(b'[')?;
         while let Some(item) = json.next_element()? {
             write_item(item, writer)?;

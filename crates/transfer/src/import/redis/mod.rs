@@ -51,6 +51,7 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
             JsonReader::new(reader).ok().and_then(|mut json| json_dumps::detect(&mut json));
         return Ok(layout.transpose()?.map(RedisDumpFormat::Json));
     }
+
     let mut beginning = Vec::new();
     reader.take(9).read_to_end(&mut beginning).context("cannot read the input")?;
     if let [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] = *beginning {
@@ -59,6 +60,7 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
              them to that port with `redis-cli --pipe`"
         );
     }
+
     let version = beginning.strip_prefix(b"REDIS").or(beginning.strip_prefix(b"VALKEY"));
     let is_rdb = beginning.len() == 9 && version.is_some_and(|v| v.iter().all(u8::is_ascii_digit));
     Ok(is_rdb.then_some(RedisDumpFormat::Rdb))

@@ -83,6 +83,7 @@ impl RedisSource {
             keys_seen: Arc::default(),
             bytes_read: Arc::default(),
         };
+
         source.find_databases()?;
         Ok(source)
     }
@@ -132,6 +133,7 @@ impl RedisSource {
         if self.databases == [self.connection.database.unwrap_or(0)] {
             return Ok(());
         }
+
         let selected = self.select(database)?.map(drop);
         selected.map_err(|error| anyhow!("cannot select database {database}: {error}"))
     }
@@ -154,6 +156,7 @@ impl RedisSource {
             }
         }
         self.report_incomplete_source(batcher)?;
+
         let moved_database = self.connection.database.unwrap_or(0);
         let selection = &KeySelection { moved_database, ..selection.clone() };
         let mut writer = RedisWriter::new(batcher, selection);
@@ -367,15 +370,18 @@ impl RedisSource {
                 "this Redis Cluster node has only some of the keys; import from each master";
             batcher.report_missing(1, reason.to_owned())?;
         }
+
         if self.select_error.starts_with("NOPERM") {
             let reason = "the Redis user may not access other databases; allow it to use \
                           SELECT, or end the URL in /0 to import only database 0";
             batcher.report_missing(1, reason.to_owned())?;
         }
+
         if has_field(&self.info, "master_link_status:down") {
             let reason = "this replica is not connected to its master, so it may lack keys";
             batcher.report_missing(1, reason.to_owned())?;
         }
+
         Ok(())
     }
 
@@ -410,6 +416,7 @@ impl RedisSource {
         let imported = self.connection.database?;
         let others = self.databases_with_keys().filter(|database| *database != imported);
         let listed = others.map(|database| database.to_string()).collect::<Vec<_>>().join(", ");
+
         (!listed.is_empty()).then(|| {
             format!(
                 "only database {imported} was read, but these databases also contain keys: \

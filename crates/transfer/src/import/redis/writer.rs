@@ -97,6 +97,7 @@ impl<'a> RedisWriter<'a> {
         if result.is_err() {
             self.batcher.flush()?;
         }
+
         match self.collection.filter(|collection| collection.has_sent) {
             Some(OpenCollection { target, .. }) => result.with_context(|| {
                 format!("only part of the collection {:?} was copied", target.key)
@@ -152,10 +153,12 @@ impl<'a> RedisWriter<'a> {
         if !self.is_selected(source) {
             return Ok(None);
         }
+
         let NamedKey { key, redis_name } = match stored_key(source, self.selection) {
             Ok(key) => key,
             Err(reason) => return self.unsupported(source, &reason).map(|()| None),
         };
+
         if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
             return self.push(ParsedLine::Expired { key }).map(|()| None);
         }
@@ -172,10 +175,12 @@ impl<'a> RedisWriter<'a> {
         let json = &mut self.json;
         json.clear();
         json.shrink_to(IMPORT_BATCH_BYTES_MAX);
+
         json.extend_from_slice(b"{\"key\":");
         serde_json::to_writer(&mut *json, key.as_str())?;
         json.extend_from_slice(b",\"value\":");
         write_value(json)?;
+
         if let Some(deadline) = expiry.and_then(Ttl::deadline) {
             let deadline = jiff::Timestamp::from_microsecond(deadline.as_micros())?;
             write!(json, ",\"expires_at\":\"{deadline}\"")?;
@@ -184,6 +189,7 @@ impl<'a> RedisWriter<'a> {
         if let Some(name) = redis_name {
             crate::json::add_field(json, "redis_name", &name);
         }
+
         self.batcher.push(SourceRecord::from_entry(ParsedLine::Item { key, json }, None))
     }
 
@@ -193,11 +199,13 @@ impl<'a> RedisWriter<'a> {
         last_id: Option<StreamEntryId>,
     ) -> anyhow::Result<()> {
         let value = inline_value(kind, elements, last_id);
+
         self.push_item(target, |json| {
             if kind == CollectionKind::Hash {
                 json.extend_from_slice(&value);
                 return Ok(());
             }
+
             serde_json::to_writer(&mut *json, str::from_utf8(&value)?)?;
             Ok(write!(json, ",\"content_type\":\"{}\"", kind.media_type().as_str())?)
         })
@@ -244,6 +252,7 @@ impl OpenCollection {
 impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
         let Some(target) = self.target(key)? else { return Ok(()) };
+
         // Control characters take six bytes each in JSON, so base64 is smaller for binary data.
         let text = str::from_utf8(value).ok().filter(|_| memchr::memchr(0, value).is_none());
         self.push_item(target, |json| match text {
@@ -268,11 +277,13 @@ impl RedisVisitor for RedisWriter<'_> {
 
     fn element(&mut self, element: RedisElement) -> anyhow::Result<()> {
         let Some(collection) = &mut self.collection else { return Ok(()) };
+
         let is_full = collection.elements.len() >= IMPORT_BATCH_ITEMS_MAX
             || collection.bytes + element.bytes() > IMPORT_BATCH_BYTES_MAX;
         if is_full && !collection.elements.is_empty() {
             collection.append(None, self.batcher)?;
         }
+
         if let RedisElement::Entry(id, _) = &element {
             collection.last_id = *id;
         }
@@ -295,8 +306,10 @@ impl RedisVisitor for RedisWriter<'_> {
         if trailer.has_field_ttls {
             self.batcher.report_data_loss(FIELD_TTLS_DROPPED, &collection.target.key);
         }
+
         let last_id = (collection.kind == CollectionKind::Stream)
             .then(|| collection.last_id.max(trailer.last_id.unwrap_or_default()));
+
         if !collection.fits_in_one_entry() {
             collection.append(last_id, self.batcher)?;
             self.batcher.end_collection();
@@ -356,6 +369,7 @@ fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<NamedKey, S
     let prefixed = (!prefix.is_empty()).then(|| [prefix.as_bytes(), &source.name].concat());
     let named = NamedKey::from_name(database, prefixed.as_ref().unwrap_or(&source.name))
         .ok_or_else(|| format!("must have a name of at most {REDIS_NAME_BYTES_MAX} bytes"))?;
+
     match redis_names::split_database(named.key.as_str()) {
         (found, _) if found == database => Ok(named),
         (found, _) => Err(format!(

@@ -82,6 +82,7 @@ impl RdbLayout {
         visitor: &mut dyn RedisVisitor,
     ) -> Result<CollectionTrailer> {
         let mut trailer = CollectionTrailer::default();
+
         match self {
             Self::Counted(format) => {
                 reader.repeat(|reader| visitor.element(format.read(reader)?))?;
@@ -129,6 +130,7 @@ impl RdbLayout {
             }
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),
         }
+
         Ok(trailer)
     }
 }
@@ -136,6 +138,7 @@ impl RdbLayout {
 impl RdbElementFormat {
     fn read(self, reader: &mut RdbReader<'_>) -> Result<RedisElement> {
         let name = reader.string()?;
+
         let offset = reader.offset();
         let score = match self {
             Self::Member => return Ok(RedisElement::Member(name)),
@@ -148,6 +151,7 @@ impl RdbElementFormat {
                 size => parse_score(&reader.bytes(size.into())?),
             },
         };
+
         scored(name, score).ok_or_else(|| corrupt(offset, "a score is not a number"))
     }
 }
@@ -162,6 +166,7 @@ fn visit_field(
     if expires_at_millis.is_some_and(|at| at <= SystemClock::default().now().as_micros() / 1_000) {
         return Ok(());
     }
+
     trailer.has_field_ttls |= expires_at_millis.is_some();
     visitor.element(field)
 }
@@ -174,6 +179,7 @@ fn read_packed(
 ) -> Result<()> {
     let string = PackedString::read(reader, format)?;
     let mut entries = string.entries()?;
+
     while !entries.is_empty() {
         let name = entries.bytes()?.into();
         visitor.element(match kind {

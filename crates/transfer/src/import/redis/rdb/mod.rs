@@ -121,6 +121,7 @@ fn read_header(reader: &mut RdbReader<'_>) -> Result<bool> {
 fn read_end(reader: &mut RdbReader<'_>) -> Result<()> {
     let (offset, computed) = (reader.offset(), reader.checksum());
     let stored = u64::from_le_bytes(reader.array()?);
+
     // A server with `rdbchecksum no` writes zero.
     if stored != 0 && stored != computed {
         bail!(

@@ -11,6 +11,7 @@ use crate::limits::IMPORT_LINE_BYTES_MAX;
 #[expect(clippy::indexing_slicing, reason = "the compiler evaluates the indexes")]
 static CRC_TABLE: [u64; 256] = {
     const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
+
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < table.len() {
@@ -19,9 +20,11 @@ static CRC_TABLE: [u64; 256] = {
             crc = (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
             bit += 1;
         }
+
         table[byte] = crc;
         byte += 1;
     }
+
     table
 };
 
@@ -185,6 +188,7 @@ impl<'a> RdbReader<'a> {
                 CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8)
             });
             receive(chunk);
+
             let size = chunk.len();
             self.input.consume(size);
             self.offset += size as u64;
