@@ -27,9 +27,11 @@ const FIRST_PAGE_ELEMENTS: usize = 32;
 /// first number is a scan cursor or a list index.
 type PagePosition = (u64, u64);
 
+const FIRST_POSITION: PagePosition = (0, 0);
+
 /// Returns the command that reads the first page.
 pub(super) fn first_request(key: &RedisKey, kind: CollectionKind) -> Cmd {
-    request(key, kind, (0, 0), FIRST_PAGE_ELEMENTS)
+    request(key, kind, FIRST_POSITION, FIRST_PAGE_ELEMENTS)
 }
 
 fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usize) -> Cmd {
@@ -41,10 +43,12 @@ fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usiz
         _ => "SSCAN",
     });
     command.arg(&key.name);
+
+    let (start, _) = from;
     match kind {
-        CollectionKind::List => command.arg(from.0).arg(from.0 + count as u64 - 1),
+        CollectionKind::List => command.arg(start).arg(start + count as u64 - 1),
         CollectionKind::Stream => command.arg(format_id(from)).arg("+").arg("COUNT").arg(count),
-        _ => command.arg(from.0).arg("COUNT").arg(count),
+        _ => command.arg(start).arg("COUNT").arg(count),
     };
     command
 }
@@ -62,31 +66,49 @@ impl RedisPage {
         from: PagePosition,
         count: usize,
     ) -> Result<Self, String> {
-        if kind == CollectionKind::List {
-            let members: Vec<Vec<u8>> = parse_reply(Some(reply))?;
-            let next = (members.len() >= count).then_some((from.0 + count as u64, 0));
-            return Ok(Self {
-                elements: members.into_iter().map(RedisElement::Member).collect(),
-                next,
-            });
+        match kind {
+            CollectionKind::List => Self::parse_list_range(reply, from, count),
+            CollectionKind::Stream => Self::parse_stream_range(reply, count),
+            _ => Self::parse_scan(kind, reply),
         }
-        if kind == CollectionKind::Stream {
-            let (mut elements, mut next) = (Vec::new(), None);
-            for entry in parse_reply::<Vec<Value>>(Some(reply))? {
-                let (id, fields): (String, Vec<Vec<u8>>) = parse_reply(Some(entry))?;
-                let id = parse_id(&id).ok_or("an entry has an invalid ID")?;
-                next =
-                    id.1.checked_add(1)
-                        .map(|sequence| (id.0, sequence))
-                        .or(id.0.checked_add(1).map(|ms| (ms, 0)));
-                elements.push(RedisElement::Entry(id, fields));
-            }
-            return Ok(Self { next: next.filter(|_| elements.len() >= count), elements });
+    }
+
+    fn parse_list_range(
+        reply: Value,
+        (start, _): PagePosition,
+        count: usize,
+    ) -> Result<Self, String> {
+        let members: Vec<Vec<u8>> = parse_reply(Some(reply))?;
+        let is_full = members.len() >= count;
+
+        Ok(Self {
+            elements: members.into_iter().map(RedisElement::Member).collect(),
+            next: is_full.then_some((start + count as u64, 0)),
+        })
+    }
+
+    fn parse_stream_range(reply: Value, count: usize) -> Result<Self, String> {
+        let mut elements = Vec::new();
+        let mut next_id = None;
+
+        for entry in parse_reply::<Vec<Value>>(Some(reply))? {
+            let (id, fields): (String, Vec<Vec<u8>>) = parse_reply(Some(entry))?;
+            let id = parse_id(&id).ok_or("an entry has an invalid ID")?;
+            next_id = successor(id);
+            elements.push(RedisElement::Entry(id, fields));
         }
+
+        let is_full = elements.len() >= count;
+        Ok(Self { elements, next: if is_full { next_id } else { None } })
+    }
+
+    fn parse_scan(kind: CollectionKind, reply: Value) -> Result<Self, String> {
         let (cursor, texts): (u64, Vec<Vec<u8>>) = parse_reply(Some(reply))?;
-        let (mut elements, mut texts) = (Vec::new(), texts.into_iter());
+        let mut texts = texts.into_iter();
+
+        let mut elements = Vec::new();
         while let Some(member) = texts.next() {
-            elements.push(match kind {
+            let element = match kind {
                 CollectionKind::Hash => {
                     RedisElement::Field(member, texts.next().ok_or("a field has no value")?)
                 }
@@ -96,7 +118,8 @@ impl RedisPage {
                     RedisElement::Scored(member, score.ok_or("a member has an invalid score")?)
                 }
                 _ => RedisElement::Member(member),
-            });
+            };
+            elements.push(element);
         }
 
         Ok(Self { elements, next: (cursor != 0).then_some((cursor, 0)) })
@@ -127,6 +150,14 @@ fn parse_id(text: &str) -> Option<StreamEntryId> {
     Some((milliseconds.parse().ok()?, sequence.parse().ok()?))
 }
 
+/// Returns the smallest ID that is greater than this one, if there is one.
+fn successor((milliseconds, sequence): StreamEntryId) -> Option<StreamEntryId> {
+    match sequence.checked_add(1) {
+        Some(sequence) => Some((milliseconds, sequence)),
+        None => Some((milliseconds.checked_add(1)?, 0)),
+    }
+}
+
 /// The result of reading part of a collection. The outer error stops the import. The inner error
 /// affects only this key and explains why Redis did not return the collection.
 type CopyResult<T> = anyhow::Result<Result<T, String>>;
@@ -144,8 +175,12 @@ impl CollectionCopy<'_, '_> {
     /// Copies the collection, given the reply to [`first_request`]. Returns the bytes read.
     pub(super) fn run(mut self, first_reply: Value) -> anyhow::Result<u64> {
         self.writer.begin(self.key, self.kind)?;
-        let (mut trailer, mut bytes) = (CollectionTrailer::default(), 0);
-        let copied = match RedisPage::parse(self.kind, first_reply, (0, 0), FIRST_PAGE_ELEMENTS) {
+
+        let mut trailer = CollectionTrailer::default();
+        let mut bytes = 0;
+        let first_page =
+            RedisPage::parse(self.kind, first_reply, FIRST_POSITION, FIRST_PAGE_ELEMENTS);
+        let copied = match first_page {
             Ok(page) if self.kind == CollectionKind::List && page.next.is_some() => {
                 self.copy_long_list(page.next_count(), &mut bytes)?
             }
@@ -155,16 +190,15 @@ impl CollectionCopy<'_, '_> {
 
         if let Err(reason) = copied {
             self.writer.abandon()?;
-            return self
-                .writer
-                .unsupported(self.key, &format!("cannot be read: {reason}"))
-                .map(|()| bytes);
+            self.writer.unsupported(self.key, &format!("cannot be read: {reason}"))?;
+            return Ok(bytes);
         }
 
         if self.kind == CollectionKind::Stream {
             self.read_stream_info(&mut trailer)?;
         }
-        self.writer.end(trailer).map(|()| bytes)
+        self.writer.end(trailer)?;
+        Ok(bytes)
     }
 
     fn fetch(&mut self, from: PagePosition, count: usize) -> CopyResult<RedisPage> {
@@ -178,7 +212,9 @@ impl CollectionCopy<'_, '_> {
         trailer: &mut CollectionTrailer,
         bytes: &mut u64,
     ) -> CopyResult<()> {
-        let (mut pending, mut written_bytes) = (Vec::new(), *bytes);
+        let mut pending = Vec::new();
+        let mut written_bytes = *bytes;
+
         loop {
             let count = page.next_count();
             *bytes += page.bytes() as u64;
@@ -190,7 +226,9 @@ impl CollectionCopy<'_, '_> {
             let is_sorted_set = self.kind == CollectionKind::SortedSet;
             if !is_sorted_set || page.next.is_none() || pending_bytes >= REDIS_SORTED_BYTES_MAX {
                 pending.sort_by(by_score);
-                pending.drain(..).try_for_each(|element| self.writer.element(element))?;
+                for element in pending.drain(..) {
+                    self.writer.element(element)?;
+                }
                 written_bytes = *bytes;
             }
 
@@ -205,18 +243,27 @@ impl CollectionCopy<'_, '_> {
     /// Copies a list. A copy that takes several pages starts over if the length, the first element
     /// or the last element has changed in the meantime.
     fn copy_long_list(&mut self, count: usize, bytes: &mut u64) -> CopyResult<()> {
-        let (name, mut ends) = (&self.key.name, pipe());
-        ends.cmd("LLEN").arg(name).cmd("LINDEX").arg(name).arg(0).cmd("LINDEX").arg(name).arg(-1);
+        let name = &self.key.name;
+        let mut length_and_ends = pipe();
+        length_and_ends.cmd("LLEN").arg(name);
+        length_and_ends.cmd("LINDEX").arg(name).arg(0);
+        length_and_ends.cmd("LINDEX").arg(name).arg(-1);
+
         for _ in 0..REDIS_LIST_ATTEMPTS_MAX {
-            let before = self.connection.run_all(&ends)?;
-            let page = match self.fetch((0, 0), count)? {
+            let before = self.connection.run_all(&length_and_ends)?;
+            let page = match self.fetch(FIRST_POSITION, count)? {
                 Ok(page) => page,
                 Err(error) => return Ok(Err(error)),
             };
 
             let is_atomic = page.next.is_none();
             let copied = self.copy_pages(page, &mut CollectionTrailer::default(), bytes)?;
-            if copied.is_err() || is_atomic || self.connection.run_all(&ends)? == before {
+            if copied.is_err() || is_atomic {
+                return Ok(copied);
+            }
+
+            let after = self.connection.run_all(&length_and_ends)?;
+            if after == before {
                 return Ok(copied);
             }
             self.writer.restart();
@@ -254,7 +301,9 @@ impl CollectionCopy<'_, '_> {
         let mut info: HashMap<String, Value> = info.unwrap_or_default();
         let last_id = parse_reply::<String>(info.remove("last-generated-id"));
         trailer.last_id = last_id.ok().and_then(|id| parse_id(&id));
-        if parse_reply(info.remove("groups")).is_ok_and(|groups: u64| groups > 0) {
+
+        let group_count = parse_reply::<u64>(info.remove("groups"));
+        if group_count.is_ok_and(|count| count > 0) {
             copy_groups(self.connection, self.writer, &self.key.name, info)?;
         }
         Ok(())

@@ -18,17 +18,9 @@ pub(super) fn notes(
             INFO commandstats; allow the Redis user to run INFO";
         return Ok(vec![note.to_owned()]);
     }
-    let mut missing: Vec<_> = stats
-        .lines()
-        .filter_map(served_command)
-        .filter(|(name, _)| !is_supported(name) && !REPLICATION_COMMANDS.contains(name))
-        .map(|(name, calls)| {
-            let name = name.replace('|', " ").to_uppercase();
-            format!("{} ({calls} call{})", name.escape_debug(), if calls == 1 { "" } else { "s" })
-        })
-        .collect();
-    missing.sort_unstable();
+
     let mut notes = Vec::new();
+    let missing = unsupported_commands(&stats, is_supported);
     if !missing.is_empty() {
         notes.push(format!(
             "Redis has served commands that kvstore does not support: {}; check whether your \
@@ -51,8 +43,27 @@ pub(super) fn notes(
     Ok(notes)
 }
 
+/// Lists the served commands that kvstore lacks, each with its number of calls, sorted by name.
+fn unsupported_commands(stats: &str, is_supported: fn(&str) -> bool) -> Vec<String> {
+    let mut commands = Vec::new();
+
+    for (name, calls) in stats.lines().filter_map(served_command) {
+        if is_supported(name) || REPLICATION_COMMANDS.contains(&name) {
+            continue;
+        }
+
+        let name = name.replace('|', " ").to_uppercase();
+        let plural = if calls == 1 { "" } else { "s" };
+        commands.push(format!("{} ({calls} call{plural})", name.escape_debug()));
+    }
+
+    commands.sort_unstable();
+    commands
+}
+
 /// Parses a line such as `cmdstat_get:calls=3,usec=9`.
 fn served_command(line: &str) -> Option<(&str, u64)> {
     let (name, counters) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
-    Some((name, counters.split(',').next()?.parse().ok().filter(|calls| *calls > 0)?))
+    let calls = counters.split(',').next()?.parse().ok()?;
+    (calls > 0).then_some((name, calls))
 }

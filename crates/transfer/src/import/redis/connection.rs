@@ -42,7 +42,8 @@ impl RedisConnection {
             .build()
             .context("failed to start the async runtime")?;
         let (connection, database) = runtime.block_on(connect(url, ca_file))?;
-        let database = u64::try_from(database).ok().filter(|_| names_database(url));
+
+        let database = if names_database(url) { u64::try_from(database).ok() } else { None };
         Ok(Self { connection, runtime: Some(runtime), database })
     }
 
@@ -63,7 +64,8 @@ impl RedisConnection {
         &mut self,
         command: &Cmd,
     ) -> anyhow::Result<Result<T, String>> {
-        Ok(parse_reply(self.run_all(pipe().add_command(command.clone()))?.pop()))
+        let mut replies = self.run_all(pipe().add_command(command.clone()))?;
+        Ok(parse_reply(replies.pop()))
     }
 }
 
@@ -93,14 +95,16 @@ fn with_database_in_path(url: &str) -> anyhow::Result<String> {
     let (address, rest) = url.split_once('?').unwrap_or((url, ""));
     let query = rest.split('#').next().unwrap_or_default();
     let mut numbers = query.split('&').filter_map(|parameter| parameter.strip_prefix("db="));
+    let Some(number) = numbers.next() else { return Ok(url.to_owned()) };
+
     let tcp_address = address.split_once("://").filter(|(scheme, _)| !scheme.contains("unix"));
-    let Some((number, (scheme, address))) = numbers.next().zip(tcp_address) else {
-        return Ok(url.to_owned());
-    };
+    let Some((scheme, address)) = tcp_address else { return Ok(url.to_owned()) };
+
     let address = address.trim_end_matches('/');
     let (host, path) = address.split_once('/').unwrap_or((address, number));
+    let is_unambiguous = path == number && numbers.all(|other| other == number);
     ensure!(
-        number.parse::<u32>().is_ok() && numbers.chain([path]).all(|other| other == number),
+        number.parse::<u32>().is_ok() && is_unambiguous,
         "a Redis URL with db= must name one database by its number, as in redis://host:6379?db=1"
     );
 
@@ -126,10 +130,7 @@ async fn connect(
     url: &str,
     ca_file: Option<&Path>,
 ) -> anyhow::Result<(MultiplexedConnection, i64)> {
-    let client = Client::open(url).with_context(|| match ShellSyntax::find(url) {
-        Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
-        None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for one database".to_owned(),
-    })?;
+    let client = Client::open(url).with_context(|| explain_invalid_url(url))?;
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
@@ -140,11 +141,7 @@ async fn connect(
             .get_multiplexed_async_connection_with_config(&config)
             .await
             .map_err(|error| {
-                let is_plain = matches!(info.addr(), ConnectionAddr::Tcp(..));
-                let has_no_reply = !error.is_connection_refusal()
-                    && error.kind() != ErrorKind::AuthenticationFailed
-                    && error.code().is_none();
-                let hint = if is_plain && has_no_reply { TLS_HINT } else { "" };
+                let hint = if may_need_tls(&error, info.addr()) { TLS_HINT } else { "" };
                 anyhow!("{}{hint}", explain_login_error(&error, info.addr()))
             })?;
         return Ok((connection, info.redis_settings().db()));
@@ -162,6 +159,25 @@ async fn connect(
     // The task exits when the connection closes.
     tokio::spawn(driver);
     Ok((connection, info.redis_settings().db()))
+}
+
+fn explain_invalid_url(url: &str) -> String {
+    match ShellSyntax::find(url) {
+        Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
+        None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for \
+                 one database"
+            .to_owned(),
+    }
+}
+
+/// Returns whether a connection without TLS failed although the server neither refused it nor sent
+/// an error reply.
+fn may_need_tls(error: &RedisError, address: &ConnectionAddr) -> bool {
+    let is_plain = matches!(address, ConnectionAddr::Tcp(..));
+    let has_no_reply = !error.is_connection_refusal()
+        && error.kind() != ErrorKind::AuthenticationFailed
+        && error.code().is_none();
+    is_plain && has_no_reply
 }
 
 fn explain_login_error(error: &RedisError, address: &ConnectionAddr) -> String {
@@ -199,11 +215,12 @@ async fn connect_tls(
 /// because the URL would then refer to a different host.
 fn check_credentials(url: &str) -> anyhow::Result<()> {
     let Some((scheme, rest)) = url.split_once("://") else { return Ok(()) };
+    if scheme.contains("unix") {
+        return Ok(());
+    }
+
     let login = rest.rsplit_once('@').map_or("", |(login, _)| login);
-    let Some(character) = login
-        .chars()
-        .find(|character| matches!(character, '/' | '?' | '#'))
-        .filter(|_| !scheme.contains("unix"))
+    let Some(character) = login.chars().find(|character| matches!(character, '/' | '?' | '#'))
     else {
         return Ok(());
     };

@@ -1,9 +1,16 @@
 //! Converts the elements of Redis collections to the JSON that the server accepts.
 
+use std::cmp::Ordering;
+
 use foldhash::HashSet;
 use kvstore_types::{CollectionKind, escape};
 
 use super::visitor::{RedisElement, StreamEntryId};
+
+// The approximate number of bytes that the JSON form adds for each part of an element.
+const STRING_OVERHEAD_BYTES: usize = 3;
+const SCORE_OVERHEAD_BYTES: usize = 16;
+const ENTRY_ID_OVERHEAD_BYTES: usize = 20;
 
 /// Appends a JSON string with the escaped bytes.
 fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
@@ -20,7 +27,9 @@ fn write_joined<T>(
 ) {
     out.push(open);
     for (index, item) in items.into_iter().enumerate() {
-        out.extend((index > 0).then_some(b','));
+        if index > 0 {
+            out.push(b',');
+        }
         write(item, out);
     }
     out.push(close);
@@ -34,11 +43,12 @@ impl RedisElement {
     /// Returns the approximate size of the JSON form, without escapes.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Member(member) => member.len() + 3,
-            Self::Field(field, value) => field.len() + value.len() + 6,
-            Self::Scored(member, _) => member.len() + 16,
+            Self::Member(member) => member.len() + STRING_OVERHEAD_BYTES,
+            Self::Field(field, value) => field.len() + value.len() + 2 * STRING_OVERHEAD_BYTES,
+            Self::Scored(member, _) => member.len() + SCORE_OVERHEAD_BYTES,
             Self::Entry(_, fields) => {
-                fields.iter().map(|field| field.len() + 3).sum::<usize>() + 20
+                let sizes = fields.iter().map(|field| field.len() + STRING_OVERHEAD_BYTES);
+                sizes.sum::<usize>() + ENTRY_ID_OVERHEAD_BYTES
             }
         }
     }
@@ -76,33 +86,15 @@ pub(super) fn inline_value(
     mut elements: Vec<RedisElement>,
     last_id: Option<StreamEntryId>,
 ) -> Vec<u8> {
-    // A scan can return a member more than once.
-    let mut members = HashSet::default();
-    elements.retain(|element| match element {
-        _ if kind == CollectionKind::List => true,
-        RedisElement::Entry(..) => true,
-        RedisElement::Member(member)
-        | RedisElement::Field(member, _)
-        | RedisElement::Scored(member, _) => members.insert(member.clone()),
-    });
-    let mut out = Vec::new();
-    if kind == CollectionKind::Hash {
-        write_joined(*b"{}", &elements, &mut out, |element, out| {
-            if let RedisElement::Field(field, value) = element {
-                write_string(field, out);
-                out.push(b':');
-                write_string(value, out);
-            }
-        });
-        return out;
+    if kind != CollectionKind::List {
+        remove_repeated_members(&mut elements);
     }
-    elements.sort_by(|a, b| match (a, b) {
-        // Adding 0.0 turns -0.0 into 0.0, which `total_cmp` would otherwise treat as different.
-        (RedisElement::Scored(a, x), RedisElement::Scored(b, y)) => {
-            (x + 0.0).total_cmp(&(y + 0.0)).then_with(|| a.cmp(b))
-        }
-        _ => std::cmp::Ordering::Equal,
-    });
+    if kind == CollectionKind::Hash {
+        return json_object(&elements);
+    }
+    elements.sort_by(by_score);
+
+    let mut out = Vec::new();
     out.extend(format!("{{\"length\":{},\"elements\":", elements.len()).bytes());
     out.extend(json_array(&elements));
     if let Some(last_id) = last_id {
@@ -110,4 +102,40 @@ pub(super) fn inline_value(
     }
     out.push(b'}');
     out
+}
+
+/// Keeps the first occurrence of each member. A scan can return a member more than once.
+fn remove_repeated_members(elements: &mut Vec<RedisElement>) {
+    let mut members = HashSet::default();
+    elements.retain(|element| match element {
+        RedisElement::Entry(..) => true,
+        RedisElement::Member(member)
+        | RedisElement::Field(member, _)
+        | RedisElement::Scored(member, _) => members.insert(member.clone()),
+    });
+}
+
+/// Returns the fields of a hash as a JSON object.
+fn json_object(fields: &[RedisElement]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_joined(*b"{}", fields, &mut out, |element, out| {
+        if let RedisElement::Field(field, value) = element {
+            write_string(field, out);
+            out.push(b':');
+            write_string(value, out);
+        }
+    });
+    out
+}
+
+/// Orders the members of a sorted set by score and then by name. All other elements are equal.
+fn by_score(left: &RedisElement, right: &RedisElement) -> Ordering {
+    let (RedisElement::Scored(left, left_score), RedisElement::Scored(right, right_score)) =
+        (left, right)
+    else {
+        return Ordering::Equal;
+    };
+
+    // Adding 0.0 turns -0.0 into 0.0, which `total_cmp` would otherwise treat as different.
+    (left_score + 0.0).total_cmp(&(right_score + 0.0)).then_with(|| left.cmp(right))
 }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use anyhow::anyhow;
 use kvstore_types::{GroupRecord, escape};
-use redis::{Value, cmd};
+use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::{
     connection::{RedisConnection, parse_reply},
@@ -21,62 +21,115 @@ pub(super) fn copy_groups(
     key: &[u8],
     mut stream: InfoFields,
 ) -> anyhow::Result<()> {
-    let text = |name: &[u8]| escape::to_text(name).into_owned();
-    let failed =
-        |cause: String| anyhow!("cannot read the consumer groups of {:?}: {cause}", text(key));
-    let number = |fields: &mut InfoFields, name| {
-        parse_reply::<i64>(fields.remove(name)).ok().and_then(|number| u64::try_from(number).ok())
-    };
-    let ago = |idle| jiff::Timestamp::now().as_millisecond().unsigned_abs().saturating_sub(idle);
-    if let Some(entries_added) = number(&mut stream, "entries-added") {
-        let max_deleted_entry_id =
-            parse_reply(stream.remove("max-deleted-entry-id")).map_err(failed)?;
-        visitor.group_record(GroupRecord::Stream { entries_added, max_deleted_entry_id })?;
+    let mut copy = GroupCopy { connection, visitor, key };
+
+    if let Some(entries_added) = take_number(&mut stream, "entries-added") {
+        let max_deleted_entry_id = copy.take_field(&mut stream, "max-deleted-entry-id")?;
+        copy.visitor.group_record(GroupRecord::Stream { entries_added, max_deleted_entry_id })?;
     }
-    for mut fields in
-        connection.run::<Vec<InfoFields>>(cmd("XINFO").arg("GROUPS").arg(key))?.map_err(failed)?
-    {
-        let group: Vec<u8> = parse_reply(fields.remove("name")).map_err(failed)?;
-        visitor.group_record(GroupRecord::Group {
+
+    let groups: Vec<InfoFields> = copy.run(cmd("XINFO").arg("GROUPS").arg(key))?;
+    for group in groups {
+        copy.copy_group(group)?;
+    }
+    Ok(())
+}
+
+struct GroupCopy<'a> {
+    connection: &'a mut RedisConnection,
+    visitor: &'a mut dyn RedisVisitor,
+    /// The name of the stream.
+    key: &'a [u8],
+}
+
+impl GroupCopy<'_> {
+    /// Copies one group, given its part of the reply to `XINFO GROUPS`.
+    fn copy_group(&mut self, mut fields: InfoFields) -> anyhow::Result<()> {
+        let group: Vec<u8> = self.take_field(&mut fields, "name")?;
+        let last_delivered_id = self.take_field(&mut fields, "last-delivered-id")?;
+        let entries_read = take_number(&mut fields, "entries-read");
+        self.visitor.group_record(GroupRecord::Group {
             name: text(&group),
-            last_delivered_id: parse_reply(fields.remove("last-delivered-id")).map_err(failed)?,
-            entries_read: number(&mut fields, "entries-read"),
+            last_delivered_id,
+            entries_read,
         })?;
-        for mut fields in connection
-            .run::<Vec<InfoFields>>(cmd("XINFO").arg("CONSUMERS").arg(key).arg(&group))?
-            .map_err(failed)?
-        {
-            visitor.group_record(GroupRecord::Consumer {
-                group: text(&group),
-                name: text(&parse_reply::<Vec<u8>>(fields.remove("name")).map_err(failed)?),
-                seen_time: ago(number(&mut fields, "idle").unwrap_or(0)),
-                active_time: number(&mut fields, "inactive").map(ago),
+
+        self.copy_consumers(&group)?;
+        self.copy_pending_entries(&group)
+    }
+
+    fn copy_consumers(&mut self, group: &[u8]) -> anyhow::Result<()> {
+        let consumers: Vec<InfoFields> =
+            self.run(cmd("XINFO").arg("CONSUMERS").arg(self.key).arg(group))?;
+
+        for mut fields in consumers {
+            let name: Vec<u8> = self.take_field(&mut fields, "name")?;
+            let idle = take_number(&mut fields, "idle").unwrap_or(0);
+            let inactive = take_number(&mut fields, "inactive");
+
+            self.visitor.group_record(GroupRecord::Consumer {
+                group: text(group),
+                name: text(&name),
+                seen_time: millis_ago(idle),
+                active_time: inactive.map(millis_ago),
             })?;
         }
-        // Pages overlap by one entry, because exclusive ranges need Redis 6.2.
+        Ok(())
+    }
+
+    fn copy_pending_entries(&mut self, group: &[u8]) -> anyhow::Result<()> {
         let mut start = Some("-".to_owned());
 
         while let Some(from) = start {
-            let page: Vec<(String, Vec<u8>, u64, u64)> = connection
-                .run(cmd("XPENDING").arg(key).arg(&group).arg((
-                    from,
-                    "+",
-                    REDIS_PAGE_ELEMENTS_MAX,
-                )))?
-                .map_err(failed)?;
+            let mut command = cmd("XPENDING");
+            command.arg(self.key).arg(group).arg(from).arg("+").arg(REDIS_PAGE_ELEMENTS_MAX);
+            let page: Vec<(String, Vec<u8>, u64, u64)> = self.run(&command)?;
+
+            // Pages overlap by one entry, because exclusive ranges need Redis 6.2.
             start = page.get(REDIS_PAGE_ELEMENTS_MAX - 1).map(|(id, ..)| id.clone());
 
             for (id, consumer, idle, deliveries) in page {
-                let (group, consumer, delivery_time) = (text(&group), text(&consumer), ago(idle));
-                visitor.group_record(GroupRecord::Pending {
-                    group,
-                    consumer,
+                self.visitor.group_record(GroupRecord::Pending {
+                    group: text(group),
+                    consumer: text(&consumer),
                     id,
-                    delivery_time,
+                    delivery_time: millis_ago(idle),
                     deliveries,
                 })?;
             }
         }
+        Ok(())
     }
-    Ok(())
+
+    fn run<T: FromRedisValue>(&mut self, command: &Cmd) -> anyhow::Result<T> {
+        self.connection.run(command)?.map_err(|cause| self.error(&cause))
+    }
+
+    /// Removes a required field from a reply.
+    fn take_field<T: FromRedisValue>(
+        &self,
+        fields: &mut InfoFields,
+        name: &str,
+    ) -> anyhow::Result<T> {
+        parse_reply(fields.remove(name)).map_err(|cause| self.error(&cause))
+    }
+
+    fn error(&self, cause: &str) -> anyhow::Error {
+        anyhow!("cannot read the consumer groups of {:?}: {cause}", text(self.key))
+    }
+}
+
+/// Removes an optional field from a reply. Returns `None` unless it is a non-negative integer.
+fn take_number(fields: &mut InfoFields, name: &str) -> Option<u64> {
+    let number: i64 = parse_reply(fields.remove(name)).ok()?;
+    u64::try_from(number).ok()
+}
+
+fn text(name: &[u8]) -> String {
+    escape::to_text(name).into_owned()
+}
+
+/// Returns the Unix timestamp, in milliseconds, of the moment that was `elapsed` milliseconds ago.
+fn millis_ago(elapsed: u64) -> u64 {
+    jiff::Timestamp::now().as_millisecond().unsigned_abs().saturating_sub(elapsed)
 }

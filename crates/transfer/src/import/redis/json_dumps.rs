@@ -21,6 +21,14 @@ use crate::{
     json::{RawFields, on_one_line},
 };
 
+/// The fields of a key in the [`JsonDumpLayout::Items`] layout, and those that it must have.
+const ITEM_FIELDS: [&str; 6] = ["db", "key", "ttl", "type", "value", "size"];
+const REQUIRED_ITEM_FIELDS: [&str; 4] = ["db", "key", "type", "value"];
+/// The fields of a wrapper, which is the object for one key in the [`JsonDumpLayout::Map`] layout.
+const WRAPPER_FIELDS: [&str; 6] = ["db", "type", "value", "ttl", "expireat", "size"];
+/// The TTL of a key that has expired.
+const EXPIRED_TTL_MILLIS: i64 = -2_000;
+
 /// The fields that a key has in either format.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,7 +52,11 @@ fn parse_item(text: &str) -> Option<DumpedKey<'_>> {
 }
 
 fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
-    let key: DumpedKey<'_> = serde_json::from_str(text).ok().filter(|_| text.starts_with('{'))?;
+    if !text.starts_with('{') {
+        return None;
+    }
+
+    let key: DumpedKey<'_> = serde_json::from_str(text).ok()?;
     let is_redis_type = match key.r#type.as_str() {
         "string" => key.value.get().starts_with('"'),
         "stream" => false,
@@ -60,10 +72,11 @@ fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
 fn resembles_wrapper(text: &str) -> bool {
     let Some(fields) = RawFields::parse(text) else { return false };
     let kind = fields.get("type").unwrap_or_default().trim_matches('"');
-    let is_known = |name: &str| ["db", "type", "value", "ttl", "expireat", "size"].contains(&name);
-    (kind == "string" || CollectionKind::from_name(kind).is_some())
+
+    let has_redis_type = kind == "string" || CollectionKind::from_name(kind).is_some();
+    has_redis_type
         && fields.get("value").is_some()
-        && fields.0.iter().all(|(name, _)| is_known(name))
+        && fields.0.iter().all(|(name, _)| WRAPPER_FIELDS.contains(&name.as_str()))
 }
 
 /// The two layouts of a JSON dump.
@@ -80,13 +93,46 @@ pub(crate) enum JsonDumpLayout {
 pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<anyhow::Result<JsonDumpLayout>> {
     if json.peek().ok()? == Some(b'[') {
         json.open(b'[').ok()?;
-        return parse_item(json.next_element().ok()??).map(|_| Ok(JsonDumpLayout::Items));
+        let first_element = json.next_element().ok()??;
+        return parse_item(first_element).map(|_| Ok(JsonDumpLayout::Items));
     }
+
+    let FirstObject { has_wrappers, unreadable_key, item_fields } = read_first_object(json)?;
+    if !has_wrappers {
+        let is_item =
+            REQUIRED_ITEM_FIELDS.iter().all(|name| item_fields.iter().any(|field| field == name));
+        return is_item.then_some(Ok(JsonDumpLayout::Items));
+    }
+
+    json.end().ok()?;
+    Some(match unreadable_key {
+        None => Ok(JsonDumpLayout::Map),
+        Some(name) => Err(anyhow!(
+            "the input resembles a Redis dump, but the key {} is not in a supported format; \
+             import an RDB file, use --from-redis, or store the objects unchanged with \
+             --format map",
+            display_key(name.as_bytes())
+        )),
+    })
+}
+
+/// The first object of a possible dump. It has either wrappers or item fields, but never both.
+#[derive(Default)]
+struct FirstObject {
+    has_wrappers: bool,
+    /// The first key whose object resembles a wrapper but cannot be imported.
+    unreadable_key: Option<String>,
+    item_fields: Vec<String>,
+}
+
+/// Returns `None` as soon as a field shows that the object does not belong to a dump.
+fn read_first_object(json: &mut JsonReader<'_>) -> Option<FirstObject> {
+    let mut object = FirstObject::default();
     json.open(b'{').ok()?;
-    let (mut wrappers, mut item_fields, mut unreadable) = (0_u64, Vec::new(), None);
+
     while let Some(name) = json.next_field().ok()? {
-        let is_item_field = ["db", "key", "ttl", "type", "value", "size"].contains(&name.as_str());
-        // In a dump, a field that is not listed above must be a Redis key whose value is an object.
+        let is_item_field = ITEM_FIELDS.contains(&name.as_str());
+        // In a dump, a field that is not an item field must be a Redis key whose value is an object.
         // Check this before reading the value, which could be a huge array with all the rows of
         // another format.
         if !is_item_field && json.peek().ok()? != Some(b'{') {
@@ -94,30 +140,20 @@ pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<anyhow::Result<JsonDum
         }
 
         let value = json.value().ok()?;
-        if item_fields.is_empty() && parse_wrapper(value).is_some() {
-            wrappers += 1;
-        } else if item_fields.is_empty() && resembles_wrapper(value) {
-            wrappers += 1;
-            unreadable.get_or_insert(name);
-        } else if is_item_field && wrappers == 0 && !item_fields.contains(&name) {
-            item_fields.push(name);
+        let may_be_map = object.item_fields.is_empty();
+        if may_be_map && parse_wrapper(value).is_some() {
+            object.has_wrappers = true;
+        } else if may_be_map && resembles_wrapper(value) {
+            object.has_wrappers = true;
+            object.unreadable_key.get_or_insert(name);
+        } else if is_item_field && !object.has_wrappers && !object.item_fields.contains(&name) {
+            object.item_fields.push(name);
         } else {
             return None;
         }
     }
-    if wrappers > 0 {
-        json.end().ok()?;
-        return Some(unreadable.map_or(Ok(JsonDumpLayout::Map), |name| {
-            Err(anyhow!(
-                "the input resembles a Redis dump, but the key {} is not in a supported format; \
-                 import an RDB file, use --from-redis, or store the objects unchanged with \
-                 --format map",
-                display_key(name.as_bytes())
-            ))
-        }));
-    }
-    let has = |name: &&str| item_fields.iter().any(|field| field == name);
-    ["db", "key", "type", "value"].iter().all(has).then_some(Ok(JsonDumpLayout::Items))
+
+    Some(object)
 }
 
 pub(super) fn read(
@@ -125,19 +161,28 @@ pub(super) fn read(
     layout: JsonDumpLayout,
     writer: &mut RedisWriter<'_>,
 ) -> anyhow::Result<()> {
-    if layout == JsonDumpLayout::Map {
-        writer.batcher().note(
-            "reading the input as a Redis dump, because every value has a Redis type; to store \
-             these objects unchanged, use --format map"
-                .into(),
-        )?;
-        json.open(b'{')?;
-        while let Some(name) = json.next_field()? {
-            let dumped = parse_wrapper(json.value()?);
-            write_key(dumped.map(|dumped| DumpedKey { key: Some(name), ..dumped }), writer)?;
-        }
-        return Ok(());
+    match layout {
+        JsonDumpLayout::Map => read_map(json, writer),
+        JsonDumpLayout::Items => read_items(json, writer),
     }
+}
+
+fn read_map(json: &mut JsonReader<'_>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
+    writer.batcher().note(
+        "reading the input as a Redis dump, because every value has a Redis type; to store \
+         these objects unchanged, use --format map"
+            .into(),
+    )?;
+
+    json.open(b'{')?;
+    while let Some(name) = json.next_field()? {
+        let dumped = parse_wrapper(json.value()?);
+        write_key(dumped.map(|dumped| DumpedKey { key: Some(name), ..dumped }), writer)?;
+    }
+    Ok(())
+}
+
+fn read_items(json: &mut JsonReader<'_>, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
     while let Some(first) = json.peek()? {
         if first != b'[' {
             write_item(json.value()?, writer)?;
@@ -158,7 +203,9 @@ fn write_item(text: &str, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
     if dumped.is_some() || writer.has_selection() {
         return write_key(dumped, writer);
     }
-    let (now, mut item) = (Timestamp::from_micros(writer.now_millis() * 1_000), Vec::new());
+
+    let now = Timestamp::from_micros(writer.now_millis() * 1_000);
+    let mut item = Vec::new();
     let (parsed, data_loss) = parse_line(on_one_line(text).as_bytes(), Lines::Puts(now), &mut item);
     writer.batcher().push(SourceRecord::from_entry(parsed, data_loss))
 }
@@ -170,57 +217,79 @@ fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> any
                 .into(),
         ));
     };
-    let millis = |seconds: f64| (seconds * 1_000.0).round() as i64;
+
     // redis-dump writes 0 for a key that has less than a second left.
     let after_ttl = ttl
-        .filter(|seconds| *seconds >= 0.0 || millis(*seconds) == -2_000)
-        .map(|seconds| writer.now_millis().saturating_add(millis(seconds)));
+        .filter(|seconds| *seconds >= 0.0 || to_millis(*seconds) == EXPIRED_TTL_MILLIS)
+        .map(|seconds| writer.now_millis().saturating_add(to_millis(seconds)));
     let key = RedisKey {
         database: db.unwrap_or(0),
         name: name.into_bytes(),
-        expires_at_millis: expireat.map(millis).or(after_ttl),
+        expires_at_millis: expireat.map(to_millis).or(after_ttl),
     };
-    let unfit = format!("has a value that does not fit its type {type}");
-    match CollectionKind::from_name(&r#type).filter(|kind| *kind != CollectionKind::Stream) {
-        None if r#type == "string" => match serde_json::from_str::<String>(value.get()) {
-            Ok(text) => writer.string(&key, text.as_bytes()),
-            Err(_) => writer.invalid(&key, &unfit),
+
+    write_value(&key, &r#type, value.get(), writer)
+}
+
+fn write_value(
+    key: &RedisKey,
+    type_name: &str,
+    json: &str,
+    writer: &mut RedisWriter<'_>,
+) -> anyhow::Result<()> {
+    let unfit = format!("has a value that does not fit its type {type_name}");
+
+    match CollectionKind::from_name(type_name) {
+        None if type_name == "string" => match serde_json::from_str::<String>(json) {
+            Ok(text) => writer.string(key, text.as_bytes()),
+            Err(_) => writer.invalid(key, &unfit),
         },
-        None => {
-            let reason = format!("has the type {type:?}, which this format cannot hold");
-            writer.unsupported(&key, &reason)
+        None | Some(CollectionKind::Stream) => {
+            let reason = format!("has the type {type_name:?}, which this format cannot hold");
+            writer.unsupported(key, &reason)
         }
         Some(kind) => {
-            let Some(elements) = parse_elements(kind, value.get()) else {
-                return writer.invalid(&key, &unfit);
+            let Some(elements) = parse_elements(kind, json) else {
+                return writer.invalid(key, &unfit);
             };
-            writer.begin(&key, kind)?;
-            elements.into_iter().try_for_each(|element| writer.element(element))?;
+
+            writer.begin(key, kind)?;
+            for element in elements {
+                writer.element(element)?;
+            }
             writer.end(CollectionTrailer::default())
         }
     }
 }
 
+fn to_millis(seconds: f64) -> i64 {
+    (seconds * 1_000.0).round() as i64
+}
+
 fn parse_elements(kind: CollectionKind, json: &str) -> Option<Vec<RedisElement>> {
     match kind {
         CollectionKind::Hash => {
-            let field = |(name, value): (String, &RawValue)| {
-                let value: String = serde_json::from_str(value.get()).ok()?;
-                Some(RedisElement::Field(name.into(), value.into()))
-            };
-            RawFields::parse(json)?.0.into_iter().map(field).collect()
+            let RawFields(fields) = RawFields::parse(json)?;
+            fields.into_iter().map(|(name, value)| parse_field(name, value)).collect()
         }
         CollectionKind::SortedSet => {
-            // The standard library parses every digit exactly, which serde_json does not.
-            let member = |(member, score): (String, &RawValue)| {
-                let score = score.get().trim_matches('"').parse::<f64>().ok()?;
-                (!score.is_nan()).then(|| RedisElement::Scored(member.into(), score))
-            };
-            serde_json::from_str::<Vec<_>>(json).ok()?.into_iter().map(member).collect()
+            let pairs: Vec<(String, &RawValue)> = serde_json::from_str(json).ok()?;
+            pairs.into_iter().map(|(member, score)| parse_scored(member, score)).collect()
         }
         _ => {
             let members: Vec<String> = serde_json::from_str(json).ok()?;
             Some(members.into_iter().map(|member| RedisElement::Member(member.into())).collect())
         }
     }
+}
+
+fn parse_field(name: String, value: &RawValue) -> Option<RedisElement> {
+    let value: String = serde_json::from_str(value.get()).ok()?;
+    Some(RedisElement::Field(name.into(), value.into()))
+}
+
+fn parse_scored(member: String, score: &RawValue) -> Option<RedisElement> {
+    // The standard library parses every digit exactly, which serde_json does not.
+    let score = score.get().trim_matches('"').parse::<f64>().ok()?;
+    (!score.is_nan()).then(|| RedisElement::Scored(member.into(), score))
 }

@@ -8,6 +8,7 @@ mod connection;
 mod elements;
 mod groups;
 mod json_dumps;
+mod keys;
 mod rdb;
 mod server;
 mod visitor;
@@ -53,7 +54,12 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     }
 
     let mut beginning = Vec::new();
-    reader.take(9).read_to_end(&mut beginning).context("cannot read the input")?;
+    reader
+        .take(rdb::HEADER_BYTES as u64)
+        .read_to_end(&mut beginning)
+        .context("cannot read the input")?;
+
+    // In the Redis protocol, a command is an array of bulk strings.
     if let [b'*', b'1'..=b'9', b'\r', b'\n', b'$', ..] = *beginning {
         bail!(
             "the input consists of Redis commands; start the server with --redis-listen, and send \
@@ -62,7 +68,8 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     }
 
     let version = beginning.strip_prefix(b"REDIS").or(beginning.strip_prefix(b"VALKEY"));
-    let is_rdb = beginning.len() == 9 && version.is_some_and(|v| v.iter().all(u8::is_ascii_digit));
+    let is_rdb = beginning.len() == rdb::HEADER_BYTES
+        && version.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit));
     Ok(is_rdb.then_some(RedisDumpFormat::Rdb))
 }
 

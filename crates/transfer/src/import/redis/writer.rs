@@ -115,22 +115,25 @@ impl<'a> RedisWriter<'a> {
     pub(super) fn restart(&mut self) {
         if let Some(collection) = &mut self.collection {
             collection.elements.clear();
-            (collection.bytes, collection.replaces) = (0, true);
+            collection.bytes = 0;
+            collection.replaces = true;
         }
     }
 
     /// Ends a collection that cannot be read, and deletes the part of it that was sent.
     pub(super) fn abandon(&mut self) -> anyhow::Result<()> {
         self.restart();
-        if let Some(mut collection) =
-            self.collection.take().filter(|collection| collection.has_sent)
-        {
-            collection.append(None, self.batcher)?;
-            self.batcher.end_collection();
-            // The caller counts the key as skipped instead.
-            self.batcher.totals.entries -= 1;
-            self.batcher.totals.lines -= 1;
+        let Some(mut collection) = self.collection.take() else { return Ok(()) };
+        if !collection.has_sent {
+            return Ok(());
         }
+
+        collection.append(None, self.batcher)?;
+        self.batcher.end_collection();
+
+        // The caller counts the key as skipped instead.
+        self.batcher.totals.entries -= 1;
+        self.batcher.totals.lines -= 1;
         Ok(())
     }
 
@@ -156,14 +159,21 @@ impl<'a> RedisWriter<'a> {
 
         let NamedKey { key, redis_name } = match stored_key(source, self.selection) {
             Ok(key) => key,
-            Err(reason) => return self.unsupported(source, &reason).map(|()| None),
+            Err(reason) => {
+                self.unsupported(source, &reason)?;
+                return Ok(None);
+            }
         };
 
         if source.expires_at_millis.is_some_and(|at| at <= self.now_millis()) {
-            return self.push(ParsedLine::Expired { key }).map(|()| None);
+            self.push(ParsedLine::Expired { key })?;
+            return Ok(None);
         }
-        let until = |at: i64| Ttl::until(Timestamp::from_micros(at.saturating_mul(1_000)));
-        Ok(Some(TargetKey { key, redis_name, expiry: source.expires_at_millis.map(until) }))
+
+        let expiry = source
+            .expires_at_millis
+            .map(|at| Ttl::until(Timestamp::from_micros(at.saturating_mul(1_000))));
+        Ok(Some(TargetKey { key, redis_name, expiry }))
     }
 
     /// Pushes a batch item. `write_value` appends its `value` and any fields that describe it.
@@ -214,15 +224,17 @@ impl<'a> RedisWriter<'a> {
 
 impl OpenCollection {
     fn fits_in_one_entry(&self) -> bool {
-        !self.has_sent
-            && self.groups.is_empty()
-            && match self.kind {
-                CollectionKind::Hash => self.bytes <= REDIS_INLINE_HASH_BYTES_MAX,
-                _ => {
-                    self.bytes <= REDIS_INLINE_BYTES_MAX
-                        && self.elements.len() <= REDIS_INLINE_ELEMENTS_MAX
-                }
+        if self.has_sent || !self.groups.is_empty() {
+            return false;
+        }
+
+        match self.kind {
+            CollectionKind::Hash => self.bytes <= REDIS_INLINE_HASH_BYTES_MAX,
+            _ => {
+                self.bytes <= REDIS_INLINE_BYTES_MAX
+                    && self.elements.len() <= REDIS_INLINE_ELEMENTS_MAX
             }
+        }
     }
 
     /// Sends the elements that have arrived since the last append.
@@ -231,20 +243,31 @@ impl OpenCollection {
         last_id: Option<StreamEntryId>,
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
-        let elements = RawValue::from_string(String::from_utf8(json_array(&self.elements))?)?;
+        let json = String::from_utf8(json_array(&self.elements))?;
+        let elements = RawValue::from_string(json)?;
         self.elements.clear();
+        self.bytes = 0;
+
         // All appends of a collection count as one item of the source.
-        batcher.totals.lines -= u64::from(self.has_sent);
-        (self.bytes, self.has_sent) = (0, true);
+        if self.has_sent {
+            batcher.totals.lines -= 1;
+        }
+        self.has_sent = true;
+
         let mut options = AppendOptions::default();
         options.replace = std::mem::take(&mut self.replaces);
         options.groups = std::mem::take(&mut self.groups);
         options.redis_name.clone_from(&self.target.redis_name);
         options.last_id = last_id.map(format_id);
         options.expiry = Expiry::Set(self.target.expiry);
-        let (key, kind) = (self.target.key.clone(), self.kind);
-        let request =
-            AppendRequest { key, kind, arrays: vec![elements], options, has_expired: false };
+
+        let request = AppendRequest {
+            key: self.target.key.clone(),
+            kind: self.kind,
+            arrays: vec![elements],
+            options,
+            has_expired: false,
+        };
         batcher.push(SourceRecord::from_entry(ParsedLine::Append(Box::new(request)), None))
     }
 }
@@ -254,10 +277,11 @@ impl RedisVisitor for RedisWriter<'_> {
         let Some(target) = self.target(key)? else { return Ok(()) };
 
         // Control characters take six bytes each in JSON, so base64 is smaller for binary data.
-        let text = str::from_utf8(value).ok().filter(|_| memchr::memchr(0, value).is_none());
-        self.push_item(target, |json| match text {
-            Some(text) => Ok(serde_json::to_writer(json, text)?),
-            None => Ok(write!(json, "\"{}\",\"encoding\":\"base64\"", STANDARD.encode(value))?),
+        self.push_item(target, |json| match str::from_utf8(value) {
+            Ok(text) if memchr::memchr(0, value).is_none() => {
+                Ok(serde_json::to_writer(json, text)?)
+            }
+            _ => Ok(write!(json, "\"{}\",\"encoding\":\"base64\"", STANDARD.encode(value))?),
         })
     }
 
@@ -351,21 +375,10 @@ fn describe(key: &RedisKey, reason: &str) -> String {
 
 /// Returns the stored key, or the reason why there is none.
 fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<NamedKey, String> {
-    let prefix = selection.prefix.as_str();
-    let destination = match redis_names::split_database(prefix) {
-        (0, _) => prefix.strip_prefix("db0:").map(|rest| (0, rest)),
-        destination => Some(destination),
-    };
-    let destination = destination.filter(|_| source.database == selection.moved_database);
-    let (database, prefix) = match (destination, u8::try_from(source.database)) {
-        (Some(destination), _) => destination,
-        (None, Ok(database @ ..REDIS_DATABASES)) => (database, prefix),
-        _ => {
-            return Err(format!(
-                "cannot be stored, because kvstore has {REDIS_DATABASES} databases"
-            ));
-        }
-    };
+    let (database, prefix) = destination(source, selection).ok_or_else(|| {
+        format!("cannot be stored, because kvstore has {REDIS_DATABASES} databases")
+    })?;
+
     let prefixed = (!prefix.is_empty()).then(|| [prefix.as_bytes(), &source.name].concat());
     let named = NamedKey::from_name(database, prefixed.as_ref().unwrap_or(&source.name))
         .ok_or_else(|| format!("must have a name of at most {REDIS_NAME_BYTES_MAX} bytes"))?;
@@ -376,5 +389,27 @@ fn stored_key(source: &RedisKey, selection: &KeySelection) -> Result<NamedKey, S
             "would become a key of database {found}, which kvstore stores under \"db{found}:\"; \
              rename the key, or import it with --prefix"
         )),
+    }
+}
+
+/// Returns the database in which a key is stored and the text to put before its name, or `None` if
+/// kvstore has no such database.
+fn destination<'a>(source: &RedisKey, selection: &'a KeySelection) -> Option<(u8, &'a str)> {
+    let prefix = selection.prefix.as_str();
+    if source.database == selection.moved_database
+        && let Some(destination) = split_explicit_database(prefix)
+    {
+        return Some(destination);
+    }
+
+    let database = u8::try_from(source.database).ok()?;
+    (database < REDIS_DATABASES).then_some((database, prefix))
+}
+
+/// Splits a prefix that starts with `db<n>:`, including `db0:`, into the database and the rest.
+fn split_explicit_database(prefix: &str) -> Option<(u8, &str)> {
+    match redis_names::split_database(prefix) {
+        (0, _) => prefix.strip_prefix("db0:").map(|rest| (0, rest)),
+        database_and_rest => Some(database_and_rest),
     }
 }

@@ -6,6 +6,7 @@ use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 
 use super::{
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor},
+    RdbDialect,
     packed::{
         PackedFormat::{self, Intset, Listpack, Ziplist},
         PackedString,
@@ -13,6 +14,19 @@ use super::{
     reader::{RdbReader, corrupt},
     stream::read_stream,
 };
+
+// The types of a list node.
+const NODE_SINGLE_ELEMENT: u64 = 1;
+const NODE_LISTPACK: u64 = 2;
+
+// The values that take the place of a text score's length if the score is not finite.
+const SCORE_NAN: u8 = 253;
+const SCORE_INFINITY: u8 = 254;
+const SCORE_NEGATIVE_INFINITY: u8 = 255;
+
+// The expiry time of a hash field that does not expire, which depends on the layout.
+const LISTPACK_NO_EXPIRY: i64 = 0;
+const VALKEY_NO_EXPIRY: i64 = -1;
 
 /// The way in which the elements of a collection are stored.
 #[derive(Clone, Copy)]
@@ -45,7 +59,10 @@ pub(super) enum RdbElementFormat {
 }
 
 impl RdbLayout {
-    pub(super) fn of_type(code: u8, is_valkey: bool) -> Option<(CollectionKind, Self)> {
+    /// Returns the collection and layout for a record's type code, or `None` if the code is unknown.
+    pub(super) fn of_type(code: u8, dialect: RdbDialect) -> Option<(CollectionKind, Self)> {
+        let is_valkey = dialect == RdbDialect::Valkey;
+
         Some(match code {
             1 => (List, Self::Counted(RdbElementFormat::Member)),
             2 => (Set, Self::Counted(RdbElementFormat::Member)),
@@ -91,43 +108,10 @@ impl RdbLayout {
             Self::Ziplists => {
                 reader.repeat(|reader| read_packed(reader, Ziplist, kind, visitor))?
             }
-            Self::ListNodes => {
-                reader.repeat(|reader| match (reader.offset(), reader.number()?) {
-                    (_, 1) => visitor.element(RedisElement::Member(reader.string()?)),
-                    (_, 2) => read_packed(reader, Listpack, kind, visitor),
-                    (offset, _) => Err(corrupt(offset, "a list node has an invalid type")),
-                })?
-            }
-            Self::ExpiringHash => {
-                let earliest = i64::from_le_bytes(reader.array()?);
-                reader.repeat(|reader| {
-                    // 0 means no expiry, and 1 means the earliest time.
-                    let delay = reader.number()?.checked_sub(1);
-                    let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
-                    visit_field(
-                        RdbElementFormat::Field.read(reader)?,
-                        expiry,
-                        &mut trailer,
-                        visitor,
-                    )
-                })?;
-            }
-            Self::ExpiringFields => reader.repeat(|reader| {
-                let field = RdbElementFormat::Field.read(reader)?;
-                let expiry = Some(i64::from_le_bytes(reader.array()?)).filter(|at| *at != -1);
-                visit_field(field, expiry, &mut trailer, visitor)
-            })?,
-            Self::ExpiringListpack => {
-                reader.skip(8)?;
-                let string = PackedString::read(reader, Listpack)?;
-                let mut entries = string.entries()?;
-                while !entries.is_empty() {
-                    let field =
-                        RedisElement::Field(entries.bytes()?.into(), entries.bytes()?.into());
-                    let expiry = Some(entries.integer()?).filter(|at| *at != 0);
-                    visit_field(field, expiry, &mut trailer, visitor)?;
-                }
-            }
+            Self::ListNodes => reader.repeat(|reader| read_list_node(reader, visitor))?,
+            Self::ExpiringHash => read_expiring_hash(reader, &mut trailer, visitor)?,
+            Self::ExpiringFields => read_expiring_fields(reader, &mut trailer, visitor)?,
+            Self::ExpiringListpack => read_expiring_listpack(reader, &mut trailer, visitor)?,
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),
         }
 
@@ -145,15 +129,75 @@ impl RdbElementFormat {
             Self::Field => return Ok(RedisElement::Field(name, reader.string()?)),
             Self::BinaryScore => Some(f64::from_le_bytes(reader.array()?)),
             Self::TextScore => match reader.byte()? {
-                253 => Some(f64::NAN),
-                254 => Some(f64::INFINITY),
-                255 => Some(f64::NEG_INFINITY),
+                SCORE_NAN => Some(f64::NAN),
+                SCORE_INFINITY => Some(f64::INFINITY),
+                SCORE_NEGATIVE_INFINITY => Some(f64::NEG_INFINITY),
                 size => parse_score(&reader.bytes(size.into())?),
             },
         };
 
         scored(name, score).ok_or_else(|| corrupt(offset, "a score is not a number"))
     }
+}
+
+fn read_list_node(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
+    let offset = reader.offset();
+    match reader.number()? {
+        NODE_SINGLE_ELEMENT => visitor.element(RedisElement::Member(reader.string()?)),
+        NODE_LISTPACK => read_packed(reader, Listpack, List, visitor),
+        _ => Err(corrupt(offset, "a list node has an invalid type")),
+    }
+}
+
+fn read_expiring_hash(
+    reader: &mut RdbReader<'_>,
+    trailer: &mut CollectionTrailer,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    let earliest = i64::from_le_bytes(reader.array()?);
+
+    reader.repeat(|reader| {
+        // 0 means no expiry, and 1 means the earliest time.
+        let delay = reader.number()?.checked_sub(1);
+        let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
+
+        let field = RdbElementFormat::Field.read(reader)?;
+        visit_field(field, expiry, trailer, visitor)
+    })
+}
+
+fn read_expiring_fields(
+    reader: &mut RdbReader<'_>,
+    trailer: &mut CollectionTrailer,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    reader.repeat(|reader| {
+        let field = RdbElementFormat::Field.read(reader)?;
+        let time = i64::from_le_bytes(reader.array()?);
+
+        let expiry = (time != VALKEY_NO_EXPIRY).then_some(time);
+        visit_field(field, expiry, trailer, visitor)
+    })
+}
+
+fn read_expiring_listpack(
+    reader: &mut RdbReader<'_>,
+    trailer: &mut CollectionTrailer,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    let _earliest_expiry = i64::from_le_bytes(reader.array()?);
+    let string = PackedString::read(reader, Listpack)?;
+    let mut entries = string.entries()?;
+
+    while !entries.is_empty() {
+        let name = entries.bytes()?.into();
+        let value = entries.bytes()?.into();
+        let time = entries.integer()?;
+
+        let expiry = (time != LISTPACK_NO_EXPIRY).then_some(time);
+        visit_field(RedisElement::Field(name, value), expiry, trailer, visitor)?;
+    }
+    Ok(())
 }
 
 /// Passes a field to the visitor unless it has expired.
@@ -182,13 +226,15 @@ fn read_packed(
 
     while !entries.is_empty() {
         let name = entries.bytes()?.into();
-        visitor.element(match kind {
+        let element = match kind {
             Hash => RedisElement::Field(name, entries.bytes()?.into()),
             SortedSet => {
-                scored(name, parse_score(&entries.bytes()?)).ok_or_else(|| string.invalid())?
+                let score = parse_score(&entries.bytes()?);
+                scored(name, score).ok_or_else(|| string.invalid())?
             }
             _ => RedisElement::Member(name),
-        })?;
+        };
+        visitor.element(element)?;
     }
     Ok(())
 }
@@ -197,6 +243,7 @@ fn parse_score(text: &[u8]) -> Option<f64> {
     str::from_utf8(text).ok()?.parse().ok()
 }
 
+/// Returns a member of a sorted set, or `None` if its score is not a number.
 fn scored(member: Vec<u8>, score: Option<f64>) -> Option<RedisElement> {
     score.filter(|score| !score.is_nan()).map(|score| RedisElement::Scored(member, score))
 }

@@ -1,20 +1,43 @@
 //! Decompresses LZF, which Redis uses for strings in RDB files.
 
+/// A control byte has a length code in its three high bits. Its low bits hold the length of a
+/// literal, or the high bits of a back-reference's distance.
+const LENGTH_CODE_SHIFT: u8 = 5;
+const LOW_BITS_MASK: u8 = 0x1f;
+
+/// The length code of a run of literal bytes. Every other code starts a back-reference.
+const LITERAL: u8 = 0;
+/// The length code of a back-reference whose length continues in the next byte.
+const LONG_REFERENCE: u8 = 7;
+/// The number of bytes that a back-reference copies in addition to its encoded length.
+const REFERENCE_LENGTH_BIAS: usize = 2;
+
 /// Returns `None` unless the input is valid and expands to exactly `size` bytes.
 pub(super) fn decompress(mut input: &[u8], size: usize) -> Option<Vec<u8>> {
     let mut output = Vec::with_capacity(size);
 
     while let Some(&control) = input.split_off_first() {
-        let (length, low_bits) = (usize::from(control >> 5), usize::from(control & 0x1f));
+        let length_code = control >> LENGTH_CODE_SHIFT;
+        let low_bits = usize::from(control & LOW_BITS_MASK);
         let room = size - output.len();
-        if length == 0 {
-            let literal = input.split_off(..=low_bits).filter(|literal| literal.len() <= room)?;
+
+        if length_code == LITERAL {
+            let literal = input.split_off(..=low_bits)?;
+            if literal.len() > room {
+                return None;
+            }
             output.extend_from_slice(literal);
             continue;
         }
-        let extra = if length == 7 { *input.split_off_first()? } else { 0 };
-        let length = Some(length + usize::from(extra) + 2).filter(|length| *length <= room)?;
-        let distance = (low_bits << 8) + usize::from(*input.split_off_first()?) + 1;
+
+        let extra = if length_code == LONG_REFERENCE { *input.split_off_first()? } else { 0 };
+        let length = usize::from(length_code) + usize::from(extra) + REFERENCE_LENGTH_BIAS;
+        if length > room {
+            return None;
+        }
+
+        let distance_low_byte = usize::from(*input.split_off_first()?);
+        let distance = (low_bits << u8::BITS) + distance_low_byte + 1;
         let start = output.len().checked_sub(distance)?;
 
         // The range may include bytes that this loop appends.

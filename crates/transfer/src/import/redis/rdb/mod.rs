@@ -16,11 +16,13 @@ use anyhow::{Result, anyhow, bail, ensure};
 
 use self::{
     collection::RdbLayout,
-    reader::{RdbReader, corrupt},
+    reader::{LimitedString, RdbReader, corrupt},
 };
 use super::visitor::{RedisKey, RedisVisitor};
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
+/// The length of the header, which is `REDIS` or `VALKEY` followed by the digits of the version.
+pub(super) const HEADER_BYTES: usize = 9;
 /// The format versions from Redis 2.6 to Redis 8.10. Valkey used version 11 before Valkey 9.
 const REDIS_VERSIONS: RangeInclusive<u32> = 6..=15;
 const VALKEY_VERSION: u32 = 80;
@@ -30,6 +32,7 @@ const END_MARKER_BYTES: usize = 40;
 const AOF_BASE: &str = "the file is the base of an append-only file (AOF), so it lacks all later \
     writes; import from the server with --from-redis, or run SAVE and import dump.rdb";
 
+// The type codes of records. `collection.rs` has the codes of collections.
 const STRING: u8 = 0;
 const MODULE_VALUE: u8 = 7;
 const ARRAY: u8 = 28;
@@ -46,59 +49,71 @@ const EXPIRY_SECONDS: u8 = 253;
 const SELECT_DATABASE: u8 = 254;
 const END: u8 = 255;
 
+/// The variant of the format. Some record type codes have different meanings in each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RdbDialect {
+    Redis,
+    /// The format that Valkey 9 introduced.
+    Valkey,
+}
+
+/// The properties that earlier records have set for the next key.
+#[derive(Default)]
+struct NextKey {
+    database: u64,
+    expires_at_millis: Option<i64>,
+}
+
 /// Passes every key of the file to the visitor, including keys that have expired.
 ///
 /// The checksum is at the end of the file, so the visitor may receive corrupt data before this
 /// function returns an error. Errors from the visitor are returned unchanged.
 pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) -> Result<()> {
     let reader = &mut RdbReader::new(input);
-    // Some record type codes have different meanings in Valkey 9 and in Redis.
-    let is_valkey = read_header(reader)?;
-    let (mut database, mut expiry) = (0, None);
+    let dialect = read_header(reader)?;
+    let mut next_key = NextKey::default();
+
     loop {
         let offset = reader.offset();
-        let mut read_key = |reader: &mut RdbReader<'_>| -> Result<RedisKey> {
-            Ok(RedisKey { database, name: reader.string()?, expires_at_millis: expiry.take() })
-        };
         match reader.byte()? {
-            END => return read_end(reader),
-            SELECT_DATABASE => database = reader.number()?,
-            EXPIRY_SECONDS => expiry = Some(i64::from(i32::from_le_bytes(reader.array()?)) * 1000),
-            EXPIRY_MILLIS => expiry = Some(i64::from_le_bytes(reader.array()?)),
-            RESIZE_DATABASE => reader.skip_numbers(2)?,
-            AUX => {
-                let is_aof_flag = reader.string()? == b"aof-base";
-                if reader.string_within_limit()?.is_ok_and(|value| value == b"1") && is_aof_flag {
-                    visitor.incomplete(AOF_BASE)?;
-                }
+            END => {
+                verify_checksum(reader)?;
+                return reject_trailing_data(reader);
             }
+            SELECT_DATABASE => next_key.database = reader.number()?,
+            EXPIRY_SECONDS => {
+                let seconds = i32::from_le_bytes(reader.array()?);
+                next_key.expires_at_millis = Some(i64::from(seconds) * 1000);
+            }
+            EXPIRY_MILLIS => next_key.expires_at_millis = Some(i64::from_le_bytes(reader.array()?)),
+            RESIZE_DATABASE => reader.skip_numbers(2)?,
+            AUX => read_auxiliary_field(reader, visitor)?,
             FREQUENCY => reader.skip(1)?,
             IDLE => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
             FUNCTION => reader.skip_string()?,
             SLOT_INFO => reader.skip_numbers(3)?,
-            KEY_METADATA if !is_valkey => unsupported::skip_key_metadata(reader)?,
+            KEY_METADATA if dialect == RdbDialect::Redis => unsupported::skip_key_metadata(reader)?,
             STRING => {
-                let key = read_key(reader)?;
-                match reader.string_within_limit()? {
-                    Ok(value) => visitor.string(&key, &value)?,
-                    Err(size) => visitor.unsupported(&key, &too_large(size))?,
-                }
+                let key = next_key.read(reader)?;
+                read_string_value(reader, &key, visitor)?;
             }
             MODULE_VALUE => {
-                let key = read_key(reader)?;
+                let key = next_key.read(reader)?;
                 let name = unsupported::skip_module_value(reader)?;
                 visitor.unsupported(&key, &unsupported_type(&name))?;
             }
-            ARRAY if !is_valkey => {
-                let key = read_key(reader)?;
+            ARRAY if dialect == RdbDialect::Redis => {
+                let key = next_key.read(reader)?;
                 unsupported::skip_array(reader)?;
                 visitor.unsupported(&key, &unsupported_type("array"))?;
             }
             code => {
-                let (kind, layout) = RdbLayout::of_type(code, is_valkey)
+                let (kind, layout) = RdbLayout::of_type(code, dialect)
                     .ok_or_else(|| unknown(&format!("a record of type {code} at byte {offset}")))?;
-                visitor.begin(&read_key(reader)?, kind)?;
+                let key = next_key.read(reader)?;
+
+                visitor.begin(&key, kind)?;
                 let trailer = layout.read(reader, kind, visitor)?;
                 visitor.end(trailer)?;
             }
@@ -106,20 +121,57 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
     }
 }
 
-/// Returns whether the file has the format that Valkey 9 introduced.
-fn read_header(reader: &mut RdbReader<'_>) -> Result<bool> {
-    let header = reader.array::<9>()?;
-    let version = |magic: &str| str::from_utf8(&header).ok()?.strip_prefix(magic)?.parse().ok();
-    match (version("REDIS"), version("VALKEY")) {
-        (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(false),
-        (_, Some(VALKEY_VERSION)) => Ok(true),
+impl NextKey {
+    /// Reads the name of the key. An expiry time applies to only one key, so this clears it.
+    fn read(&mut self, reader: &mut RdbReader<'_>) -> Result<RedisKey> {
+        let name = reader.string()?;
+        let expires_at_millis = self.expires_at_millis.take();
+        Ok(RedisKey { database: self.database, name, expires_at_millis })
+    }
+}
+
+fn read_header(reader: &mut RdbReader<'_>) -> Result<RdbDialect> {
+    let header = reader.array::<HEADER_BYTES>()?;
+
+    match (version_after("REDIS", &header), version_after("VALKEY", &header)) {
+        (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(RdbDialect::Redis),
+        (_, Some(VALKEY_VERSION)) => Ok(RdbDialect::Valkey),
         (Some(version), _) | (_, Some(version)) => Err(unknown(&format!("version {version}"))),
         (None, None) => Err(corrupt(0, "it does not start with REDIS or VALKEY and a version")),
     }
 }
 
-fn read_end(reader: &mut RdbReader<'_>) -> Result<()> {
-    let (offset, computed) = (reader.offset(), reader.checksum());
+fn version_after(magic: &str, header: &[u8]) -> Option<u32> {
+    let digits = str::from_utf8(header).ok()?.strip_prefix(magic)?;
+    digits.parse().ok()
+}
+
+/// Reads a name and a value that describe the file. Only `aof-base` affects an import.
+fn read_auxiliary_field(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
+    let name = reader.string()?;
+    let value = reader.string_within_limit()?;
+
+    let is_enabled = matches!(value, LimitedString::Bytes(value) if value == b"1");
+    if name == b"aof-base" && is_enabled {
+        visitor.incomplete(AOF_BASE)?;
+    }
+    Ok(())
+}
+
+fn read_string_value(
+    reader: &mut RdbReader<'_>,
+    key: &RedisKey,
+    visitor: &mut dyn RedisVisitor,
+) -> Result<()> {
+    match reader.string_within_limit()? {
+        LimitedString::Bytes(value) => visitor.string(key, &value),
+        LimitedString::TooLarge { size } => visitor.unsupported(key, &too_large(size)),
+    }
+}
+
+fn verify_checksum(reader: &mut RdbReader<'_>) -> Result<()> {
+    let offset = reader.offset();
+    let computed = reader.checksum();
     let stored = u64::from_le_bytes(reader.array()?);
 
     // A server with `rdbchecksum no` writes zero.
@@ -129,13 +181,20 @@ fn read_end(reader: &mut RdbReader<'_>) -> Result<()> {
              contents. Copy the file again, or use a backup"
         );
     }
+    Ok(())
+}
+
+/// Fails if anything other than the marker of `redis-cli` follows the checksum.
+fn reject_trailing_data(reader: &mut RdbReader<'_>) -> Result<()> {
     let offset = reader.offset();
     let mut rest = Vec::new();
     while rest.len() <= END_MARKER_BYTES && !reader.is_at_end()? {
         rest.push(reader.byte()?);
     }
+
+    let is_end_marker = rest.len() == END_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
     ensure!(
-        rest.is_empty() || rest.len() == END_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit),
+        rest.is_empty() || is_end_marker,
         "the file continues after its RDB data ends at byte {offset}. It may be an append-only \
          file (AOF), whose later writes would be lost. Load the file into a Redis or Valkey \
          server, and import from that server with `--from-redis`"

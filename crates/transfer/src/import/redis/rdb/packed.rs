@@ -6,7 +6,46 @@ use anyhow::Result;
 
 use super::reader::{RdbReader, corrupt};
 
+/// The last byte of a listpack or ziplist.
 const END: u8 = 0xff;
+
+/// The encodings of a listpack entry, by its first byte. If an encoding has a range of first bytes,
+/// the low bits of that byte are part of the integer or of the string's length.
+mod listpack {
+    /// The size of the entry count, which follows the total size in the header.
+    pub(super) const HEADER_REST_BYTES: usize = 2;
+
+    pub(super) const UINT_7: u8 = 0x00;
+    pub(super) const STRING_6: u8 = 0x80;
+    pub(super) const INT_13: u8 = 0xc0;
+    pub(super) const STRING_12: u8 = 0xe0;
+    pub(super) const STRING_32: u8 = 0xf0;
+    pub(super) const INT_16: u8 = 0xf1;
+    pub(super) const INT_24: u8 = 0xf2;
+    pub(super) const INT_32: u8 = 0xf3;
+    pub(super) const INT_64: u8 = 0xf4;
+}
+
+/// The encodings of a ziplist entry, by the byte that follows the size of the previous entry.
+mod ziplist {
+    /// The size of the last entry's offset and the entry count, which follow the total size in the
+    /// header.
+    pub(super) const HEADER_REST_BYTES: usize = 6;
+    /// Announces that the size of the previous entry is in the next four bytes.
+    pub(super) const LONG_PREVIOUS_SIZE: u8 = 0xfe;
+
+    pub(super) const STRING_6: u8 = 0x00;
+    pub(super) const STRING_14: u8 = 0x40;
+    pub(super) const STRING_32: u8 = 0x80;
+    pub(super) const INT_8: u8 = 0xfe;
+    pub(super) const INT_16: u8 = 0xc0;
+    pub(super) const INT_24: u8 = 0xf0;
+    pub(super) const INT_32: u8 = 0xd0;
+    pub(super) const INT_64: u8 = 0xe0;
+    /// The integers from 0 to 12 are stored in the encoding byte itself.
+    pub(super) const IMMEDIATE_MIN: u8 = 0xf1;
+    pub(super) const IMMEDIATE_MAX: u8 = 0xfd;
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum PackedFormat {
@@ -26,9 +65,18 @@ pub(super) struct PackedString {
 #[derive(Clone)]
 pub(super) struct PackedEntries<'a> {
     string: &'a PackedString,
-    /// The size of each integer in an intset.
-    width: usize,
+    encoding: EntryEncoding,
     rest: &'a [u8],
+}
+
+#[derive(Clone, Copy)]
+enum EntryEncoding {
+    Listpack,
+    Ziplist,
+    /// The entries of an intset, which all have `width` bytes.
+    Integers {
+        width: usize,
+    },
 }
 
 enum PackedEntry<'a> {
@@ -38,12 +86,23 @@ enum PackedEntry<'a> {
 
 impl PackedString {
     pub(super) fn read(reader: &mut RdbReader<'_>, format: PackedFormat) -> Result<Self> {
-        Ok(Self { format, offset: reader.offset(), bytes: reader.string()? })
+        let offset = reader.offset();
+        let bytes = reader.string()?;
+        Ok(Self { format, bytes, offset })
     }
 
+    /// Validates the header, and returns a cursor at the first entry.
     pub(super) fn entries(&self) -> Result<PackedEntries<'_>> {
-        let (width, rest) = self.split_header().ok_or_else(|| self.invalid())?;
-        Ok(PackedEntries { string: self, width, rest })
+        let entries = match self.format {
+            PackedFormat::Listpack => {
+                self.list_entries(EntryEncoding::Listpack, listpack::HEADER_REST_BYTES)
+            }
+            PackedFormat::Ziplist => {
+                self.list_entries(EntryEncoding::Ziplist, ziplist::HEADER_REST_BYTES)
+            }
+            PackedFormat::Intset => self.intset_entries(),
+        };
+        entries.ok_or_else(|| self.invalid())
     }
 
     /// Returns an error with the offset of the whole string, because the entries of a compressed
@@ -57,20 +116,31 @@ impl PackedString {
         corrupt(self.offset, cause)
     }
 
-    fn split_header(&self) -> Option<(usize, &[u8])> {
+    /// Returns the entries between the header and the end byte of a listpack or ziplist.
+    fn list_entries(
+        &self,
+        encoding: EntryEncoding,
+        header_rest_bytes: usize,
+    ) -> Option<PackedEntries<'_>> {
         let mut rest = self.bytes.as_slice();
-        let first = u32::from_le_bytes(take(&mut rest)?) as usize;
-        let unused = match self.format {
-            PackedFormat::Listpack => 2,
-            PackedFormat::Ziplist => 6,
-            PackedFormat::Intset => {
-                let count = u32::from_le_bytes(take(&mut rest)?) as usize;
-                let is_valid =
-                    matches!(first, 2 | 4 | 8) && count.checked_mul(first)? == rest.len();
-                return is_valid.then_some((first, rest));
-            }
-        };
-        (first == self.bytes.len()).then_some((0, rest.get(unused..)?.strip_suffix(&[END])?))
+        let total_size = u32::from_le_bytes(take(&mut rest)?) as usize;
+        if total_size != self.bytes.len() {
+            return None;
+        }
+
+        let rest = rest.get(header_rest_bytes..)?.strip_suffix(&[END])?;
+        Some(PackedEntries { string: self, encoding, rest })
+    }
+
+    fn intset_entries(&self) -> Option<PackedEntries<'_>> {
+        let mut rest = self.bytes.as_slice();
+        let width = u32::from_le_bytes(take(&mut rest)?) as usize;
+        let count = u32::from_le_bytes(take(&mut rest)?) as usize;
+        if !matches!(width, 2 | 4 | 8) || count.checked_mul(width)? != rest.len() {
+            return None;
+        }
+
+        Some(PackedEntries { string: self, encoding: EntryEncoding::Integers { width }, rest })
     }
 }
 
@@ -95,65 +165,96 @@ impl<'a> PackedEntries<'a> {
     }
 
     fn entry(&mut self) -> Result<PackedEntry<'a>> {
-        let entry = match self.string.format {
-            PackedFormat::Listpack => listpack_entry(&mut self.rest),
-            PackedFormat::Ziplist => ziplist_entry(&mut self.rest),
-            PackedFormat::Intset => integer(&mut self.rest, self.width),
+        let entry = match self.encoding {
+            EntryEncoding::Listpack => listpack_entry(&mut self.rest),
+            EntryEncoding::Ziplist => ziplist_entry(&mut self.rest),
+            EntryEncoding::Integers { width } => integer(&mut self.rest, width),
         };
         entry.ok_or_else(|| self.string.invalid())
     }
 }
 
 fn listpack_entry<'a>(rest: &mut &'a [u8]) -> Option<PackedEntry<'a>> {
-    let before = rest.len();
-    let [first] = take(rest)?;
-    let entry = match first {
-        0x00..=0x7f => PackedEntry::Integer(first.into()),
-        0x80..=0xbf => string(rest, (first & 0x3f).into())?,
-        0xc0..=0xdf => {
-            // The shifts extend the sign of the 13-bit integer.
-            let bits = i16::from_be_bytes([first, *rest.split_off_first()?]);
-            PackedEntry::Integer((bits << 3 >> 3).into())
-        }
-        0xe0..=0xef => {
-            let size = u16::from_be_bytes([first & 0x0f, *rest.split_off_first()?]);
-            string(rest, size.into())?
-        }
-        0xf0 => take(rest).and_then(|size| string(rest, u32::from_le_bytes(size)))?,
-        0xf1 => integer(rest, 2)?,
-        0xf2 => integer(rest, 3)?,
-        0xf3 => integer(rest, 4)?,
-        0xf4 => integer(rest, 8)?,
-        _ => return None,
-    };
+    let size_before = rest.len();
+    let entry = listpack_value(rest)?;
+    let entry_size = size_before - rest.len();
+
     // The entry ends with its own size in groups of seven bits. For a few sizes, such as 16,383,
     // some server versions add a leading group of zero.
-    let groups = (before - rest.len()).ilog2() as usize / 7 + 1;
-    rest.split_off(..groups + usize::from(rest.first() == Some(&0)))?;
+    let groups = entry_size.ilog2() as usize / 7 + 1;
+    let leading_zeros = if rest.first() == Some(&0) { 1 } else { 0 };
+    rest.split_off(..leading_zeros + groups)?;
+
     Some(entry)
+}
+
+fn listpack_value<'a>(rest: &mut &'a [u8]) -> Option<PackedEntry<'a>> {
+    use listpack::{
+        INT_13, INT_16, INT_24, INT_32, INT_64, STRING_6, STRING_12, STRING_32, UINT_7,
+    };
+
+    let [first] = take(rest)?;
+    match first {
+        UINT_7..STRING_6 => Some(PackedEntry::Integer(first.into())),
+        STRING_6..INT_13 => string(rest, (first - STRING_6).into()),
+        INT_13..STRING_12 => {
+            let [second] = take(rest)?;
+            let bits = i16::from_be_bytes([first, second]);
+            // The shifts extend the sign of the 13-bit integer.
+            Some(PackedEntry::Integer((bits << 3 >> 3).into()))
+        }
+        STRING_12..STRING_32 => {
+            let [second] = take(rest)?;
+            let size = u16::from_be_bytes([first - STRING_12, second]);
+            string(rest, size.into())
+        }
+        STRING_32 => {
+            let size = u32::from_le_bytes(take(rest)?);
+            string(rest, size)
+        }
+        INT_16 => integer(rest, 2),
+        INT_24 => integer(rest, 3),
+        INT_32 => integer(rest, 4),
+        INT_64 => integer(rest, 8),
+        _ => None,
+    }
 }
 
 fn ziplist_entry<'a>(rest: &mut &'a [u8]) -> Option<PackedEntry<'a>> {
     // The entry starts with the size of the previous entry, in one or five bytes.
     match take(rest)? {
         [END] => return None,
-        [0xfe] => *rest = rest.get(4..)?,
+        [ziplist::LONG_PREVIOUS_SIZE] => *rest = rest.get(size_of::<u32>()..)?,
         _ => {}
     }
+
+    ziplist_value(rest)
+}
+
+fn ziplist_value<'a>(rest: &mut &'a [u8]) -> Option<PackedEntry<'a>> {
+    use ziplist::{
+        IMMEDIATE_MAX, IMMEDIATE_MIN, INT_8, INT_16, INT_24, INT_32, INT_64, STRING_6, STRING_14,
+        STRING_32,
+    };
+
     let [first] = take(rest)?;
     match first {
-        0x00..=0x3f => string(rest, first.into()),
-        0x40..=0x7f => {
-            let size = u16::from_be_bytes([first & 0x3f, *rest.split_off_first()?]);
+        STRING_6..STRING_14 => string(rest, first.into()),
+        STRING_14..STRING_32 => {
+            let [second] = take(rest)?;
+            let size = u16::from_be_bytes([first - STRING_14, second]);
             string(rest, size.into())
         }
-        0x80 => take(rest).and_then(|size| string(rest, u32::from_be_bytes(size))),
-        0xfe => integer(rest, 1),
-        0xc0 => integer(rest, 2),
-        0xf0 => integer(rest, 3),
-        0xd0 => integer(rest, 4),
-        0xe0 => integer(rest, 8),
-        0xf1..=0xfd => Some(PackedEntry::Integer((first - 0xf1).into())),
+        STRING_32 => {
+            let size = u32::from_be_bytes(take(rest)?);
+            string(rest, size)
+        }
+        INT_8 => integer(rest, 1),
+        INT_16 => integer(rest, 2),
+        INT_24 => integer(rest, 3),
+        INT_32 => integer(rest, 4),
+        INT_64 => integer(rest, 8),
+        IMMEDIATE_MIN..=IMMEDIATE_MAX => Some(PackedEntry::Integer((first - IMMEDIATE_MIN).into())),
         _ => None,
     }
 }
@@ -165,10 +266,17 @@ fn string<'a>(rest: &mut &'a [u8], size: u32) -> Option<PackedEntry<'a>> {
 /// Reads a signed little-endian integer of at most eight bytes.
 fn integer<'a>(rest: &mut &'a [u8], width: usize) -> Option<PackedEntry<'a>> {
     let (high, low) = rest.split_off(..width)?.split_last()?;
-    let high = i64::from(high.cast_signed());
-    Some(PackedEntry::Integer(low.iter().rfold(high, |value, byte| value << 8 | i64::from(*byte))))
+
+    // Only the most significant byte has a sign.
+    let mut value = i64::from(high.cast_signed());
+    for byte in low.iter().rev() {
+        value = (value << u8::BITS) | i64::from(*byte);
+    }
+    Some(PackedEntry::Integer(value))
 }
 
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
-    rest.split_off(..N)?.try_into().ok()
+    let (taken, remaining) = rest.split_first_chunk()?;
+    *rest = remaining;
+    Some(*taken)
 }

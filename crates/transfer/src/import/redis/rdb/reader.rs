@@ -7,6 +7,19 @@ use anyhow::{Context, Result, anyhow, bail};
 use super::lzf;
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
+// The encodings of a number, by its first byte. The two short encodings have a range of first
+// bytes, whose low bits are part of the number.
+const NUMBER_6: u8 = 0x00;
+const NUMBER_14: u8 = 0x40;
+const NUMBER_32: u8 = 0x80;
+const NUMBER_64: u8 = 0x81;
+
+// The special encodings of a string, by its first byte. Any other string starts with its length.
+const STRING_INT_8: u8 = 0xc0;
+const STRING_INT_16: u8 = 0xc1;
+const STRING_INT_32: u8 = 0xc2;
+const STRING_LZF: u8 = 0xc3;
+
 /// The lookup table for CRC-64/REDIS.
 #[expect(clippy::indexing_slicing, reason = "the compiler evaluates the indexes")]
 static CRC_TABLE: [u64; 256] = {
@@ -15,7 +28,8 @@ static CRC_TABLE: [u64; 256] = {
     let mut table = [0; 256];
     let mut byte = 0;
     while byte < table.len() {
-        let (mut crc, mut bit) = (byte as u64, 0);
+        let mut crc = byte as u64;
+        let mut bit = 0;
         while bit < 8 {
             crc = (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
             bit += 1;
@@ -38,6 +52,15 @@ pub(super) struct RdbReader<'a> {
     input: &'a mut dyn BufRead,
     offset: u64,
     checksum: u64,
+}
+
+/// A string that was read only if it is within the size limit.
+pub(super) enum LimitedString {
+    Bytes(Vec<u8>),
+    /// The string was skipped.
+    TooLarge {
+        size: u64,
+    },
 }
 
 /// The way in which a string is stored, as given by its first bytes.
@@ -78,7 +101,9 @@ impl<'a> RdbReader<'a> {
         let mut array = [0; N];
         let mut slots = array.iter_mut();
         self.consume(N as u64, |chunk| {
-            chunk.iter().zip(&mut slots).for_each(|(byte, slot)| *slot = *byte);
+            for (byte, slot) in chunk.iter().zip(&mut slots) {
+                *slot = *byte;
+            }
         })?;
         Ok(array)
     }
@@ -100,33 +125,43 @@ impl<'a> RdbReader<'a> {
         self.finish_number(first)
     }
 
+    /// Reads a string, and fails if it exceeds the limit.
     pub(super) fn string(&mut self) -> Result<Vec<u8>> {
         let offset = self.offset;
-        self.string_within_limit()?.map_err(|size| {
-            anyhow!(
+        match self.string_within_limit()? {
+            LimitedString::Bytes(bytes) => Ok(bytes),
+            LimitedString::TooLarge { size } => bail!(
                 "the RDB file has a key name or collection data of {size} bytes at byte {offset}, \
                  which exceeds the limit of {IMPORT_LINE_BYTES_MAX} bytes. Remove that data in \
                  Redis, and save the file again"
-            )
-        })
+            ),
+        }
     }
 
     /// Reads a string. If the string exceeds the limit, skips it and returns its size instead.
-    pub(super) fn string_within_limit(&mut self) -> Result<Result<Vec<u8>, u64>> {
+    pub(super) fn string_within_limit(&mut self) -> Result<LimitedString> {
         const LIMIT: u64 = IMPORT_LINE_BYTES_MAX as u64;
         let offset = self.offset;
-        Ok(match self.string_header()? {
-            RdbStringHeader::Integer(value) => Ok(value.to_string().into_bytes()),
-            RdbStringHeader::Plain { size: size @ ..=LIMIT } => Ok(self.bytes(size)?),
-            RdbStringHeader::Plain { size } => Err(self.skip(size).map(|()| size)?),
-            RdbStringHeader::Compressed { stored: stored @ ..=LIMIT, size: size @ ..=LIMIT } => {
-                let string = lzf::decompress(&self.bytes(stored)?, usize::try_from(size)?);
-                Ok(string.ok_or_else(|| corrupt(offset, "a compressed string is invalid"))?)
+
+        let bytes = match self.string_header()? {
+            RdbStringHeader::Plain { size } if size > LIMIT => {
+                self.skip(size)?;
+                return Ok(LimitedString::TooLarge { size });
             }
+            RdbStringHeader::Compressed { stored, size } if size.max(stored) > LIMIT => {
+                self.skip(stored)?;
+                return Ok(LimitedString::TooLarge { size: size.max(stored) });
+            }
+            RdbStringHeader::Integer(value) => value.to_string().into_bytes(),
+            RdbStringHeader::Plain { size } => self.bytes(size)?,
             RdbStringHeader::Compressed { stored, size } => {
-                Err(self.skip(stored).map(|()| size.max(stored))?)
+                let compressed = self.bytes(stored)?;
+                lzf::decompress(&compressed, usize::try_from(size)?)
+                    .ok_or_else(|| corrupt(offset, "a compressed string is invalid"))?
             }
-        })
+        };
+
+        Ok(LimitedString::Bytes(bytes))
     }
 
     pub(super) fn skip(&mut self, count: u64) -> Result<()> {
@@ -134,7 +169,10 @@ impl<'a> RdbReader<'a> {
     }
 
     pub(super) fn skip_numbers(&mut self, count: u8) -> Result<()> {
-        (0..count).try_for_each(|_| self.number().map(drop))
+        for _ in 0..count {
+            self.number()?;
+        }
+        Ok(())
     }
 
     pub(super) fn skip_string(&mut self) -> Result<()> {
@@ -148,25 +186,34 @@ impl<'a> RdbReader<'a> {
     /// Reads a count, and calls `item` that many times. Each call must consume input, so that the
     /// loop stops at the end of the file even if a corrupt count is huge.
     pub(super) fn repeat(&mut self, mut item: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
-        (0..self.number()?).try_for_each(|_| item(self))
+        let count = self.number()?;
+        for _ in 0..count {
+            item(self)?;
+        }
+        Ok(())
     }
 
     fn string_header(&mut self) -> Result<RdbStringHeader> {
         Ok(match self.byte()? {
-            0xc0 => RdbStringHeader::Integer(i8::from_le_bytes(self.array()?).into()),
-            0xc1 => RdbStringHeader::Integer(i16::from_le_bytes(self.array()?).into()),
-            0xc2 => RdbStringHeader::Integer(i32::from_le_bytes(self.array()?)),
-            0xc3 => RdbStringHeader::Compressed { stored: self.number()?, size: self.number()? },
+            STRING_INT_8 => RdbStringHeader::Integer(i8::from_le_bytes(self.array()?).into()),
+            STRING_INT_16 => RdbStringHeader::Integer(i16::from_le_bytes(self.array()?).into()),
+            STRING_INT_32 => RdbStringHeader::Integer(i32::from_le_bytes(self.array()?)),
+            STRING_LZF => {
+                let stored = self.number()?;
+                let size = self.number()?;
+                RdbStringHeader::Compressed { stored, size }
+            }
             first => RdbStringHeader::Plain { size: self.finish_number(first)? },
         })
     }
 
+    /// Reads the rest of a number whose first byte has already been read.
     fn finish_number(&mut self, first: u8) -> Result<u64> {
         Ok(match first {
-            0x00..=0x3f => first.into(),
-            0x40..=0x7f => u16::from_be_bytes([first & 0x3f, self.byte()?]).into(),
-            0x80 => u32::from_be_bytes(self.array()?).into(),
-            0x81 => u64::from_be_bytes(self.array()?),
+            NUMBER_6..NUMBER_14 => first.into(),
+            NUMBER_14..NUMBER_32 => u16::from_be_bytes([first - NUMBER_14, self.byte()?]).into(),
+            NUMBER_32 => u32::from_be_bytes(self.array()?).into(),
+            NUMBER_64 => u64::from_be_bytes(self.array()?),
             _ => return Err(corrupt(self.offset - 1, "a length is invalid")),
         })
     }
@@ -182,8 +229,12 @@ impl<'a> RdbReader<'a> {
                     self.offset
                 );
             }
+
+            // If the buffer has fewer bytes than are wanted, the next round reads the rest.
             let buffer = self.input.fill_buf()?;
-            let chunk = buffer.get(..count.try_into().unwrap_or(usize::MAX)).unwrap_or(buffer);
+            let wanted = usize::try_from(count).unwrap_or(usize::MAX);
+            let chunk = buffer.get(..wanted).unwrap_or(buffer);
+
             self.checksum = chunk.iter().fold(self.checksum, |crc, byte| {
                 CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8)
             });

@@ -1,7 +1,7 @@
 //! Reads a stream from an RDB file. Each revision of the stream format adds data: counters (2),
 //! consumer activity (3), idempotent producers (4) and released entries (5). Producers are skipped.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, rc::Rc};
 
 use anyhow::{Result, ensure};
 use kvstore_types::{GroupRecord, escape};
@@ -9,90 +9,161 @@ use kvstore_types::{GroupRecord, escape};
 use super::{
     super::elements::format_id,
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor, StreamEntryId},
-    packed::{PackedFormat, PackedString},
+    packed::{PackedEntries, PackedFormat, PackedString},
     reader::{RdbReader, corrupt},
 };
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
+// The first revision of the stream format that has each kind of data.
+const REVISION_COUNTERS: u8 = 2;
+const REVISION_CONSUMER_ACTIVITY: u8 = 3;
+const REVISION_PRODUCERS: u8 = 4;
+const REVISION_RELEASED_ENTRIES: u8 = 5;
+
 const FLAG_DELETED: i64 = 1;
 const FLAG_SHARED_FIELDS: i64 = 2;
 const ID_BYTES: u64 = 16;
+
+/// A cursor over the entries in one node of a stream.
+struct StreamNode<'a> {
+    /// The offset of the node in the file.
+    offset: u64,
+    /// The ID to which the IDs of the entries are relative.
+    base_id: StreamEntryId,
+    /// The field names of the entries that have [`FLAG_SHARED_FIELDS`].
+    shared_names: PackedEntries<'a>,
+    shared_count: i64,
+    rest: PackedEntries<'a>,
+}
+
+/// An entry that was delivered to a consumer group and has not been acknowledged.
+struct PendingEntry {
+    /// The name of the consumer, or `None` if the entry was released.
+    owner: Option<Rc<str>>,
+    delivery_time: u64,
+    deliveries: u64,
+}
+
+type PendingEntries = BTreeMap<StreamEntryId, PendingEntry>;
 
 pub(super) fn read_stream(
     reader: &mut RdbReader<'_>,
     revision: u8,
     visitor: &mut dyn RedisVisitor,
 ) -> Result<CollectionTrailer> {
-    let mut previous = None;
-    reader.repeat(|reader| read_node(reader, &mut previous, visitor))?;
+    let mut previous_id = None;
+    reader.repeat(|reader| read_node(reader, &mut previous_id, visitor))?;
+
     let _length = reader.number()?;
-    let last_id = Some((reader.number()?, reader.number()?));
-    let mut counters = None;
-    if revision >= 2 {
-        // The first ID.
-        reader.skip_numbers(2)?;
-        let max_deleted_entry_id = format_id((reader.number()?, reader.number()?));
-        counters =
-            Some(GroupRecord::Stream { entries_added: reader.number()?, max_deleted_entry_id });
-    }
+    let last_id = read_id(reader)?;
+    let mut counters =
+        if revision >= REVISION_COUNTERS { Some(read_counters(reader)?) } else { None };
+
+    // The visitor receives the counters before the first group, and only if there is a group.
     reader.repeat(|reader| {
-        counters.take().map_or(Ok(()), |counters| visitor.group_record(counters))?;
+        if let Some(counters) = counters.take() {
+            visitor.group_record(counters)?;
+        }
         read_group(reader, revision, visitor)
     })?;
-    if revision >= 4 {
+
+    if revision >= REVISION_PRODUCERS {
         skip_producers(reader)?;
     }
-    Ok(CollectionTrailer { last_id, has_field_ttls: false })
+    Ok(CollectionTrailer { last_id: Some(last_id), has_field_ttls: false })
 }
 
 /// Reads a base ID and a listpack of entries whose IDs are relative to the base ID.
 fn read_node(
     reader: &mut RdbReader<'_>,
-    previous: &mut Option<StreamEntryId>,
+    previous_id: &mut Option<StreamEntryId>,
     visitor: &mut dyn RedisVisitor,
 ) -> Result<()> {
     let offset = reader.offset();
-    let base = reader.string()?.try_into().map(u128::from_be_bytes);
-    let base = base.map_err(|_| corrupt(offset, "a stream ID is invalid"))?;
-    let string = PackedString::read(reader, PackedFormat::Listpack)?;
-    let mut node = string.entries()?;
-    let (_live, _deleted, shared_count) = (node.integer()?, node.integer()?, node.integer()?);
-    let shared_fields = node.clone();
-    // A zero follows the field names that the entries can share.
-    (0..=shared_count).try_for_each(|_| node.bytes().map(drop))?;
-    while !node.is_empty() {
-        let flags = node.integer()?;
-        let id = (
-            ((base >> 64) as u64).wrapping_add_signed(node.integer()?),
-            (base as u64).wrapping_add_signed(node.integer()?),
-        );
-        let mut names = (flags & FLAG_SHARED_FIELDS != 0).then(|| shared_fields.clone());
-        let count = if names.is_some() { shared_count } else { node.integer()? };
-        let (mut pairs, mut size) = (Vec::new(), 0);
-        for _ in 0..count {
-            let pair = [names.as_mut().unwrap_or(&mut node).bytes()?, node.bytes()?];
-            if flags & FLAG_DELETED == 0 {
-                // Even an empty string counts toward the size limit, because it occupies far more
-                // bytes in memory than in the listpack.
-                size += pair.iter().map(|part| part.len().max(size_of_val(&pair))).sum::<usize>();
-                ensure!(
-                    size <= IMPORT_LINE_BYTES_MAX,
-                    "the RDB file has a stream entry with too many fields after byte {offset}. \
-                     Remove that entry in Redis, and save the file again"
-                );
-                pairs.extend(pair.map(Vec::from));
-            }
+    let base_id =
+        reader.string()?.try_into().map_err(|_| corrupt(offset, "a stream ID is invalid"))?;
+    let listpack = PackedString::read(reader, PackedFormat::Listpack)?;
+    let mut node = StreamNode::open(&listpack, decode_raw_id(base_id), offset)?;
+
+    while !node.rest.is_empty() {
+        let flags = node.rest.integer()?;
+        let id = node.read_entry_id()?;
+        let fields = node.read_fields(flags)?;
+        let _listpack_entry_count = node.rest.integer()?;
+        if flags & FLAG_DELETED != 0 {
+            continue;
         }
-        let _parts = node.integer()?;
-        if flags & FLAG_DELETED == 0 {
-            ensure!(
-                previous.replace(id) < Some(id),
-                corrupt(offset, "stream IDs are out of order")
-            );
-            visitor.element(RedisElement::Entry(id, pairs))?;
-        }
+
+        let is_ascending = previous_id.is_none_or(|previous| previous < id);
+        ensure!(is_ascending, corrupt(offset, "stream IDs are out of order"));
+        *previous_id = Some(id);
+
+        visitor.element(RedisElement::Entry(id, fields))?;
     }
     Ok(())
+}
+
+impl<'a> StreamNode<'a> {
+    /// Reads the header of a node, and stops at its first entry.
+    fn open(listpack: &'a PackedString, base_id: StreamEntryId, offset: u64) -> Result<Self> {
+        let mut rest = listpack.entries()?;
+        let _live_count = rest.integer()?;
+        let _deleted_count = rest.integer()?;
+        let shared_count = rest.integer()?;
+
+        // A zero follows the field names that the entries can share.
+        let shared_names = rest.clone();
+        for _ in 0..=shared_count {
+            rest.bytes()?;
+        }
+
+        Ok(Self { offset, base_id, shared_names, shared_count, rest })
+    }
+
+    fn read_entry_id(&mut self) -> Result<StreamEntryId> {
+        let (base_millis, base_sequence) = self.base_id;
+        let millis = base_millis.wrapping_add_signed(self.rest.integer()?);
+        let sequence = base_sequence.wrapping_add_signed(self.rest.integer()?);
+        Ok((millis, sequence))
+    }
+
+    /// Reads the alternating names and values of an entry. Those of a deleted entry are discarded.
+    fn read_fields(&mut self, flags: i64) -> Result<Vec<Vec<u8>>> {
+        let has_shared_names = flags & FLAG_SHARED_FIELDS != 0;
+        let count = if has_shared_names { self.shared_count } else { self.rest.integer()? };
+        let mut shared_names = self.shared_names.clone();
+
+        let mut fields = Vec::new();
+        let mut size = 0;
+        for _ in 0..count {
+            let name = if has_shared_names { shared_names.bytes()? } else { self.rest.bytes()? };
+            let value = self.rest.bytes()?;
+            if flags & FLAG_DELETED != 0 {
+                continue;
+            }
+
+            // Even an empty string counts toward the size limit, because it occupies far more
+            // bytes in memory than in the listpack.
+            let size_min = size_of_val(&name) + size_of_val(&value);
+            size += name.len().max(size_min) + value.len().max(size_min);
+            ensure!(
+                size <= IMPORT_LINE_BYTES_MAX,
+                "the RDB file has a stream entry with too many fields after byte {}. \
+                 Remove that entry in Redis, and save the file again",
+                self.offset
+            );
+
+            fields.extend([name.into_owned(), value.into_owned()]);
+        }
+        Ok(fields)
+    }
+}
+
+fn read_counters(reader: &mut RdbReader<'_>) -> Result<GroupRecord> {
+    let _first_id = read_id(reader)?;
+    let max_deleted_entry_id = format_id(read_id(reader)?);
+    let entries_added = reader.number()?;
+    Ok(GroupRecord::Stream { entries_added, max_deleted_entry_id })
 }
 
 fn read_group(
@@ -100,54 +171,84 @@ fn read_group(
     revision: u8,
     visitor: &mut dyn RedisVisitor,
 ) -> Result<()> {
-    let id = |reader: &mut RdbReader<'_>| {
-        anyhow::Ok((u64::from_be_bytes(reader.array()?), u64::from_be_bytes(reader.array()?)))
-    };
-    let time = |reader: &mut RdbReader<'_>| reader.array().map(u64::from_le_bytes);
-    // Redis stores -1 for an unknown value.
-    let known = |number| Some(number).filter(|number| *number != u64::MAX);
-    let group = escape::to_text(&reader.string()?).into_owned();
-    let last_delivered_id = format_id((reader.number()?, reader.number()?));
-    let entries_read = if revision >= 2 { known(reader.number()?) } else { None };
+    let group = read_name(reader)?;
+    let last_delivered_id = format_id(read_id(reader)?);
+    let entries_read = if revision >= REVISION_COUNTERS { known(reader.number()?) } else { None };
     visitor.group_record(GroupRecord::Group {
         name: group.clone(),
         last_delivered_id,
         entries_read,
     })?;
-    // The file names the owners only after all pending entries. An entry that was released has no
-    // owner, so it goes to a consumer with an empty name, from which it can be claimed.
-    let (mut pending, mut consumers) = (BTreeMap::new(), Vec::new());
+
+    // The file names the owners only after all pending entries.
+    let mut pending = read_pending_entries(reader)?;
     reader.repeat(|reader| {
-        pending.insert(id(reader)?, (usize::MAX, time(reader)?, reader.number()?));
-        Ok(())
+        let consumer = read_consumer(reader, revision, &group, &mut pending)?;
+        visitor.group_record(consumer)
     })?;
-    reader.repeat(|reader| {
-        let (name, seen_time) = (escape::to_text(&reader.string()?).into_owned(), time(reader)?);
-        let active_time = known(if revision >= 3 { time(reader)? } else { seen_time });
-        reader.repeat(|reader| {
-            pending.entry(id(reader)?).and_modify(|(owner, ..)| *owner = consumers.len());
-            Ok(())
-        })?;
-        consumers.push(name.clone());
-        visitor.group_record(GroupRecord::Consumer {
-            group: group.clone(),
-            name,
-            seen_time,
-            active_time,
-        })
-    })?;
-    for (id, (owner, delivery_time, deliveries)) in pending {
-        let (group, consumer, id) =
-            (group.clone(), consumers.get(owner).cloned().unwrap_or_default(), format_id(id));
+
+    for (id, PendingEntry { owner, delivery_time, deliveries }) in pending {
+        // An entry that was released has no owner, so it goes to a consumer with an empty name,
+        // from which it can be claimed.
+        let consumer = owner.as_deref().unwrap_or_default().to_owned();
         visitor.group_record(GroupRecord::Pending {
-            group,
+            group: group.clone(),
             consumer,
-            id,
+            id: format_id(id),
             delivery_time,
             deliveries,
         })?;
     }
-    if revision >= 5 { reader.repeat(|reader| reader.skip(ID_BYTES)) } else { Ok(()) }
+
+    if revision >= REVISION_RELEASED_ENTRIES {
+        reader.repeat(|reader| reader.skip(ID_BYTES))?;
+    }
+    Ok(())
+}
+
+fn read_pending_entries(reader: &mut RdbReader<'_>) -> Result<PendingEntries> {
+    let mut pending = PendingEntries::new();
+
+    reader.repeat(|reader| {
+        let id = decode_raw_id(reader.array()?);
+        let delivery_time = read_time(reader)?;
+        let deliveries = reader.number()?;
+        pending.insert(id, PendingEntry { owner: None, delivery_time, deliveries });
+        Ok(())
+    })?;
+
+    Ok(pending)
+}
+
+/// Reads a consumer, and records it as the owner of its entries in `pending`.
+fn read_consumer(
+    reader: &mut RdbReader<'_>,
+    revision: u8,
+    group: &str,
+    pending: &mut PendingEntries,
+) -> Result<GroupRecord> {
+    let name = read_name(reader)?;
+    let seen_time = read_time(reader)?;
+    let active_time =
+        if revision >= REVISION_CONSUMER_ACTIVITY { read_time(reader)? } else { seen_time };
+
+    let owner = Rc::from(name.as_str());
+    reader.repeat(|reader| {
+        let id = decode_raw_id(reader.array()?);
+        // Only the group's list has the delivery time and count. An ID that is missing there has
+        // nothing to import, so it is ignored.
+        if let Some(entry) = pending.get_mut(&id) {
+            entry.owner = Some(Rc::clone(&owner));
+        }
+        Ok(())
+    })?;
+
+    Ok(GroupRecord::Consumer {
+        group: group.to_owned(),
+        name,
+        seen_time,
+        active_time: known(active_time),
+    })
 }
 
 /// Skips two settings, the recent message IDs of each producer, and two counters.
@@ -161,4 +262,31 @@ fn skip_producers(reader: &mut RdbReader<'_>) -> Result<()> {
         })
     })?;
     reader.skip_numbers(2)
+}
+
+/// Reads an ID that is stored as two variable-length numbers.
+fn read_id(reader: &mut RdbReader<'_>) -> Result<StreamEntryId> {
+    let millis = reader.number()?;
+    let sequence = reader.number()?;
+    Ok((millis, sequence))
+}
+
+/// Decodes an ID that is stored as two big-endian 64-bit integers.
+fn decode_raw_id(bytes: [u8; ID_BYTES as usize]) -> StreamEntryId {
+    let id = u128::from_be_bytes(bytes);
+    ((id >> u64::BITS) as u64, id as u64)
+}
+
+fn read_name(reader: &mut RdbReader<'_>) -> Result<String> {
+    let bytes = reader.string()?;
+    Ok(escape::to_text(&bytes).into_owned())
+}
+
+fn read_time(reader: &mut RdbReader<'_>) -> Result<u64> {
+    reader.array().map(u64::from_le_bytes)
+}
+
+/// Returns `None` for -1, which Redis stores for an unknown value.
+fn known(number: u64) -> Option<u64> {
+    (number != u64::MAX).then_some(number)
 }
