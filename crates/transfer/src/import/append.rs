@@ -33,6 +33,7 @@ impl AppendRequest {
         let (key, elements) = (self.key.clone(), RawValue::from_string("[]".into())?);
         let mut options = AppendOptions::default();
         options.replace = true;
+
         Ok(Self {
             key,
             kind: CollectionKind::List,
@@ -56,12 +57,14 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     let AppendLine::<Box<RawValue>> { key, redis_name, append, expires_at, .. } =
         serde_json::from_slice(line)
             .map_err(|error| format!("it is not a valid append line: {}", json_error(&error)))?;
+
     let count = serde_json::from_str::<Vec<IgnoredAny>>(append.elements.get())
         .map_err(|_| "elements must be an array")?
         .len();
     if count > ELEMENTS_MAX {
         return Err(format!("it has {count} elements, but the limit for a line is {ELEMENTS_MAX}"));
     }
+
     let mut request =
         request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     (request.options.replace, request.options.last_id) = (append.replace, append.last_id);
@@ -110,6 +113,7 @@ fn request(
     if let Some(deadline) = deadline {
         options.expiry = Expiry::Set(Some(Ttl::until(deadline)));
     }
+
     let has_expired = deadline.is_some_and(|deadline| deadline <= now);
     Ok(AppendRequest { key, kind, arrays, options, has_expired })
 }

@@ -43,6 +43,7 @@ impl ArrayScanner {
                 }
                 continue;
             }
+
             match byte {
                 b'"' => self.in_string = true,
                 b'{' | b'[' => self.depth += 1,
@@ -61,6 +62,7 @@ impl ArrayScanner {
                 _ => self.in_literal = true,
             }
         }
+
         ScanResult::Incomplete(chunk.len())
     }
 

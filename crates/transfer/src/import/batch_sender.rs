@@ -68,6 +68,7 @@ impl BatchSender {
         // With `--with-metadata`, send one batch at a time, because each request must include the
         // revision from the previous response.
         let in_flight_max = if restores_metadata { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
+
         let sender = RetryingSender::new(
             client,
             outage,
@@ -75,6 +76,7 @@ impl BatchSender {
             state.name.clone(),
             restores_metadata.then_some(state.applied_revision),
         );
+
         Self {
             sender: Arc::new(sender),
             collections: state.collections.clone(),
@@ -103,10 +105,12 @@ impl BatchSender {
         let mut signals =
             frontend.register_signals().context("failed to register signal handlers")?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+
         let mut waiting: Option<Box<ImportBatch>> = None;
         let mut end: Option<anyhow::Result<ImportTotals>> = None;
         let mut interrupted = false;
         let mut interrupted_again = false;
+
         while !interrupted_again {
             let is_stopping = interrupted || self.failure.is_some();
             if !is_stopping && waiting.as_ref().is_some_and(|batch| self.can_start(batch)) {
@@ -139,6 +143,7 @@ impl BatchSender {
                 }
             }
         }
+
         self.finish(end, interrupted)
     }
 
@@ -150,10 +155,12 @@ impl BatchSender {
         let amount = self.amount();
         self.progress.end(amount);
         self.save()?;
+
         if self.invalid_count > IMPORT_ERRORS_SHOWN_MAX {
             let more = self.invalid_count - IMPORT_ERRORS_SHOWN_MAX;
             self.progress.message_sink().show(&format!("{more} more entries could not be stored"));
         }
+
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
@@ -194,6 +201,7 @@ impl BatchSender {
             append.arrays.iter().map(|array| array.get().len()).sum()
         });
         let in_flight_max = if bytes > REQUEST_JSON_BYTES_MAX { 1 } else { self.in_flight_max };
+
         self.in_flight.len() < in_flight_max
             && batch.keys.iter().all(|key| !self.keys.contains(key))
     }
@@ -210,6 +218,7 @@ impl BatchSender {
         let (sender, skipped_lines) =
             (Arc::clone(&self.sender), self.state.skipped_lines(&batch.range));
         let plan = batch.append.as_ref().map(|request| self.collections.plan(request));
+
         self.in_flight.spawn(async move {
             let result = match batch.append.as_ref().zip(plan) {
                 Some((request, plan)) => sender.send_append(&batch, request, plan).await,
@@ -241,9 +250,11 @@ impl BatchSender {
                 return Ok(());
             }
         }
+
         for key in &batch.keys {
             self.keys.remove(key);
         }
+
         match result {
             Ok(sent) => {
                 let skipped_lines = self.state.skipped_lines(&batch.range).len();

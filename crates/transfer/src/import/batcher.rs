@@ -371,6 +371,7 @@ impl Batcher {
                 self.totals.entries += 1;
             }
         }
+
         self.totals.lines += 1;
         self.advance(record.raw);
         Ok(())
@@ -406,6 +407,7 @@ impl Batcher {
                 return Ok(());
             }
         };
+
         anyhow::bail!(
             "{} {}: {reason}; fix the input, because the lines of a collection cannot be skipped",
             self.unit,
@@ -433,6 +435,7 @@ impl Batcher {
             self.pending.lines.push(self.next_line());
             self.pending.append = Some(request);
         }
+
         self.totals.lines += 1;
         self.advance(raw);
         self.flush()
@@ -467,6 +470,7 @@ impl Batcher {
             blake3: hasher.finalize().to_hex().to_string(),
         };
         self.batch_start = self.offset;
+
         self.send(ReaderMessage::ImportBatch(Box::new(ImportBatch {
             items,
             append,
@@ -483,6 +487,7 @@ impl Batcher {
     pub(super) fn end(mut self, result: anyhow::Result<()>) {
         let result = result.and_then(|()| self.flush()).map(|()| self.totals);
         let unchecked = self.earlier_keys.as_ref().and_then(RepeatedKeys::warning);
+
         // Ignore send errors, because the receiver is gone if the import was stopped.
         let _ =
             self.losses.warnings().chain(unchecked).try_for_each(|sentence| self.note(sentence));

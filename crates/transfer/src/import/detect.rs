@@ -143,6 +143,7 @@ fn detect_from_object(
     {
         return Ok(rows);
     }
+
     // Decide now if possible, because reading further from a pipe could block for a long time.
     let items =
         if outline.spans_lines { DetectedFormat::IndentedItems } else { DetectedFormat::Lines };
@@ -152,6 +153,7 @@ fn detect_from_object(
     if outline.is_batch() {
         return Ok(DetectedFormat::Lines);
     }
+
     let is_only_object = json.peek()?.is_none();
     let has_ndjson_extension = file
         .extension()
@@ -182,6 +184,7 @@ fn detect_from_object(
             });
         }
     };
+
     Err(anyhow!(
         "the input could be an object of keys and values, or {other}; use --format map for the \
          former, or {KEY_FIELD_HINT}"
@@ -207,6 +210,7 @@ fn detect_from_text(
         return Ok(DetectedFormat::Csv(header));
     }
     ensure!(!is_binary(&beginning), "the input is {BINARY}");
+
     let is_csv = format == Some(ImportFormat::Csv) || key.is_some() || args.has_csv_options();
     let has_items =
         || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));

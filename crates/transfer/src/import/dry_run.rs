@@ -30,6 +30,7 @@ pub(super) async fn run(
     let mut processed = ProgressAmount::default();
     let (mut errors_shown, mut oversized) = (0, HashSet::default());
     let mut result = Ok(ImportTotals::default());
+
     while let Some(message) = source.recv().await {
         match message {
             ReaderMessage::ImportBatch(batch) => {
@@ -67,6 +68,7 @@ pub(super) async fn run(
             .message_sink()
             .show(&format!("{} more lines are invalid", skipped - IMPORT_ERRORS_SHOWN_MAX));
     }
+
     let oversized = oversized.len() as u64;
     Ok(ImportTotals {
         entries: totals.entries.saturating_sub(oversized),

@@ -61,6 +61,7 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
         }
     }
     json.end().context(NOT_ETCD)?;
+
     // An empty store returns a response with a header but no entries.
     ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
     if count > entries {
@@ -100,6 +101,7 @@ fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> 
              --skip-invalid to store empty values"
         );
     }
+
     batcher.note(format!(
         "the input has {entries} but no values, as if exported with --keys-only; storing empty \
          values because --skip-invalid is set"

@@ -95,6 +95,7 @@ impl ImportInput {
         if let Some(path) = &self.path {
             return inspect(Self::open(path)?.reader());
         }
+
         let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES);
         let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
         let found = inspect(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
@@ -171,6 +172,7 @@ impl Read for Tee<'_> {
                  file instead"
             )));
         }
+
         let written = self.spool.write_all(out.get(..read).unwrap_or_default());
         written.map_err(|error| {
             io::Error::other(format!(

@@ -36,6 +36,7 @@ impl<'r> JsonReader<'r> {
         let beginning = reader.fill_buf().map_err(JsonReadError::Read)?;
         let bom_len = beginning.len() - strip_bom(beginning).len();
         reader.consume(bom_len);
+
         Ok(Self {
             reader,
             value: Vec::new(),
@@ -79,6 +80,7 @@ impl<'r> JsonReader<'r> {
         if !self.has_next(b'}')? {
             return Ok(None);
         }
+
         let name = serde_json::from_str(self.value()?)
             .map_err(|_| self.syntax_error("expected a field name"))?;
         self.expect(b':')?;
@@ -126,6 +128,7 @@ impl<'r> JsonReader<'r> {
             Some((_, last_line)) => last_line.chars().count(),
             None => columns_before + text.chars().count(),
         };
+
         serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
             JsonReadError::Syntax {
                 line: first_line + error.line().saturating_sub(1) as u64,
@@ -150,6 +153,7 @@ impl<'r> JsonReader<'r> {
         {
             return Ok(());
         }
+
         let rest = String::from_utf8_lossy(self.reader.fill_buf().map_err(JsonReadError::Read)?);
         let before = self.punctuation.map(String::from).unwrap_or_default();
         let Some(stray) = StrayText::in_json(&before, &rest) else { return Ok(()) };
@@ -162,6 +166,7 @@ impl<'r> JsonReader<'r> {
             self.consume_byte();
             return Ok(false);
         }
+
         if !is_first {
             self.expect(b',')?;
         }
@@ -200,6 +205,7 @@ const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
 fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {
     let columns_before = if error.line() > 1 { 0 } else { columns_before };
     let place = |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
+
     json::explain_syntax_error(value, error, place).unwrap_or_else(|| {
         let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
         let before = line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default();

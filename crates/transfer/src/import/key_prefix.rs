@@ -50,11 +50,13 @@ impl KeyPrefix {
         if self.0.is_empty() {
             return Ok(item.into());
         }
+
         let fields: RawFields<'_> =
             serde_json::from_slice(item).map_err(|error| error.to_string())?;
         let mut redis_name =
             fields.get("redis_name").and_then(|json| serde_json::from_str(json).ok());
         self.prepend(key, &mut redis_name)?;
+
         let others = fields.0.iter().filter(|(name, _)| name != "key" && name != "redis_name");
         let mut item = json::object(others.map(|(name, json)| (&**name, json.get()))).into_bytes();
         json::add_field(&mut item, "key", key.as_str());

@@ -34,9 +34,11 @@ pub(super) fn read(
     let mut json = Vec::new();
     let mut splitter = RecordSplitter::new(input.reader());
     let mut starts_with_consul = None;
+
     loop {
         json.clear();
         json.shrink_to(JSON_BUFFER_RETAINED_BYTES);
+
         let split = splitter.next(batcher).with_context(|| {
             format!("{} {}: cannot read the input", batcher.unit(), batcher.next_line())
         });
@@ -69,6 +71,7 @@ pub(super) fn read(
                 return Err(error);
             }
         };
+
         if let ParsedLine::Item { key, .. } = &parsed {
             let is_consul =
                 || str::from_utf8(splitter.text()).ok().and_then(ConsulItem::recognize).is_some();
@@ -100,6 +103,7 @@ pub(super) fn parse_line<'a>(
     if text.is_empty() {
         return (ParsedLine::Blank, None);
     }
+
     match ImportLine::parse(text, parse_mode) {
         Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
         Ok(_)
@@ -178,10 +182,12 @@ fn check_content_type(item: &[u8]) -> Result<(), String> {
         content_type: Option<String>,
     }
     static FIELD: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(br#""content_type""#));
+
     // Avoid parsing the most common items a second time.
     if item.ends_with(br#","content_type":"application/json"}"#) || FIELD.find(item).is_none() {
         return Ok(());
     }
+
     let TypedItem { value, content_type } =
         serde_json::from_slice(item).map_err(|_| "content_type must be a string")?;
     match content_type.as_deref().map(MediaType::new) {
@@ -212,9 +218,11 @@ fn resembles_consul(text: &[u8]) -> bool {
 fn syntax_error_cause(text: &[u8]) -> Option<String> {
     let text = str::from_utf8(text).ok()?;
     let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+
     if text.contains("}\r{") {
         return Some("its entries are separated by CR, but NDJSON needs LF or CRLF".into());
     }
+
     json::explain_syntax_error(text, &error, |before| match error.line() {
         1 => format!("character {}", before.chars().count() + 1),
         line => format!("line {line} of the item"),

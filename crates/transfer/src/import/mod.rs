@@ -125,6 +125,7 @@ impl ImportOptions {
             self.pattern.is_none() || !matches!(source, ImportSource::Input(..)),
             "--match only applies to a Redis server or a Redis dump"
         );
+
         // A JSON dump of Redis cannot be resumed. However, it can look like NDJSON, so scripts may
         // pass --resume for it. Accept the option and start over instead of failing.
         let is_json_dump =
@@ -136,6 +137,7 @@ impl ImportOptions {
             "--resume, --state and --with-metadata are only supported for NDJSON and arrays of \
              items; omit them. It is safe to run the import again"
         );
+
         Ok(OpenedSource(source))
     }
 
@@ -153,11 +155,13 @@ impl ImportOptions {
         if let ImportSource::Redis(redis, _) = &mut source {
             redis.is_supported = Some(is_supported);
         }
+
         let total = source.total();
         let (sender, receiver) = mpsc::channel(2);
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
         let batcher = self.batcher(sender, on_invalid, &source);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
+
         dry_run::run(receiver, frontend, total).await
     }
 
@@ -209,6 +213,7 @@ impl ImportOptions {
         }
         let mut batcher = self.batcher(sender, on_invalid, &source);
         batcher.resume(state.offset(), state.input_totals());
+
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let mut batch_sender =
             BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
@@ -239,6 +244,7 @@ impl ImportOptions {
         if self.detects_documents {
             batcher.detect_documents();
         }
+
         // A Redis source needs no check for repeated keys, because its keys are distinct. It also
         // needs no prefix here, because `RedisWriter` inserts `--prefix` after the database prefix.
         if matches!(source, ImportSource::Input(..)) {
@@ -308,6 +314,7 @@ impl ImportOptions {
         if !self.resume || !is_resumable {
             return Ok((fresh, false));
         }
+
         let file = file.context(
             "an import from stdin has no default state file; to use --resume, pass --state FILE \
              on the first run too",

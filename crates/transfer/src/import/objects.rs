@@ -121,11 +121,13 @@ impl RowSource {
         let key =
             key_path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
         let key = key.ok_or_else(|| format!("the row has no field {name:?}"))?;
+
         let key = if is_number(key) {
             Some(key.to_owned())
         } else {
             serde_json::from_str::<String>(key).ok()
         };
+
         match key {
             Some(key) if key.is_empty() => Err(format!("the field {name:?} is empty")),
             Some(key) => Ok((item(&key, &self.document(row)), key_warning(&key))),

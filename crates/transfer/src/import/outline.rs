@@ -84,9 +84,11 @@ impl ObjectOutline {
     ) -> Result<(), JsonReadError> {
         json.open(b'{')?;
         let first_line = json.line();
+
         while let Some(name) = json.next_field()? {
             self.record_field(&name);
             self.has_row_key_field |= key_field == Some(&name);
+
             if json.peek()? == Some(b'[') {
                 self.read_array(json, name)?;
                 continue;
@@ -101,6 +103,7 @@ impl ObjectOutline {
             self.has_etcd_header_or_kvs |=
                 name == "header" && RawFields::parse(value).is_some_and(is_etcd);
         }
+
         self.spans_lines = json.line() > first_line;
         Ok(())
     }
@@ -163,11 +166,13 @@ impl ObjectOutline {
     fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonReadError> {
         self.has_items |= name == "items";
         self.has_etcd_header_or_kvs |= name == "kvs";
+
         json.open(b'[')?;
         let mut has_objects = false;
         while let Some(element) = json.next_element()? {
             has_objects |= element.starts_with('{');
         }
+
         if has_objects {
             self.row_arrays += 1;
             self.row_array = Some(name);

@@ -72,6 +72,7 @@ impl<'r> RecordSplitter<'r> {
         }
         self.raw.clear();
         self.content_start = 0;
+
         loop {
             let chunk = self.reader.fill_buf()?;
             if chunk.is_empty() {
@@ -112,9 +113,11 @@ impl<'r> RecordSplitter<'r> {
         } else {
             array::opening_len(beginning)
         };
+
         let prefix_len = opening.unwrap_or_else(|| beginning.len() - strip_bom(beginning).len());
         self.append(prefix_len)?;
         self.content_start = self.raw.len();
+
         if opening.is_some() {
             batcher.count_as_items();
         }
@@ -127,12 +130,14 @@ impl<'r> RecordSplitter<'r> {
     /// new input.
     fn close_array(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         self.mode = None;
+
         loop {
             let chunk = self.reader.fill_buf()?;
             let (bytes, available) = (array::closing_len(chunk), chunk.len());
             if bytes == 0 {
                 return Ok(());
             }
+
             if self.raw.len() + bytes > IMPORT_LINE_BYTES_MAX {
                 batcher.advance(&self.raw);
                 self.raw.clear();
@@ -157,6 +162,7 @@ impl<'r> RecordSplitter<'r> {
         if self.raw.capacity() - self.raw.len() < bytes && self.raw.len() > BUFFER_LARGE_BYTES {
             self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX.saturating_sub(self.raw.len()));
         }
+
         self.raw.extend_from_slice(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
         self.reader.consume(bytes);
         Ok(())
@@ -176,9 +182,11 @@ impl<'r> RecordSplitter<'r> {
         }
         batcher.advance(&raw);
         drop(raw);
+
         loop {
             batcher.advance(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
             self.reader.consume(bytes);
+
             let chunk = self.reader.fill_buf()?;
             if ends || chunk.is_empty() {
                 return Ok(SplitResult::TooLong);

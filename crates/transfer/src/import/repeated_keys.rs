@@ -35,9 +35,11 @@ impl RepeatedKeys {
     pub(super) fn is_repeated(&mut self, key: &Key) -> bool {
         let order = self.previous.replace(key.clone()).map(|previous| previous.cmp(key));
         self.is_sorted &= order != Some(Ordering::Greater);
+
         if self.hashes.len() < self.hashes_max {
             return !self.hashes.insert(hash(key));
         }
+
         let is_repeated = order == Some(Ordering::Equal) || self.hashes.contains(&hash(key));
         self.forgotten += u64::from(!is_repeated);
         is_repeated

@@ -105,6 +105,7 @@ impl RetryingSender {
             [] => (Cow::Borrowed(&batch.items), batch.lines.clone()),
             _ => without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)),
         };
+
         // The parts that remain to be sent, in reverse order.
         let mut parts = vec![whole];
         let mut is_divided = false;
@@ -143,6 +144,7 @@ impl RetryingSender {
                     if self.applied_revision.is_some() {
                         return Ok(SendResult { rejected, needs_resend: true });
                     }
+
                     parts.push(without_lines(items, lines, |line| {
                         rejected.iter().any(|(rejected, _)| *rejected == line)
                     }));
@@ -151,6 +153,7 @@ impl RetryingSender {
                 Err(error) => return Err(SendError::Server(error, lines.clone())),
             }
         }
+
         Ok(sent)
     }
 
@@ -165,6 +168,7 @@ impl RetryingSender {
         if plan == AppendPlan::Omit {
             return Ok(SendResult::default());
         }
+
         let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
         let has_written = AtomicBool::new(false);
         match self.append(batch, request, 0, &has_written).await {
@@ -177,6 +181,7 @@ impl RetryingSender {
                     })?;
                     self.append(batch, &deletion, request.arrays.len(), &has_written).await?;
                 }
+
                 let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
                 let rejected = lines.into_iter().zip([reason]).collect();
                 Ok(SendResult { rejected, needs_resend: false })
@@ -196,6 +201,7 @@ impl RetryingSender {
         let (AppendRequest { key, kind, arrays, .. }, mut options) =
             (request, request.options.clone());
         let target = AppendTarget { client: &self.client, key, kind: *kind, has_written };
+
         for (call, elements) in (first_call..).zip(arrays) {
             options.idempotency =
                 Some(parse_key(&self.idempotency_key(batch, call)).map_err(failed)?);
@@ -230,6 +236,7 @@ impl RetryingSender {
                 }
                 Err(error) => error,
             };
+
             let Some(wait) = self.outage.retry_delay(&error, &mut backoff) else {
                 // Prefer an earlier error with an unknown outcome, because that attempt may have
                 // been applied even though the last one was not.
@@ -238,6 +245,7 @@ impl RetryingSender {
             if error.outcome() == WriteOutcome::Unknown {
                 uncertain = Some(error);
             }
+
             tokio::select! {
                 () = self.stop.cancelled() => return None,
                 () = tokio::time::sleep(wait) => {}
@@ -303,6 +311,7 @@ impl SendError {
         let Self::Server(error, lines) = self else {
             return anyhow!("the import was stopped while the server was unavailable");
         };
+
         if let (Some(faults), ClientError::Refused { problem }) = (item_errors(&error), &error) {
             let text = format_item_errors(&faults, batch, &lines, problem);
             return ImportBatchError { error, text }.into();
@@ -317,6 +326,7 @@ impl SendError {
             Some(append) => format!("the append to the collection {:?}", append.key),
             None => format!("the batch of {count} items starting"),
         };
+
         let text = format!("{request} at {} {first} failed {outcome}: {explained:#}", batch.unit);
         ImportBatchError { error, text }.into()
     }
@@ -347,14 +357,17 @@ fn format_item_errors(
     problem: &Problem,
 ) -> String {
     const ERRORS_SHOWN_MAX: usize = 5;
+
     let messages = item_errors.iter().take(ERRORS_SHOWN_MAX).map(|(at, reason)| {
         let line = lines.get(*at).copied().unwrap_or_default();
         format!("{} {line}: {}", batch.unit, with_key(reason, batch, line))
     });
     let mut text = messages.collect::<Vec<_>>().join("\n  ");
+
     if item_errors.len() > ERRORS_SHOWN_MAX {
         text.push_str(&format!("\n  and {} more", item_errors.len() - ERRORS_SHOWN_MAX));
     }
+
     text.push_str(&format!(
         "; the server rejected the batch (HTTP {}) and stored none of it; fix the input, or skip \
          invalid entries with --skip-invalid",

@@ -33,6 +33,7 @@ impl SkippedCollections {
             self.skipped.remove(key);
             self.replaced = Some(key.to_owned());
         }
+
         if self.skipped.contains(key) {
             AppendPlan::Omit
         } else if self.replaced.as_deref() == Some(key) {

@@ -93,6 +93,7 @@ impl ImportState {
         let random = getrandom::u64().map_err(|error| {
             anyhow!("cannot get random numbers from the operating system: {error}")
         })?;
+
         Ok(Self {
             format: FORMAT,
             name: format!("import-{random:016x}"),
@@ -119,6 +120,7 @@ impl ImportState {
                 file.path().display()
             )
         })?;
+
         ensure!(
             state.format == FORMAT,
             "{} was written by another version of kvstore; resume with that version",
@@ -230,11 +232,13 @@ impl ImportState {
     /// are unchanged.
     pub(super) fn seek_to_offset(&self, input: &mut ImportInput) -> anyhow::Result<()> {
         let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
+
         let mut same = next_bytes_match(input, head)?;
         if same && tail.from >= head.to {
             input.skip(tail.from - head.to)?;
             same = next_bytes_match(input, tail)?;
         }
+
         ensure!(
             same,
             "the input differs from that of the interrupted import; start over without --resume"

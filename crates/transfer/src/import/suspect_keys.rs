@@ -15,6 +15,7 @@ pub(super) fn key_warning(key: &str) -> Option<&'static str> {
     if MISSING_VALUES.iter().any(|missing| key.eq_ignore_ascii_case(missing)) {
         return Some(MISSING_WARNING);
     }
+
     let number = key.strip_prefix('-').unwrap_or(key);
     let scientific = number.split_once("e+").or_else(|| number.split_once("E+"));
     let is_float = match scientific {

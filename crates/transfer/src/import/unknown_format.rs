@@ -51,6 +51,7 @@ pub(super) fn is_decorated_json(text: &str) -> bool {
 pub(super) fn starts_with_section(text: &[u8]) -> bool {
     let Some(rest) = strip_bom(text).trim_ascii_start().strip_prefix(b"[") else { return false };
     let rest = rest.strip_prefix(b"[").unwrap_or(rest);
+
     let end = rest.iter().find(|byte| !is_name_byte(**byte) && !b" \"".contains(byte));
     rest.first().is_some_and(u8::is_ascii_alphabetic) && end == Some(&b']')
 }

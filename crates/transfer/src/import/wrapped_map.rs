@@ -75,6 +75,7 @@ impl MapShape {
         } else {
             return None;
         };
+
         Some(format!("{problem}, or use --format map if this is intended"))
     }
 }

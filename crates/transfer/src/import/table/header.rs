@@ -67,6 +67,7 @@ impl CsvHeader {
             bail!("cannot read the input: {NOT_UTF_8}");
         }
         let Some(names) = widest else { return Ok(()) };
+
         let listed = non_empty(&names)
             .take(10)
             .map(|name| format!("{name:?}"))
@@ -78,6 +79,7 @@ impl CsvHeader {
                  with --key"
             );
         }
+
         let missing = if position(&names, "key").is_some() { "value" } else { "key" };
         bail!(
             "the header has no column `{missing}`; its columns are {listed}; to store each row as \

@@ -115,6 +115,7 @@ impl<'a> ColumnLayout<'a> {
                 _ => ignored.push(at),
             }
         }
+
         let last_named = header.names.iter().rposition(|name| !name.is_empty());
         let last = if header.kind == CsvKind::Entries { value } else { last_named };
         let cells_min = 1 + last.unwrap_or_default().max(header.key);
@@ -150,6 +151,7 @@ impl<'a> ColumnLayout<'a> {
                  contains the delimiter must be quoted"
             ));
         }
+
         if count < self.cells_min {
             if let [cell] = cells
                 && let Some(stray @ (StrayText::MarkdownFence | StrayText::Invisible(_))) =
@@ -157,6 +159,7 @@ impl<'a> ColumnLayout<'a> {
             {
                 return Err(stray.message("the start of the row"));
             }
+
             let cells = kvstore_text::counted(count as u64, "cell", "cells");
             return Err(format!(
                 "the row has {cells} but the header has {columns} columns; the input may be \
@@ -213,6 +216,7 @@ impl<'a> ColumnLayout<'a> {
                  text and save the file again"
             ));
         }
+
         Ok(key.to_owned())
     }
 
@@ -227,6 +231,7 @@ impl<'a> ColumnLayout<'a> {
         };
         let hints: HashMap<_, _> =
             hints.0.iter().map(|(name, hint)| (name.as_str(), hint.get())).collect();
+
         let mut fields = Vec::new();
         for FieldColumn { at, name, has_numbers } in &self.fields {
             let cell = row.cell(Some(*at));
@@ -246,6 +251,7 @@ impl<'a> ColumnLayout<'a> {
                     .map(|field| (name.as_str(), field)),
             );
         }
+
         match self.value {
             Some(_) if fields.is_empty() && hints.is_empty() => Ok(None),
             Some(at) if !row.cell(self.value).is_empty() => Err(self.header.cell_error(
@@ -267,6 +273,7 @@ impl<'a> ColumnLayout<'a> {
             (row.cell(self.encoding).trim(), row.text("content_type", self.content_type)?);
         let content_type = content_type.trim();
         let is_json = MediaType::new(content_type).is_ok_and(|kind| kind.is_json());
+
         let value = match serde_json::from_str::<&RawValue>(&value).map(RawValue::get) {
             _ if !is_json => json::string(&value),
             // Older exports put quotes around a base64-encoded document.

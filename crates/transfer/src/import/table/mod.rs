@@ -40,9 +40,11 @@ pub(super) fn read(
         input.look_ahead(|reader| probe_numbers(reader, header, &layout, bytes_max))?;
     }
     layout.numbers.end_probe();
+
     let (preamble, records) = open(input.reader(), header)?;
     let mut skipped = SkippedRows::new(header);
     skipped.check_preamble(&preamble, layout.cells_min, batcher)?;
+
     let result = read_rows(records, &layout, &mut skipped, parse_mode, batcher);
     skipped.warnings().try_for_each(|warning| batcher.note(warning))?;
     result
@@ -55,6 +57,7 @@ fn open<'r>(
 ) -> anyhow::Result<(Vec<u8>, CsvReader<'r>)> {
     let mut preamble = Vec::new();
     reader.take(header.bytes_before as u64).read_to_end(&mut preamble)?;
+
     let mut records = CsvReader::new(reader, header.delimiter, header.whitespace);
     records.next()?;
     Ok((preamble, records))
@@ -79,6 +82,7 @@ fn probe_numbers(
             // The error is reported when the row is read again.
             let _ = layout.item(&cells);
         }
+
         if layout.numbers.is_decided() || records.bytes_read > bytes_max {
             break;
         }
@@ -100,6 +104,7 @@ fn read_rows(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
+
     loop {
         let row = batcher.next_line();
         let item = match records.next() {

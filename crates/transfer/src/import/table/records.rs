@@ -74,10 +74,12 @@ impl<'r> CsvReader<'r> {
             let end =
                 chunk.iter().position(|byte| row.push_byte(*byte, self.delimiter, self.whitespace));
             self.is_after_cr = end.and_then(|at| chunk.get(at)) == Some(&b'\r');
+
             let consumed = end.map_or(chunk.len(), |at| at + 1);
             self.reader.consume(consumed);
             bytes += consumed;
             self.bytes_read += consumed as u64;
+
             if bytes > IMPORT_LINE_BYTES_MAX {
                 return Err(io::Error::other(format!(
                     "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; check for a missing \

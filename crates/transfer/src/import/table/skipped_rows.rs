@@ -55,6 +55,7 @@ impl<'a> SkippedRows<'a> {
                 self.add("above the header", row);
             }
         }
+
         batcher.count_as_rows(header_row - invalid);
         Ok(())
     }
@@ -71,11 +72,13 @@ impl<'a> SkippedRows<'a> {
             self.add("underlining the header", row);
             return Ok(true);
         }
+
         // Most rows can be ruled out by one cell, without copying them.
         let key = normalize(cells.get(self.header.key).map_or("", String::as_str));
         if !self.names.contains(&key) {
             return Ok(false);
         }
+
         let names = comparable(cells);
         if names == self.names {
             self.add("repeating the header", row);
