@@ -15,6 +15,9 @@ use crate::{
     paged_hash::HashLine,
 };
 
+/// The number of bytes at the end of a line that are searched for the field `paged`.
+const PAGED_FIELD_SEARCH_BYTES: usize = 32;
+
 /// The request for one line.
 #[derive(Debug)]
 pub(super) struct AppendRequest {
@@ -30,12 +33,12 @@ pub(super) struct AppendRequest {
 impl AppendRequest {
     /// Returns a request that deletes the key, by replacing it with a list that has no elements.
     pub(super) fn deletion(&self) -> serde_json::Result<Self> {
-        let (key, elements) = (self.key.clone(), RawValue::from_string("[]".into())?);
+        let elements = RawValue::from_string("[]".into())?;
         let mut options = AppendOptions::default();
         options.replace = true;
 
         Ok(Self {
-            key,
+            key: self.key.clone(),
             kind: CollectionKind::List,
             arrays: vec![elements],
             options,
@@ -66,11 +69,13 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     }
 
     let mut request =
-        request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
-    (request.options.replace, request.options.last_id) = (append.replace, append.last_id);
+        replacing_request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     if redis_name.as_ref().is_some_and(|name| !is_original_name(&key, &escape::to_bytes(name))) {
         return Err("the key is not the shortened form of its redis_name".into());
     }
+
+    request.options.replace = append.replace;
+    request.options.last_id = append.last_id;
     request.options.redis_name = redis_name;
     request.options.groups = append.groups;
     Ok(request)
@@ -78,28 +83,35 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
 
 /// Returns the request for a valid line, if it was exported from a paged hash.
 pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequest> {
-    memchr::memmem::rfind(line.last_chunk::<32>()?, b"\"paged\"")?;
+    // Avoid parsing the lines of all other entries a second time.
+    let end = line.last_chunk::<PAGED_FIELD_SEARCH_BYTES>()?;
+    memchr::memmem::rfind(end, b"\"paged\"")?;
     let hash = HashLine::parse(line).filter(|hash| hash.paged && hash.ttl.is_none())?;
-    let (mut arrays, mut fields) = (Vec::new(), hash.value.iter());
+
+    let mut arrays = Vec::new();
+    let mut fields = hash.value.iter();
     while fields.len() > 0 {
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        let mut pairs = Vec::new();
+        let mut bytes = 0;
         while bytes < IMPORT_BATCH_BYTES_MAX
             && pairs.len() < IMPORT_BATCH_ITEMS_MAX
-            && let Some(pair) = fields.next()
+            && let Some(pair @ (name, value)) = fields.next()
         {
-            bytes += pair.0.len() + pair.1.len();
+            bytes += name.len() + value.len();
             pairs.push(pair);
         }
         arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
     }
+
+    let expires_at = hash.expires_at.as_deref();
     let mut request =
-        request(&hash.key, CollectionKind::Hash, arrays, hash.expires_at.as_deref(), now).ok()?;
+        replacing_request(&hash.key, CollectionKind::Hash, arrays, expires_at, now).ok()?;
     request.options.redis_name = hash.redis_name;
     Some(request)
 }
 
 /// Returns a request that replaces a key.
-fn request(
+fn replacing_request(
     key: &str,
     kind: CollectionKind,
     arrays: Vec<Box<RawValue>>,
@@ -107,9 +119,10 @@ fn request(
     now: Timestamp,
 ) -> Result<AppendRequest, String> {
     let key = Key::new(key).map_err(|error| error.to_string())?;
+    let deadline = expires_at.map(parse_time).transpose()?;
+
     let mut options = AppendOptions::default();
     options.replace = true;
-    let deadline = expires_at.map(parse_time).transpose()?;
     if let Some(deadline) = deadline {
         options.expiry = Expiry::Set(Some(Ttl::until(deadline)));
     }

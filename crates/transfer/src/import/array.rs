@@ -14,38 +14,53 @@ pub(super) enum ScanResult {
     End(usize),
 }
 
+impl ScanResult {
+    /// Returns the number of bytes that were consumed.
+    pub(super) const fn bytes(self) -> usize {
+        match self {
+            Self::Incomplete(bytes) | Self::Item(bytes) | Self::End(bytes) => bytes,
+        }
+    }
+
+    /// Returns whether the item or the array ends in this chunk.
+    pub(super) const fn is_complete(self) -> bool {
+        !matches!(self, Self::Incomplete(_))
+    }
+}
+
 /// Finds item boundaries without validating the items. Syntax errors are reported later, when each
 /// item is parsed.
 #[derive(Debug, Default)]
 pub(super) struct ArrayScanner {
     depth: usize,
-    in_string: bool,
-    is_escaped: bool,
+    string: StringState,
     /// Whether the scanner is inside a number or another literal that has no closing delimiter.
     in_literal: bool,
+}
+
+/// The position of the scanner relative to a JSON string.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum StringState {
+    #[default]
+    Outside,
+    Inside,
+    AfterBackslash,
 }
 
 impl ArrayScanner {
     /// Scans the next chunk of the array.
     pub(super) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
         for (at, byte) in chunk.iter().enumerate() {
-            if self.in_string {
-                match byte {
-                    _ if self.is_escaped => self.is_escaped = false,
-                    b'\\' => self.is_escaped = true,
-                    b'"' => {
-                        self.in_string = false;
-                        if self.depth == 0 {
-                            return self.item(at + 1);
-                        }
-                    }
-                    _ => {}
+            if self.string != StringState::Outside {
+                self.string = self.string.after(*byte);
+                if self.string == StringState::Outside && self.depth == 0 {
+                    return self.item(at + 1);
                 }
                 continue;
             }
 
             match byte {
-                b'"' => self.in_string = true,
+                b'"' => self.string = StringState::Inside,
                 b'{' | b'[' => self.depth += 1,
                 b'}' | b']' if self.depth > 0 => {
                     self.depth -= 1;
@@ -69,6 +84,17 @@ impl ArrayScanner {
     const fn item(&mut self, end: usize) -> ScanResult {
         self.in_literal = false;
         ScanResult::Item(end)
+    }
+}
+
+impl StringState {
+    /// Returns the state after the next byte of a string.
+    const fn after(self, byte: u8) -> Self {
+        match (self, byte) {
+            (Self::Inside, b'\\') => Self::AfterBackslash,
+            (Self::Inside, b'"') => Self::Outside,
+            _ => Self::Inside,
+        }
     }
 }
 

@@ -39,13 +39,12 @@ pub(super) struct BatchSender {
     state: ImportState,
     file: Option<ResumeFile>,
     progress: Box<dyn ProgressReporter>,
-    in_flight: JoinSet<(u64, Box<ImportBatch>, Result<SendResult, SendError>)>,
+    in_flight: JoinSet<FinishedSend>,
     in_flight_max: usize,
     /// The key hashes of the batches in flight.
     keys: HashSet<u64>,
-    /// Batches that completed before an earlier batch, by sequence number. Each has the number of
-    /// its items that the server rejected.
-    completed_early: BTreeMap<u64, (Box<ImportBatch>, u64)>,
+    /// Batches that completed before an earlier batch, by sequence number.
+    completed_early: BTreeMap<u64, StoredBatch>,
     /// Unlike the copy in `state`, this also covers the batches that completed early.
     collections: SkippedCollections,
     next_sequence: u64,
@@ -53,6 +52,19 @@ pub(super) struct BatchSender {
     invalid_count: u64,
     bytes_read: u64,
     failure: Option<anyhow::Error>,
+}
+
+/// The result of a task that sent a batch.
+struct FinishedSend {
+    sequence: u64,
+    batch: Box<ImportBatch>,
+    result: Result<SendResult, SendError>,
+}
+
+struct StoredBatch {
+    batch: Box<ImportBatch>,
+    /// The number of its items that the server rejected.
+    rejected: u64,
 }
 
 impl BatchSender {
@@ -113,13 +125,16 @@ impl BatchSender {
 
         while !interrupted_again {
             let is_stopping = interrupted || self.failure.is_some();
-            if !is_stopping && waiting.as_ref().is_some_and(|batch| self.can_start(batch)) {
-                self.start(waiting.take());
+            if !is_stopping && let Some(batch) = waiting.take_if(|batch| self.can_start(batch)) {
+                self.start(batch);
             }
-            let can_receive = !is_stopping && waiting.is_none() && end.is_none();
-            if self.in_flight.is_empty() && (is_stopping || (end.is_some() && waiting.is_none())) {
+
+            let has_started_all = end.is_some() && waiting.is_none();
+            if self.in_flight.is_empty() && (is_stopping || has_started_all) {
                 break;
             }
+
+            let can_receive = !is_stopping && waiting.is_none() && end.is_none();
             tokio::select! {
                 biased;
                 _ = signals.next() => {
@@ -131,7 +146,9 @@ impl BatchSender {
                 Some(done) = self.in_flight.join_next() => self.on_batch_finished(done?, frontend)?,
                 message = source.recv(), if can_receive => match message {
                     Some(ReaderMessage::ImportBatch(batch)) => waiting = Some(batch),
-                    Some(ReaderMessage::Invalid { location, reason }) => self.report_invalid(&location, &reason),
+                    Some(ReaderMessage::Invalid { location, reason }) => {
+                        self.report_invalid(&location, &reason);
+                    }
                     Some(ReaderMessage::Note(text)) => self.progress.message_sink().show(&text),
                     Some(ReaderMessage::End(result)) => end = Some(result),
                     None => end = Some(Err(anyhow!("the thread that reads the input exited \
@@ -197,56 +214,48 @@ impl BatchSender {
 
     fn can_start(&self, batch: &ImportBatch) -> bool {
         // Several large values at once could displace each other from the server's memory.
-        let bytes = batch.append.as_ref().map_or(batch.items.bytes(), |append| {
-            append.arrays.iter().map(|array| array.get().len()).sum()
-        });
+        let bytes = match &batch.append {
+            Some(append) => append.arrays.iter().map(|array| array.get().len()).sum(),
+            None => batch.items.bytes(),
+        };
         let in_flight_max = if bytes > REQUEST_JSON_BYTES_MAX { 1 } else { self.in_flight_max };
 
         self.in_flight.len() < in_flight_max
             && batch.keys.iter().all(|key| !self.keys.contains(key))
     }
 
-    fn start(&mut self, batch: Option<Box<ImportBatch>>) {
-        let Some(batch) = batch else { return };
+    fn start(&mut self, batch: Box<ImportBatch>) {
         self.keys.extend(&batch.keys);
-        let number = self.next_sequence;
+        let sequence = self.next_sequence;
         self.next_sequence += 1;
-        self.send(number, batch);
+        self.send(sequence, batch);
     }
 
-    fn send(&mut self, number: u64, batch: Box<ImportBatch>) {
-        let (sender, skipped_lines) =
-            (Arc::clone(&self.sender), self.state.skipped_lines(&batch.range));
+    fn send(&mut self, sequence: u64, batch: Box<ImportBatch>) {
+        let sender = Arc::clone(&self.sender);
+        let skipped_lines = self.state.skipped_lines(&batch.range);
         let plan = batch.append.as_ref().map(|request| self.collections.plan(request));
 
         self.in_flight.spawn(async move {
-            let result = match batch.append.as_ref().zip(plan) {
-                Some((request, plan)) => sender.send_append(&batch, request, plan).await,
-                None => sender.send(&batch, &skipped_lines).await,
+            let result = match (&batch.append, plan) {
+                (Some(request), Some(plan)) => sender.send_append(&batch, request, plan).await,
+                _ => sender.send(&batch, &skipped_lines).await,
             };
-            (number, batch, result)
+            FinishedSend { sequence, batch, result }
         });
     }
 
     fn on_batch_finished(
         &mut self,
-        (number, batch, result): (u64, Box<ImportBatch>, Result<SendResult, SendError>),
+        FinishedSend { sequence, batch, result }: FinishedSend,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<()> {
         if let Ok(sent) = &result {
-            for (line, reason) in &sent.rejected {
-                self.report_invalid(
-                    &format!("{} {line}", batch.unit),
-                    &with_key(reason, &batch, *line),
-                );
-            }
-            if let Some(request) = batch.append.as_ref().filter(|_| !sent.rejected.is_empty()) {
-                self.collections.skip(request);
-            }
+            self.report_rejections(&batch, sent);
             if sent.needs_resend {
                 self.state.skip_lines(&batch.range, sent.rejected.iter().map(|(line, _)| *line));
                 self.save()?;
-                self.send(number, batch);
+                self.send(sequence, batch);
                 return Ok(());
             }
         }
@@ -257,24 +266,8 @@ impl BatchSender {
 
         match result {
             Ok(sent) => {
-                let skipped_lines = self.state.skipped_lines(&batch.range).len();
-                self.state.applied_revision =
-                    self.sender.applied_revision().unwrap_or(self.state.applied_revision);
-                self.completed_early
-                    .insert(number, (batch, (sent.rejected.len() + skipped_lines) as u64));
-                while let Some((batch, rejected)) =
-                    self.completed_early.remove(&self.first_unstored_sequence)
-                {
-                    self.first_unstored_sequence += 1;
-                    self.bytes_read = batch.bytes_read;
-                    if let Some(request) = &batch.append {
-                        self.state.collections.plan(request);
-                        if rejected > 0 {
-                            self.state.collections.skip(request);
-                        }
-                    }
-                    self.state.mark_stored(batch.range, batch.totals, rejected);
-                }
+                self.record_stored(sequence, batch, &sent);
+                self.advance_stored_prefix();
             }
             // Keep only the first failure, because later ones may be a result of the cancellation
             // that it triggered.
@@ -286,6 +279,48 @@ impl BatchSender {
             Err(_) => {}
         }
         Ok(())
+    }
+
+    /// Reports the items that the server rejected, and skips the rest of a rejected collection.
+    fn report_rejections(&mut self, batch: &ImportBatch, sent: &SendResult) {
+        for (line, reason) in &sent.rejected {
+            let location = format!("{} {line}", batch.unit);
+            self.report_invalid(&location, &with_key(reason, batch, *line));
+        }
+
+        if !sent.rejected.is_empty()
+            && let Some(request) = &batch.append
+        {
+            self.collections.skip(request);
+        }
+    }
+
+    fn record_stored(&mut self, sequence: u64, batch: Box<ImportBatch>, sent: &SendResult) {
+        if let Some(revision) = self.sender.applied_revision() {
+            self.state.applied_revision = revision;
+        }
+
+        let rejected_earlier = self.state.skipped_lines(&batch.range).len();
+        let rejected = (sent.rejected.len() + rejected_earlier) as u64;
+        self.completed_early.insert(sequence, StoredBatch { batch, rejected });
+    }
+
+    /// Moves completed batches into the state, up to the first batch that is not stored yet.
+    fn advance_stored_prefix(&mut self) {
+        while let Some(StoredBatch { batch, rejected }) =
+            self.completed_early.remove(&self.first_unstored_sequence)
+        {
+            self.first_unstored_sequence += 1;
+            self.bytes_read = batch.bytes_read;
+
+            if let Some(request) = &batch.append {
+                self.state.collections.plan(request);
+                if rejected > 0 {
+                    self.state.collections.skip(request);
+                }
+            }
+            self.state.mark_stored(batch.range, batch.totals, rejected);
+        }
     }
 
     fn report_invalid(&mut self, location: &str, reason: &str) {

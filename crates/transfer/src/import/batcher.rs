@@ -6,7 +6,6 @@
 
 use std::borrow::Cow;
 
-use foldhash::{HashMap, HashMapExt};
 use kvstore_client::EncodedItems;
 use kvstore_types::Key;
 use tokio::sync::mpsc::Sender;
@@ -16,10 +15,10 @@ use super::{
     documents::convert_to_document,
     key_prefix::KeyPrefix,
     losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
+    pending_batch::PendingBatch,
     repeated_keys::{RepeatedKeys, hash},
     state::{ImportTotals, InputRange},
 };
-use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 
 /// A group of items that is sent in one request.
 #[derive(Debug)]
@@ -108,48 +107,6 @@ enum PreviousLine {
     Other,
 }
 
-struct PendingBatch {
-    items: EncodedItems,
-    append: Option<Box<AppendRequest>>,
-    lines: Vec<u64>,
-    /// The index of each key's item, or `None` if the latest entry for the key has expired. Expired
-    /// entries still count toward the batch size, so that the batch boundaries stay the same if
-    /// more entries have expired by the time the import is resumed.
-    keys: HashMap<Key, Option<usize>>,
-    superseded: Vec<usize>,
-    /// The total input size of the lines with these keys.
-    bytes: usize,
-    hasher: blake3::Hasher,
-}
-
-impl PendingBatch {
-    fn new() -> Self {
-        let keys = HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX);
-        Self {
-            items: EncodedItems::default(),
-            append: None,
-            lines: Vec::new(),
-            keys,
-            superseded: Vec::new(),
-            bytes: 0,
-            hasher: blake3::Hasher::new(),
-        }
-    }
-
-    /// Returns whether a line with this key and size must go into the next batch.
-    fn is_full(&self, key: &Key, bytes: usize) -> bool {
-        let is_new_key = !self.keys.contains_key(key);
-        (is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
-            || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
-    }
-
-    /// Records the latest line for a key and marks the key's earlier item in this batch as
-    /// superseded.
-    fn record_key(&mut self, key: Key, at: Option<usize>) {
-        self.superseded.extend(self.keys.insert(key, at).flatten());
-    }
-}
-
 /// One line or item from a source.
 pub(super) struct SourceRecord<'a> {
     /// The original bytes, including the line break.
@@ -221,7 +178,9 @@ impl Batcher {
 
     /// Resumes from a previously saved offset.
     pub(super) fn resume(&mut self, offset: u64, totals: ImportTotals) {
-        (self.batch_start, self.offset, self.totals) = (offset, offset, totals);
+        self.batch_start = offset;
+        self.offset = offset;
+        self.totals = totals;
     }
 
     /// Stores string values that contain valid JSON as JSON documents.
@@ -236,7 +195,8 @@ impl Batcher {
 
     /// Makes messages refer to rows, numbered as in a spreadsheet.
     pub(super) const fn count_as_rows(&mut self, rows_before: u64) {
-        (self.unit, self.rows_before) = ("row", rows_before);
+        self.unit = "row";
+        self.rows_before = rows_before;
     }
 
     /// Enables reporting of duplicate keys, which can indicate that the wrong key column was
@@ -299,39 +259,18 @@ impl Batcher {
     /// Adds the next line to the pending batch.
     pub(super) fn push(&mut self, record: SourceRecord<'_>) -> anyhow::Result<()> {
         let mut parsed = record.parsed;
-        let mut item = Cow::default();
-        let invalid = match &mut parsed {
-            ParsedLine::Item { key, json } => {
-                self.prefix.rename(json, key).map(|json| item = json).err().map(ParsedLine::Invalid)
-            }
-            // An expired entry is not stored, so its key may be too long.
-            ParsedLine::Expired { key } => {
-                self.prefix.prepend_or_shorten(key, &mut None).err().map(ParsedLine::Invalid)
-            }
-            ParsedLine::Append(request) => self
-                .prefix
-                .prepend(&mut request.key, &mut request.options.redis_name)
-                .err()
-                .map(ParsedLine::InvalidAppend),
-            _ => None,
-        };
-        parsed = invalid.unwrap_or(parsed);
-        if let ParsedLine::Item { key, .. } = &parsed
-            && !self.last_duplicate_wins
-            && self.pending.keys.contains_key(key)
-        {
-            parsed = ParsedLine::Invalid(format!(
-                "the key {key:?} occurs twice, but each entry can only be restored once"
-            ));
-        }
+        let item_json = self.apply_prefix(&mut parsed);
+        self.reject_duplicate(&mut parsed);
+
         if let ParsedLine::Item { key, .. } | ParsedLine::Expired { key } = &parsed {
             if self.pending.is_full(key, record.raw.len()) {
                 self.flush()?;
             }
             self.pending.bytes += record.raw.len();
         }
-        let line = self.next_line();
         self.check_collection_has_no_gap(&parsed)?;
+
+        let line = self.next_line();
         match parsed {
             ParsedLine::Invalid(reason) if self.stops_on_invalid() => {
                 // Store everything before the invalid line, so that the import can resume from it.
@@ -352,24 +291,12 @@ impl Batcher {
             }
             ParsedLine::Expired { key } => {
                 self.totals.expired += 1;
-                self.check_repetition(&key, false);
+                self.check_repetition(&key, KEY_REPEATED);
                 self.pending.record_key(key, None);
             }
             ParsedLine::Blank => {}
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
-            ParsedLine::Item { key, .. } => {
-                if let Some(kind) = record.data_loss {
-                    self.losses.add(kind, &key);
-                }
-                self.check_repetition(&key, self.last_duplicate_wins);
-                let at = self.pending.items.len();
-                self.pending.record_key(key, Some(at));
-                let document =
-                    if self.detects_documents { convert_to_document(&item) } else { None };
-                self.pending.items.push(document.as_deref().unwrap_or(&item));
-                self.pending.lines.push(line);
-                self.totals.entries += 1;
-            }
+            ParsedLine::Item { key, .. } => self.push_item(key, &item_json, record.data_loss),
         }
 
         self.totals.lines += 1;
@@ -377,9 +304,64 @@ impl Batcher {
         Ok(())
     }
 
-    fn check_repetition(&mut self, key: &Key, replaces: bool) {
-        if self.earlier_keys.as_mut().is_some_and(|keys| keys.is_repeated(key)) {
-            self.losses.add(if replaces { KEY_REPLACED } else { KEY_REPEATED }, key);
+    /// Prepends the prefix to the key of a line, and marks the line as invalid if that fails.
+    /// Returns the JSON with the new key for an item, and nothing for any other line.
+    fn apply_prefix<'a>(&self, parsed: &mut ParsedLine<'a>) -> Cow<'a, [u8]> {
+        match parsed {
+            ParsedLine::Item { key, json } => match self.prefix.rename(json, key) {
+                Ok(renamed) => return renamed,
+                Err(reason) => *parsed = ParsedLine::Invalid(reason),
+            },
+            // An expired entry is not stored, so its key may be too long.
+            ParsedLine::Expired { key } => {
+                if let Err(reason) = self.prefix.prepend_or_shorten(key, &mut None) {
+                    *parsed = ParsedLine::Invalid(reason);
+                }
+            }
+            ParsedLine::Append(request) => {
+                let redis_name = &mut request.options.redis_name;
+                if let Err(reason) = self.prefix.prepend(&mut request.key, redis_name) {
+                    *parsed = ParsedLine::InvalidAppend(reason);
+                }
+            }
+            _ => {}
+        }
+
+        Cow::default()
+    }
+
+    /// Marks an item as invalid if the pending batch has its key and it may not replace that entry.
+    fn reject_duplicate(&self, parsed: &mut ParsedLine<'_>) {
+        if let ParsedLine::Item { key, .. } = parsed
+            && !self.last_duplicate_wins
+            && self.pending.keys.contains_key(key)
+        {
+            *parsed = ParsedLine::Invalid(format!(
+                "the key {key:?} occurs twice, but each entry can only be restored once"
+            ));
+        }
+    }
+
+    fn push_item(&mut self, key: Key, json: &[u8], data_loss: Option<&'static str>) {
+        if let Some(kind) = data_loss {
+            self.losses.add(kind, &key);
+        }
+        let warning = if self.last_duplicate_wins { KEY_REPLACED } else { KEY_REPEATED };
+        self.check_repetition(&key, warning);
+
+        let document = if self.detects_documents { convert_to_document(json) } else { None };
+        let at = self.pending.items.len();
+        self.pending.record_key(key, Some(at));
+        self.pending.items.push(document.as_deref().unwrap_or(json));
+        self.pending.lines.push(self.next_line());
+        self.totals.entries += 1;
+    }
+
+    /// Records a key, and adds `warning` if the key has occurred before.
+    fn check_repetition(&mut self, key: &Key, warning: &'static str) {
+        let Some(earlier_keys) = &mut self.earlier_keys else { return };
+        if earlier_keys.is_repeated(key) {
+            self.losses.add(warning, key);
         }
     }
 
@@ -424,13 +406,18 @@ impl Batcher {
             None => request.options.replace || self.batch_start == 0,
         };
         if is_first_line && request.options.replace {
-            self.check_repetition(&request.key, !request.has_expired);
+            let warning = if request.has_expired { KEY_REPEATED } else { KEY_REPLACED };
+            self.check_repetition(&request.key, warning);
         }
         self.flush()?;
-        if request.has_expired {
-            self.totals.expired += u64::from(is_first_line);
-        } else {
-            self.totals.entries += u64::from(is_first_line);
+
+        if is_first_line && request.has_expired {
+            self.totals.expired += 1;
+        } else if is_first_line {
+            self.totals.entries += 1;
+        }
+
+        if !request.has_expired {
             self.pending.record_key(request.key.clone(), None);
             self.pending.lines.push(self.next_line());
             self.pending.append = Some(request);
@@ -443,7 +430,8 @@ impl Batcher {
 
     /// Marks the current collection as complete, so that an invalid item after it can be skipped.
     pub(super) fn end_collection(&mut self) {
-        (self.collection, self.previous_line) = (None, PreviousLine::Other);
+        self.collection = None;
+        self.previous_line = PreviousLine::Other;
     }
 
     /// Sends the pending batch, if there is one.
@@ -451,18 +439,11 @@ impl Batcher {
         if self.offset == self.batch_start {
             return Ok(());
         }
-        let PendingBatch { mut items, append, mut lines, keys, mut superseded, hasher, .. } =
-            std::mem::replace(&mut self.pending, PendingBatch::new());
-        if !superseded.is_empty() {
-            superseded.sort_unstable();
-            let is_kept = |at: usize| superseded.binary_search(&at).is_err();
-            items = items.filter(is_kept);
-            let mut at = 0;
-            lines.retain(|_| {
-                at += 1;
-                is_kept(at - 1)
-            });
-        }
+
+        let mut pending = std::mem::replace(&mut self.pending, PendingBatch::new());
+        pending.remove_superseded();
+        let PendingBatch { items, append, lines, keys, hasher, .. } = pending;
+
         let hashes = keys.keys().map(hash).collect();
         let range = InputRange {
             from: self.batch_start,
@@ -489,8 +470,11 @@ impl Batcher {
         let unchecked = self.earlier_keys.as_ref().and_then(RepeatedKeys::warning);
 
         // Ignore send errors, because the receiver is gone if the import was stopped.
-        let _ =
-            self.losses.warnings().chain(unchecked).try_for_each(|sentence| self.note(sentence));
+        for warning in self.losses.warnings().chain(unchecked) {
+            if self.note(warning).is_err() {
+                break;
+            }
+        }
         let _ = self.send(ReaderMessage::End(result));
     }
 

@@ -5,35 +5,66 @@ use crate::{compression::Compression, text_encoding::detect_utf_16};
 
 pub(super) const BINARY: &str = "binary data or UTF-32 text; convert it to JSON or CSV in UTF-8";
 
-/// The offset and magic bytes of unsupported files, each with a description and a hint.
-const SIGNATURES: &[(usize, &[u8], &str)] = &[
-    (
-        0,
-        b"PK\x03\x04",
-        "an Excel workbook or another ZIP archive; save the sheet as \"CSV UTF-8\", or unpack the \
-         archive",
-    ),
-    (0, b"\xd0\xcf\x11\xe0", "an Excel workbook; save the sheet as \"CSV UTF-8\""),
-    (
-        0,
-        b"SQLite format 3\0",
-        "an SQLite database; export a table with `sqlite3 -csv -header` and import the result \
-         with --key",
-    ),
-    (0, b"\xfd7zXZ\0", "compressed with xz; decompress it first"),
-    (4, b"1AY&SY", "compressed with bzip2; decompress it first"),
-    (0, b"\x04\x22\x4d\x18", "compressed with LZ4; decompress it first"),
-    (0, b"7z\xbc\xaf", "a 7-Zip archive; unpack it first"),
-    (257, b"ustar\0", "a tar archive; unpack it first"),
-    (257, b"ustar  \0", "a tar archive; unpack it first"),
-    (0, b"PAR1\x15", "a Parquet file; convert it to CSV or JSON"),
-    (0, b"PGDMP\x01", "a PostgreSQL dump; export a table as CSV instead"),
-    (
-        16,
-        b"\xed\xda\x0c\xed",
-        "an etcd snapshot or another Bolt database; export the keys from a running server with \
-         `etcdctl get --prefix \"\" -w json`",
-    ),
+/// The magic bytes of an unsupported type of file.
+struct Signature {
+    offset: usize,
+    magic: &'static [u8],
+    /// The type of the file, and a hint for the user.
+    description: &'static str,
+}
+
+const SIGNATURES: &[Signature] = &[
+    Signature {
+        offset: 0,
+        magic: b"PK\x03\x04",
+        description: "an Excel workbook or another ZIP archive; save the sheet as \"CSV UTF-8\", \
+                      or unpack the archive",
+    },
+    Signature {
+        offset: 0,
+        magic: b"\xd0\xcf\x11\xe0",
+        description: "an Excel workbook; save the sheet as \"CSV UTF-8\"",
+    },
+    Signature {
+        offset: 0,
+        magic: b"SQLite format 3\0",
+        description: "an SQLite database; export a table with `sqlite3 -csv -header` and import \
+                      the result with --key",
+    },
+    Signature {
+        offset: 0,
+        magic: b"\xfd7zXZ\0",
+        description: "compressed with xz; decompress it first",
+    },
+    Signature {
+        offset: 4,
+        magic: b"1AY&SY",
+        description: "compressed with bzip2; decompress it first",
+    },
+    Signature {
+        offset: 0,
+        magic: b"\x04\x22\x4d\x18",
+        description: "compressed with LZ4; decompress it first",
+    },
+    Signature { offset: 0, magic: b"7z\xbc\xaf", description: "a 7-Zip archive; unpack it first" },
+    Signature { offset: 257, magic: b"ustar\0", description: "a tar archive; unpack it first" },
+    Signature { offset: 257, magic: b"ustar  \0", description: "a tar archive; unpack it first" },
+    Signature {
+        offset: 0,
+        magic: b"PAR1\x15",
+        description: "a Parquet file; convert it to CSV or JSON",
+    },
+    Signature {
+        offset: 0,
+        magic: b"PGDMP\x01",
+        description: "a PostgreSQL dump; export a table as CSV instead",
+    },
+    Signature {
+        offset: 16,
+        magic: b"\xed\xda\x0c\xed",
+        description: "an etcd snapshot or another Bolt database; export the keys from a running \
+                      server with `etcdctl get --prefix \"\" -w json`",
+    },
 ];
 
 /// Describes an input that cannot be imported, given its first bytes after decompression.
@@ -45,12 +76,17 @@ pub(super) fn unsupported_type(beginning: &[u8]) -> Option<&'static str> {
     if Compression::from_magic_bytes(beginning) != Compression::None {
         return Some("compressed twice; decompress it first");
     }
-    let signature = SIGNATURES.iter().find(|(offset, magic, _)| {
-        beginning.get(*offset..).is_some_and(|rest| rest.starts_with(magic))
+
+    let signature = SIGNATURES.iter().find(|signature| {
+        beginning.get(signature.offset..).is_some_and(|rest| rest.starts_with(signature.magic))
     });
+    if let Some(signature) = signature {
+        return Some(signature.description);
+    }
+
     let only_resembles_utf_16 = detect_utf_16(beginning).is_some()
         && beginning.chunks(2).take(8).any(|unit| unit == [0, 0]);
-    signature.map(|(.., description)| *description).or(only_resembles_utf_16.then_some(BINARY))
+    only_resembles_utf_16.then_some(BINARY)
 }
 
 pub(super) fn is_rdb(beginning: &[u8]) -> bool {

@@ -52,18 +52,21 @@ pub(super) fn detect_format(
     format: Option<ImportFormat>,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
-    let first = match format {
-        Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson)
-            if args.key.is_none() =>
-        {
-            None
+    let needs_first_byte = args.key.is_some()
+        || !matches!(
+            format,
+            Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson)
+        );
+    let mut first_byte = None;
+    if needs_first_byte {
+        first_byte = input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))?;
+        let is_empty = first_byte.is_none();
+        if is_empty && format != Some(ImportFormat::Map) {
+            return Ok(DetectedFormat::Lines);
         }
-        _ => match input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))? {
-            None if format != Some(ImportFormat::Map) => return Ok(DetectedFormat::Lines),
-            first => first,
-        },
-    };
-    let detected = match (format, first) {
+    }
+
+    let detected = match (format, first_byte) {
         (Some(ImportFormat::Etcd), _) => DetectedFormat::Etcd,
         (Some(ImportFormat::Consul), _) => DetectedFormat::Consul,
         (Some(ImportFormat::Map), _) => input.look_ahead(validate_map)?,
@@ -71,35 +74,47 @@ pub(super) fn detect_format(
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
         (_, Some(b'{')) => input.look_ahead(|reader| detect_from_object(reader, file, args))?,
-        (None, Some(byte))
-            if byte != b'['
-                || input.look_ahead(|reader| Ok(starts_with_section(reader.fill_buf()?)))? =>
-        {
+        (None, Some(byte)) if !starts_with_array(input, byte)? => {
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
         _ => rows_format(args, None).unwrap_or(DetectedFormat::Lines),
     };
-    let (is_csv, has_rows) = (
-        matches!(detected, DetectedFormat::Csv(_)),
-        matches!(detected, DetectedFormat::Csv(_) | DetectedFormat::Rows(_)),
-    );
+
+    check_options_apply(&detected, args)?;
+    Ok(detected)
+}
+
+fn starts_with_array(input: &mut ImportInput, first_byte: u8) -> anyhow::Result<bool> {
+    if first_byte != b'[' {
+        return Ok(false);
+    }
+    input.look_ahead(|reader| Ok(!starts_with_section(reader.fill_buf()?)))
+}
+
+/// Rejects the options that the detected format does not support.
+fn check_options_apply(detected: &DetectedFormat, args: &RowOptions) -> anyhow::Result<()> {
+    let is_csv = matches!(detected, DetectedFormat::Csv(_));
     ensure!(
         is_csv || !args.has_csv_options(),
         "--numbers, --delimiter and --decimal only apply to CSV, but the input is JSON"
     );
+
+    let has_rows = is_csv || matches!(detected, DetectedFormat::Rows(_));
     ensure!(
         has_rows || args.key.is_none(),
         "--key only applies to rows, and this --format has no rows"
     );
+
+    let drops_nested_field = args.keeps_key_field == Some(false)
+        && args.key.as_deref().is_some_and(|key| key_path(key).len() != 1);
     ensure!(
-        is_csv
-            || args.keeps_key_field != Some(false)
-            || args.key.as_deref().is_none_or(|key| key_path(key).len() == 1),
+        is_csv || !drops_nested_field,
         "--key-field drop cannot remove a nested field; omit the option"
     );
-    Ok(detected)
+    Ok(())
 }
 
+/// Returns the format for JSON rows, or `None` if `--key` is not set.
 fn rows_format(args: &RowOptions, rows_field: Option<&str>) -> Option<DetectedFormat> {
     Some(DetectedFormat::Rows(RowSource {
         key: args.key.clone()?,
@@ -125,7 +140,9 @@ fn detect_from_object(
     if args.key.is_none() && strip_bom(reader.fill_buf()?).starts_with(MARKED_START) {
         return Ok(DetectedFormat::Lines);
     }
-    let (mut json, mut outline) = (JsonReader::new(reader)?, ObjectOutline::default());
+
+    let mut json = JsonReader::new(reader)?;
+    let mut outline = ObjectOutline::default();
     let key_field = args.key.as_deref().and_then(|key| key_path(key).into_iter().next());
     match outline.read(&mut json, key_field.as_deref()) {
         Ok(()) => {}
@@ -138,9 +155,10 @@ fn detect_from_object(
         Err(error @ JsonReadError::Syntax { .. }) => bail!("the input is not valid JSON: {error}"),
         Err(error) => return Err(error.into()),
     }
-    if let Some(rows) =
-        rows_format(args, outline.rows_field().filter(|_| !outline.has_row_key_field))
-    {
+
+    // An object that has the key field is a row itself, rather than a page of rows.
+    let rows_field = if outline.has_row_key_field { None } else { outline.rows_field() };
+    if let Some(rows) = rows_format(args, rows_field) {
         return Ok(rows);
     }
 
@@ -155,34 +173,50 @@ fn detect_from_object(
     }
 
     let is_only_object = json.peek()?.is_none();
-    let has_ndjson_extension = file
-        .extension()
-        .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
     if !is_only_object && outline.is_incomplete_item() {
         return Ok(items);
     }
+
+    reject_text_after_object(&mut json)?;
+    ensure!(
+        is_only_object,
+        "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
+         are rows, {KEY_FIELD_HINT}; if they are key-value entries, use --format ndjson"
+    );
+    detect_from_only_object(&outline, file)
+}
+
+fn reject_text_after_object(json: &mut JsonReader<'_>) -> anyhow::Result<()> {
     json.reject_stray_text()?;
-    let other = match outline.paginated_rows_field() {
-        _ if json.peek()?.is_some_and(|byte| byte.is_ascii_alphabetic()) => bail!(
-            "line {}: the JSON object is followed by other text, such as a tool's status message; \
-             remove that text",
-            json.line()
-        ),
-        _ if !is_only_object => bail!(
-            "the input has several objects, and the first one lacks \"key\" or \"value\"; if they \
-             are rows, {KEY_FIELD_HINT}; if they are key-value entries, use --format ndjson"
-        ),
-        _ if outline.is_etcd() => return Ok(DetectedFormat::Etcd),
-        Some(name) => format!("a page with rows in {name:?}"),
-        None if outline.resembles_item() => {
-            "a row or an item that lacks \"key\" or \"value\"".to_owned()
-        }
-        None if has_ndjson_extension && !outline.spans_lines => "a single row".to_owned(),
-        None => {
-            return Ok(DetectedFormat::Map {
-                warning: outline.shape.warning(outline.rows_field()),
-            });
-        }
+
+    let is_text = json.peek()?.is_some_and(|byte| byte.is_ascii_alphabetic());
+    ensure!(
+        !is_text,
+        "line {}: the JSON object is followed by other text, such as a tool's status message; \
+         remove that text",
+        json.line()
+    );
+    Ok(())
+}
+
+/// Detects the format of an input that is a single object and not an item. The object is a map,
+/// unless it could also be something else.
+fn detect_from_only_object(outline: &ObjectOutline, file: &Path) -> anyhow::Result<DetectedFormat> {
+    if outline.is_etcd() {
+        return Ok(DetectedFormat::Etcd);
+    }
+
+    let has_ndjson_extension = file
+        .extension()
+        .is_some_and(|end| end.eq_ignore_ascii_case("ndjson") || end.eq_ignore_ascii_case("jsonl"));
+    let other = if let Some(name) = outline.paginated_rows_field() {
+        format!("a page with rows in {name:?}")
+    } else if outline.resembles_item() {
+        "a row or an item that lacks \"key\" or \"value\"".to_owned()
+    } else if has_ndjson_extension && !outline.spans_lines {
+        "a single row".to_owned()
+    } else {
+        return Ok(DetectedFormat::Map { warning: outline.shape.warning(outline.rows_field()) });
     };
 
     Err(anyhow!(
@@ -205,30 +239,21 @@ fn detect_from_text(
         !is_rdb(&beginning),
         "the input is a Redis dump; omit --format, --key and the CSV options"
     );
-    let (key, delimiter) = (args.key.as_deref(), args.dialect.delimiter);
+
+    let key = args.key.as_deref();
+    let delimiter = args.dialect.delimiter;
     if let Some(header) = CsvHeader::find(&beginning, key, delimiter) {
         return Ok(DetectedFormat::Csv(header));
     }
     ensure!(!is_binary(&beginning), "the input is {BINARY}");
 
     let is_csv = format == Some(ImportFormat::Csv) || key.is_some() || args.has_csv_options();
-    let has_items =
-        || strip_bom(&beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"));
-    if !is_csv && has_items() {
+    if !is_csv && has_line_with_object(&beginning) {
         return Ok(DetectedFormat::Lines);
     }
-    let text = String::from_utf8_lossy(strip_bom(&beginning));
-    if let Some(stray) = StrayText::in_json("", text.trim_ascii_start())
-        && (matches!(stray, StrayText::Invisible(_)) || is_decorated_json(&text))
-    {
-        bail!(stray.message("the start of the input"));
-    }
-    if let resembled @ Some(_) = resembled_format(&beginning) {
-        return Err(unknown_format(resembled));
-    }
-    if delimiter.is_none() && CsvHeader::find(&beginning, key, Some(b'|')).is_some() {
-        return Err(unknown_format(Some("CSV with the delimiter '|'")));
-    }
+
+    // The input cannot be imported, so find the most specific explanation.
+    reject_similar_formats(&beginning, key, delimiter)?;
     CsvHeader::explain_missing(&beginning, key, delimiter)?;
     ensure!(
         !is_csv,
@@ -236,4 +261,31 @@ fn detect_from_text(
          --delimiter"
     );
     Err(unknown_format(None))
+}
+
+fn has_line_with_object(beginning: &[u8]) -> bool {
+    strip_bom(beginning).split(|byte| *byte == b'\n').any(|line| line.starts_with(b"{"))
+}
+
+/// Fails if the input is JSON after some stray text, a known settings or markup format, or CSV with
+/// a delimiter that is not detected automatically.
+fn reject_similar_formats(
+    beginning: &[u8],
+    key: Option<&str>,
+    delimiter: Option<u8>,
+) -> anyhow::Result<()> {
+    let text = String::from_utf8_lossy(strip_bom(beginning));
+    if let Some(stray) = StrayText::in_json("", text.trim_ascii_start())
+        && (matches!(stray, StrayText::Invisible(_)) || is_decorated_json(&text))
+    {
+        bail!(stray.message("the start of the input"));
+    }
+
+    if let Some(resembled) = resembled_format(beginning) {
+        return Err(unknown_format(Some(resembled)));
+    }
+    if delimiter.is_none() && CsvHeader::find(beginning, key, Some(b'|')).is_some() {
+        return Err(unknown_format(Some("CSV with the delimiter '|'")));
+    }
+    Ok(())
 }

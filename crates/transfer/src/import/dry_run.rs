@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::sync::mpsc::Receiver;
 
 use super::{
+    append::AppendRequest,
     batcher::{ImportBatch, ReaderMessage},
     send::with_key,
     state::ImportTotals,
@@ -28,7 +29,8 @@ pub(super) async fn run(
 ) -> anyhow::Result<ImportTotals> {
     let mut progress = frontend.start_progress(total, ProgressAmount::default());
     let mut processed = ProgressAmount::default();
-    let (mut errors_shown, mut oversized) = (0, HashSet::default());
+    let mut errors_shown = 0;
+    let mut oversized = HashSet::default();
     let mut result = Ok(ImportTotals::default());
 
     while let Some(message) = source.recv().await {
@@ -37,24 +39,18 @@ pub(super) async fn run(
                 processed =
                     ProgressAmount { entries: batch.totals.entries, bytes: batch.bytes_read };
                 progress.update(processed);
-                let bytes = largest_value_bytes(&batch).unwrap_or(0);
-                if bytes > VALUE_BYTES_MAX_DEFAULT {
+
+                if let Some(error) = oversized_value_error(&batch) {
                     // A collection is one entry, even if several of its lines are too large.
                     oversized.extend(batch.keys.first().copied());
-                    let line = batch.lines.last().copied().unwrap_or_default();
-                    let reason = format!(
-                        "the value has {bytes} bytes, and the server rejects values larger than \
-                         {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is raised"
-                    );
-                    let reason = with_key(&reason, &batch, line);
-                    progress.message_sink().show(&format!("{} {line}: {reason}", batch.unit));
+                    progress.message_sink().show(&error);
                 }
             }
-            ReaderMessage::Invalid { location: place, reason }
+            ReaderMessage::Invalid { location, reason }
                 if errors_shown < IMPORT_ERRORS_SHOWN_MAX =>
             {
                 errors_shown += 1;
-                progress.message_sink().show(&format!("{place}: {reason}"));
+                progress.message_sink().show(&format!("{location}: {reason}"));
             }
             ReaderMessage::Invalid { .. } => {}
             ReaderMessage::Note(text) => progress.message_sink().show(&text),
@@ -62,34 +58,60 @@ pub(super) async fn run(
         }
     }
     progress.end(processed);
-    let totals @ ImportTotals { skipped, .. } = result?;
-    if skipped > IMPORT_ERRORS_SHOWN_MAX {
-        progress
-            .message_sink()
-            .show(&format!("{} more lines are invalid", skipped - IMPORT_ERRORS_SHOWN_MAX));
+
+    let totals = result?;
+    if totals.skipped > IMPORT_ERRORS_SHOWN_MAX {
+        let more = totals.skipped - IMPORT_ERRORS_SHOWN_MAX;
+        progress.message_sink().show(&format!("{more} more lines are invalid"));
     }
 
     let oversized = oversized.len() as u64;
     Ok(ImportTotals {
         entries: totals.entries.saturating_sub(oversized),
-        skipped: skipped + oversized,
+        skipped: totals.skipped + oversized,
         ..totals
     })
 }
 
-/// Returns the decoded size of the largest value, or `None` if the whole batch is within the limit.
-fn largest_value_bytes(batch: &ImportBatch) -> Option<usize> {
-    let is_large = |json: &&str| json.len() > VALUE_BYTES_MAX_DEFAULT;
-    if let Some(append) = &batch.append {
-        let json = append.arrays.iter().map(|array| array.get()).find(is_large)?;
-        let elements: Vec<Value> = serde_json::from_str(json).ok()?;
-        let parts = elements
-            .iter()
-            .flat_map(|element| element.as_array().map_or(slice::from_ref(element), Vec::as_slice));
-        return parts.filter_map(Value::as_str).map(|text| escape::to_bytes(text).len()).max();
+/// Returns a message if the batch has a value that exceeds the server's default limit.
+fn oversized_value_error(batch: &ImportBatch) -> Option<String> {
+    let bytes = match &batch.append {
+        Some(append) => largest_element_bytes(append)?,
+        // A large item is always the only one in its batch.
+        None => large_value_bytes(batch.items.get(0)?)?,
+    };
+    if bytes <= VALUE_BYTES_MAX_DEFAULT {
+        return None;
     }
-    // A large item is always the only one in its batch.
-    let item = RawFields::parse(str::from_utf8(batch.items.get(0)?).ok().filter(is_large)?)?;
+
+    let line = batch.lines.last().copied().unwrap_or_default();
+    let reason = format!(
+        "the value has {bytes} bytes, and the server rejects values larger than \
+         {VALUE_BYTES_MAX_DEFAULT} bytes unless --max-value-bytes is raised"
+    );
+    Some(format!("{} {line}: {}", batch.unit, with_key(&reason, batch, line)))
+}
+
+/// Returns the decoded size of the largest string in the first array that exceeds the limit, or
+/// `None` if there is no such array.
+fn largest_element_bytes(append: &AppendRequest) -> Option<usize> {
+    let mut arrays = append.arrays.iter().map(|array| array.get());
+    let json = arrays.find(|json| json.len() > VALUE_BYTES_MAX_DEFAULT)?;
+    let elements: Vec<Value> = serde_json::from_str(json).ok()?;
+
+    let parts = elements
+        .iter()
+        .flat_map(|element| element.as_array().map_or(slice::from_ref(element), Vec::as_slice));
+    parts.filter_map(Value::as_str).map(|text| escape::to_bytes(text).len()).max()
+}
+
+/// Returns the decoded size of an item's value, or `None` if the whole item is within the limit.
+fn large_value_bytes(item: &[u8]) -> Option<usize> {
+    if item.len() <= VALUE_BYTES_MAX_DEFAULT {
+        return None;
+    }
+
+    let item = RawFields::parse(str::from_utf8(item).ok()?)?;
     let value = item.get("value")?;
     Some(match (serde_json::from_str::<String>(value), item.get("encoding")) {
         (Ok(digits), Some("\"base64\"")) => digits.trim_end_matches('=').len() * 3 / 4,

@@ -28,42 +28,39 @@ struct EtcdEntry {
     lease: i64,
 }
 
+/// What the entries of an etcd export have shown so far.
+#[derive(Default)]
+struct EtcdTally {
+    entries: u64,
+    has_values: bool,
+}
+
 /// Passes every entry of an etcd export to the batcher.
 pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+    let mut is_etcd_response = false;
     // `count` is the total number of keys in the range, even if the response was limited.
-    let (mut is_etcd_response, mut count, mut entries, mut has_values) = (false, 0, 0, false);
+    let mut count = 0;
+    let mut tally = EtcdTally::default();
+
     json.open(b'{').context(NOT_ETCD)?;
     while let Some(name) = json.next_field().context(NOT_ETCD)? {
         is_etcd_response |= matches!(name.as_str(), "header" | "kvs");
-        if name != "kvs" {
-            let value = json.value().context(NOT_ETCD)?;
-            if name == "count" {
-                count = serde_json::from_str(value).context(NOT_ETCD)?;
-            }
+        if name == "kvs" {
+            read_etcd_entries(json, &mut tally, batcher)?;
             continue;
         }
-        json.open(b'[').context(NOT_ETCD)?;
-        while let Some(element) = json.next_element().context(NOT_ETCD)? {
-            let EtcdEntry { key, value, lease } = parse(element, NOT_ETCD, batcher)?;
-            entries += 1;
-            has_values |= value.is_some();
-            push_entry(
-                decode_base64("key", &key),
-                value.as_deref(),
-                (lease != 0).then_some(LEASE_DROPPED_WARNING),
-                batcher,
-            )?;
-            // Check for missing values now, because the first batch is full and is about to be
-            // sent.
-            if entries == IMPORT_BATCH_ITEMS_MAX as u64 && !has_values && !batcher.skips_invalid() {
-                handle_missing_values(batcher, entries)?;
-            }
+
+        let value = json.value().context(NOT_ETCD)?;
+        if name == "count" {
+            count = serde_json::from_str(value).context(NOT_ETCD)?;
         }
     }
     json.end().context(NOT_ETCD)?;
 
     // An empty store returns a response with a header but no entries.
     ensure!(is_etcd_response, "{NOT_ETCD}: it has neither \"header\" nor \"kvs\"");
+
+    let EtcdTally { entries, has_values } = tally;
     if count > entries {
         let found = kvstore_text::entries(entries);
         batcher.report_missing(
@@ -89,6 +86,31 @@ pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> a
         push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
     }
     json.end().context(NOT_CONSUL)
+}
+
+/// Reads the array `kvs` of an etcd export.
+fn read_etcd_entries(
+    json: &mut JsonReader<'_>,
+    tally: &mut EtcdTally,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
+    json.open(b'[').context(NOT_ETCD)?;
+
+    while let Some(element) = json.next_element().context(NOT_ETCD)? {
+        let EtcdEntry { key, value, lease } = parse(element, NOT_ETCD, batcher)?;
+        tally.entries += 1;
+        tally.has_values |= value.is_some();
+
+        let data_loss = (lease != 0).then_some(LEASE_DROPPED_WARNING);
+        push_entry(decode_base64("key", &key), value.as_deref(), data_loss, batcher)?;
+
+        // Check for missing values now, because the first batch is full and is about to be sent.
+        let is_first_batch_full = tally.entries == IMPORT_BATCH_ITEMS_MAX as u64;
+        if is_first_batch_full && !tally.has_values && !batcher.skips_invalid() {
+            handle_missing_values(batcher, tally.entries)?;
+        }
+    }
+    Ok(())
 }
 
 /// Handles an export in which no entry has a value. etcd omits empty values, but `--keys-only`
@@ -126,12 +148,13 @@ fn push_entry(
     data_loss: Option<&'static str>,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
+    let value = decode_base64("value", value.unwrap_or_default());
+
     let mut json = Vec::new();
-    let parsed =
-        match key.and_then(|key| Ok((key, decode_base64("value", value.unwrap_or_default())?))) {
-            Ok((key, value)) => encode_item(&key, &value, None, &mut json),
-            Err(reason) => ParsedLine::Invalid(reason),
-        };
+    let parsed = match (key, value) {
+        (Ok(key), Ok(value)) => encode_item(&key, &value, None, &mut json),
+        (Err(reason), _) | (_, Err(reason)) => ParsedLine::Invalid(reason),
+    };
     batcher.push(SourceRecord::from_entry(parsed, data_loss))
 }
 

@@ -46,44 +46,50 @@ enum InputReader {
 impl ImportInput {
     /// Opens a file; `-` is stdin.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
-        let read = Arc::new(AtomicU64::new(0));
-        if path.as_os_str() == "-" {
-            let mut stdin = BufReader::with_capacity(
-                BUFFER_BYTES,
-                CountingReader { inner: io::stdin(), bytes_read: Arc::clone(&read) },
-            );
-            let compression =
-                Compression::from_magic_bytes(stdin.fill_buf().context("cannot read stdin")?);
-            let reader = InputReader::decoding(compression.reader(Box::new(stdin))?)?;
-            return Ok(Self { reader, path: None, bytes: None, bytes_read: read });
-        }
-        let named = || read_error_message(path);
-        let file = File::open(path).with_context(named)?;
-        let metadata = file.metadata().with_context(named)?;
+        if path.as_os_str() == "-" { Self::open_stdin() } else { Self::open_file(path) }
+    }
+
+    fn open_stdin() -> anyhow::Result<Self> {
+        let bytes_read = Arc::new(AtomicU64::new(0));
+        let mut stdin = CountingReader::buffered(io::stdin(), &bytes_read);
+
+        let compression =
+            Compression::from_magic_bytes(stdin.fill_buf().context("cannot read stdin")?);
+        let reader = InputReader::decoding(compression.reader(Box::new(stdin))?)?;
+        Ok(Self { reader, path: None, bytes: None, bytes_read })
+    }
+
+    fn open_file(path: &Path) -> anyhow::Result<Self> {
+        let file = File::open(path).with_context(|| read_error_message(path))?;
+        let metadata = file.metadata().with_context(|| read_error_message(path))?;
         ensure!(!metadata.is_dir(), "{} is a directory; specify a file", path.display());
-        let bytes = metadata.is_file().then_some(metadata.len());
-        let mut file = BufReader::with_capacity(
-            BUFFER_BYTES,
-            CountingReader { inner: file, bytes_read: Arc::clone(&read) },
-        );
+
+        let bytes_read = Arc::new(AtomicU64::new(0));
+        let mut file = CountingReader::buffered(file, &bytes_read);
+
         // If the file extension does not indicate compression, detect it from the magic bytes.
         let compression = match Compression::from_path(path) {
-            Compression::None => {
-                Compression::from_magic_bytes(file.fill_buf().with_context(named)?)
-            }
-            named => named,
+            Compression::None => Compression::from_magic_bytes(peek(&mut file, path)?),
+            by_extension => by_extension,
         };
-        let reader = match compression {
-            Compression::None
-                if bytes.is_some()
-                    && detect_utf_16(file.fill_buf().with_context(named)?).is_none() =>
-            {
-                check_file_type(&mut file).map_err(nothing_stored)?;
-                InputReader::File(file)
-            }
-            compression => InputReader::decoding(compression.reader(Box::new(file))?)?,
+
+        let is_regular = metadata.is_file();
+        let is_seekable = is_regular
+            && compression == Compression::None
+            && detect_utf_16(peek(&mut file, path)?).is_none();
+        let reader = if is_seekable {
+            check_file_type(&mut file).map_err(nothing_stored)?;
+            InputReader::File(file)
+        } else {
+            InputReader::decoding(compression.reader(Box::new(file))?)?
         };
-        Ok(Self { reader, path: bytes.map(|_| path.to_owned()), bytes, bytes_read: read })
+
+        Ok(Self {
+            reader,
+            path: is_regular.then(|| path.to_owned()),
+            bytes: is_regular.then_some(metadata.len()),
+            bytes_read,
+        })
     }
 
     /// Lets `inspect` read from the start of the input and then rewinds. Must be called before
@@ -99,15 +105,17 @@ impl ImportInput {
         let mut spool = SpooledTempFile::new(SPOOL_MEMORY_BYTES);
         let tee = Tee { inner: self.reader(), spool: &mut spool, bytes: 0 };
         let found = inspect(&mut BufReader::with_capacity(BUFFER_BYTES, tee))?;
+
+        // Later reads return the spooled bytes first, and then the rest of the input.
         spool.rewind()?;
-        let rest: Box<dyn BufRead + Send> =
-            match std::mem::replace(&mut self.reader, InputReader::Stream(Box::new(io::empty()))) {
-                InputReader::File(file) => Box::new(file),
-                InputReader::Stream(stream) => stream,
-            };
-        self.reader = InputReader::Stream(Box::new(
-            BufReader::with_capacity(BUFFER_BYTES, spool).chain(rest),
-        ));
+        let placeholder = InputReader::Stream(Box::new(io::empty()));
+        let rest: Box<dyn BufRead + Send> = match std::mem::replace(&mut self.reader, placeholder) {
+            InputReader::File(file) => Box::new(file),
+            InputReader::Stream(stream) => stream,
+        };
+        let spooled = BufReader::with_capacity(BUFFER_BYTES, spool);
+        self.reader = InputReader::Stream(Box::new(spooled.chain(rest)));
+
         Ok(found)
     }
 
@@ -146,6 +154,11 @@ impl InputReader {
 /// Completes an error that occurred before the first entry was read.
 pub(super) fn nothing_stored(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{error:#}; nothing was stored; it is safe to run the import again")
+}
+
+/// Returns the next bytes of a file without consuming them.
+fn peek<'a>(file: &'a mut impl BufRead, path: &Path) -> anyhow::Result<&'a [u8]> {
+    file.fill_buf().with_context(|| read_error_message(path))
 }
 
 fn check_file_type(reader: &mut dyn BufRead) -> anyhow::Result<()> {
@@ -188,6 +201,12 @@ impl Read for Tee<'_> {
 struct CountingReader<R> {
     inner: R,
     bytes_read: Arc<AtomicU64>,
+}
+
+impl<R: Read> CountingReader<R> {
+    fn buffered(inner: R, bytes_read: &Arc<AtomicU64>) -> BufReader<Self> {
+        BufReader::with_capacity(BUFFER_BYTES, Self { inner, bytes_read: Arc::clone(bytes_read) })
+    }
 }
 
 impl<R: Read> Read for CountingReader<R> {

@@ -7,8 +7,10 @@ use kvstore_text::StrayText;
 use kvstore_types::json_error;
 use serde_json::value::RawValue;
 
-use super::array::{ArrayScanner, ScanResult};
+use super::array::ArrayScanner;
 use crate::{json, limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+
+const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum JsonReadError {
@@ -60,7 +62,8 @@ impl<'r> JsonReader<'r> {
                 Some(byte) if byte.is_ascii_whitespace() => {
                     self.consume_byte();
                     if byte == b'\n' {
-                        (self.line, self.column) = (self.line + 1, 0);
+                        self.line += 1;
+                        self.column = 0;
                     }
                 }
                 next => return Ok(next),
@@ -99,28 +102,11 @@ impl<'r> JsonReader<'r> {
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
             return Err(self.syntax_error("expected a value"));
         }
-        self.value.clear();
-        let mut scanner = ArrayScanner::default();
-        loop {
-            let chunk = self.reader.fill_buf().map_err(JsonReadError::Read)?;
-            if chunk.is_empty() {
-                return Err(self.syntax_error(TRUNCATED));
-            }
-            let found = scanner.scan(chunk);
-            let (ScanResult::Incomplete(bytes) | ScanResult::Item(bytes) | ScanResult::End(bytes)) =
-                found;
-            if self.value.len() + bytes > IMPORT_LINE_BYTES_MAX {
-                return Err(self.syntax_error(&format!(
-                    "a value exceeds the import limit of {IMPORT_LINE_BYTES_MAX} bytes"
-                )));
-            }
-            self.value.extend_from_slice(chunk.get(..bytes).unwrap_or_default());
-            self.reader.consume(bytes);
-            if !matches!(found, ScanResult::Incomplete(_)) {
-                break;
-            }
-        }
-        let (first_line, columns_before) = (self.line, self.column);
+
+        self.buffer_value()?;
+
+        let first_line = self.line;
+        let columns_before = self.column;
         self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
         let text = str::from_utf8(&self.value)
             .map_err(|_| self.syntax_error("invalid UTF-8; save the file as UTF-8"))?;
@@ -149,8 +135,7 @@ impl<'r> JsonReader<'r> {
 
     /// Fails if the next token is a well-known mistake. Do not call this if a comma may follow.
     pub(super) fn reject_stray_text(&mut self) -> Result<(), JsonReadError> {
-        if self.peek()?.is_none_or(|byte| byte.is_ascii_alphanumeric() || b"\"{[-".contains(&byte))
-        {
+        if self.peek()?.is_none_or(can_start_value) {
             return Ok(());
         }
 
@@ -160,6 +145,34 @@ impl<'r> JsonReader<'r> {
         Err(self.syntax_error(&stray.message(&format!("column {}", self.column + 1))))
     }
 
+    /// Moves the bytes of the next value into `self.value`, without validating them.
+    fn buffer_value(&mut self) -> Result<(), JsonReadError> {
+        self.value.clear();
+        let mut scanner = ArrayScanner::default();
+
+        loop {
+            let chunk = self.reader.fill_buf().map_err(JsonReadError::Read)?;
+            if chunk.is_empty() {
+                return Err(self.syntax_error(TRUNCATED));
+            }
+
+            let scanned = scanner.scan(chunk);
+            let bytes = scanned.bytes();
+            if self.value.len() + bytes > IMPORT_LINE_BYTES_MAX {
+                return Err(self.syntax_error(&format!(
+                    "a value exceeds the import limit of {IMPORT_LINE_BYTES_MAX} bytes"
+                )));
+            }
+
+            self.value.extend_from_slice(chunk.get(..bytes).unwrap_or_default());
+            self.reader.consume(bytes);
+            if scanned.is_complete() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Consumes the comma before the next element, or the closing bracket if there is none.
     fn has_next(&mut self, closing: u8) -> Result<bool, JsonReadError> {
         let is_first = std::mem::take(&mut self.is_first);
         if self.peek()? == Some(closing) {
@@ -182,7 +195,8 @@ impl<'r> JsonReader<'r> {
             }
             Some(_) => {
                 self.reject_stray_text()?;
-                let (expected, column) = (char::from(expected), self.column + 1);
+                let expected = char::from(expected);
+                let column = self.column + 1;
                 Err(self.syntax_error(&format!("expected `{expected}` at column {column}")))
             }
             None => Err(self.syntax_error(TRUNCATED)),
@@ -199,7 +213,9 @@ impl<'r> JsonReader<'r> {
     }
 }
 
-const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
+fn can_start_value(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"\"{[-".contains(&byte)
+}
 
 /// Describes a syntax error in a value that starts after `columns_before` characters of its line.
 fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {

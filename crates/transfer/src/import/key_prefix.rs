@@ -22,7 +22,9 @@ impl KeyPrefix {
         if self.0.is_empty() {
             return Ok(());
         }
-        if redis_name.is_none() && split_database(&self.0).0 == 0 {
+
+        let (database, _) = split_database(&self.0);
+        if redis_name.is_none() && database == 0 {
             // An HTTP program would not find its key under a shortened name.
             Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;
@@ -37,7 +39,9 @@ impl KeyPrefix {
         redis_name: &mut Option<String>,
     ) -> Result<(), String> {
         let named = NamedKey { key: key.clone(), redis_name: redis_name.take() };
-        NamedKey { key: *key, redis_name: *redis_name } = named.with_prefix("", &self.0)?;
+        let prefixed = named.with_prefix("", &self.0)?;
+        *key = prefixed.key;
+        *redis_name = prefixed.redis_name;
         Ok(())
     }
 
@@ -60,7 +64,9 @@ impl KeyPrefix {
         let others = fields.0.iter().filter(|(name, _)| name != "key" && name != "redis_name");
         let mut item = json::object(others.map(|(name, json)| (&**name, json.get()))).into_bytes();
         json::add_field(&mut item, "key", key.as_str());
-        redis_name.iter().for_each(|name| json::add_field(&mut item, "redis_name", name));
+        if let Some(name) = &redis_name {
+            json::add_field(&mut item, "redis_name", name);
+        }
         Ok(item.into())
     }
 }

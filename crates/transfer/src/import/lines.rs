@@ -1,6 +1,6 @@
 //! Reads items from NDJSON or from a JSON array.
 
-use std::sync::LazyLock;
+use std::{fmt::Display, sync::LazyLock};
 
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
@@ -22,6 +22,15 @@ use crate::{
     json::{self, RawFields},
     limits::IMPORT_LINE_BYTES_MAX,
 };
+
+/// The warning for an ordinary item in an input that starts with a Consul entry. The item may be a
+/// Consul entry that lacks `flags`, in which case its value is still encoded as base64.
+const NOT_CONSUL_WARNING: &str =
+    "did not have the Consul format of the first entry, so the value was not decoded";
+const TRUNCATED_ARRAY: &str = "the input ends inside the array and may be truncated";
+
+/// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
+const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
 /// Passes every line or item to the batcher.
 ///
@@ -45,26 +54,9 @@ pub(super) fn read(
         let (parsed, data_loss) = match split {
             Ok(SplitResult::End) => return Ok(()),
             Ok(SplitResult::Record) => parse_line(splitter.text(), parse_mode(), &mut json),
-            Ok(SplitResult::LastLine) => match parse_line(splitter.text(), parse_mode(), &mut json)
-            {
-                (ParsedLine::Invalid(reason), _)
-                    if syntax_error_cause(splitter.text()).is_none() =>
-                {
-                    (
-                        ParsedLine::Invalid(format!(
-                            "{reason}; this is the last line and it has no line break, so the input \
-                         may be truncated"
-                        )),
-                        None,
-                    )
-                }
-                other => other,
-            },
+            Ok(SplitResult::LastLine) => parse_last_line(splitter.text(), parse_mode(), &mut json),
             Ok(SplitResult::TooLong) => (ParsedLine::Invalid(too_long()), None),
-            Ok(SplitResult::Truncated) => (
-                ParsedLine::Invalid("the input ends inside the array and may be truncated".into()),
-                None,
-            ),
+            Ok(SplitResult::Truncated) => (ParsedLine::Invalid(TRUNCATED_ARRAY.into()), None),
             Err(error) => {
                 // The entries before the error are valid, so store them.
                 batcher.flush()?;
@@ -73,23 +65,15 @@ pub(super) fn read(
         };
 
         if let ParsedLine::Item { key, .. } = &parsed {
-            let is_consul =
-                || str::from_utf8(splitter.text()).ok().and_then(ConsulItem::recognize).is_some();
-            if *starts_with_consul.get_or_insert_with(is_consul) && !is_consul() {
+            let expects_consul =
+                *starts_with_consul.get_or_insert_with(|| is_consul(splitter.text()));
+            if expects_consul && !is_consul(splitter.text()) {
                 batcher.report_data_loss(NOT_CONSUL_WARNING, key);
             }
         }
         batcher.push(SourceRecord { raw: splitter.raw(), parsed, data_loss })?;
     }
 }
-
-/// The warning for an ordinary item in an input that starts with a Consul entry. The item may be a
-/// Consul entry that lacks `flags`, in which case its value is still encoded as base64.
-const NOT_CONSUL_WARNING: &str =
-    "did not have the Consul format of the first entry, so the value was not decoded";
-
-/// If a long item grows the buffer beyond this size, the buffer is shrunk afterwards.
-const JSON_BUFFER_RETAINED_BYTES: usize = 1 << 20;
 
 /// Parses a line as a kvstore item, or else as an item of another supported program. Also returns a
 /// description of any data that is lost.
@@ -117,10 +101,12 @@ pub(super) fn parse_line<'a>(
             if let Err(reason) = check_content_type(json) {
                 return (ParsedLine::Invalid(reason), None);
             }
-            let data_loss = item
-                .expires_earlier
-                .then_some(TTL_CLAMPED)
-                .or_else(|| item.has_later_members.then_some(UNKNOWN_FIELDS));
+
+            let data_loss = if item.expires_earlier {
+                Some(TTL_CLAMPED)
+            } else {
+                item.has_later_members.then_some(UNKNOWN_FIELDS)
+            };
             (ParsedLine::Item { key: item.key, json }, data_loss)
         }
         Err(_) if is_append_line(text) => {
@@ -131,45 +117,71 @@ pub(super) fn parse_line<'a>(
             let request = parse_append_line(text, now).map(Box::new);
             (request.map_or_else(ParsedLine::InvalidAppend, ParsedLine::Append), None)
         }
-        Err(error) => match str::from_utf8(text)
-            .map_err(|_| TranslateError::UnknownFormat)
-            .and_then(translate)
-        {
-            Ok(TranslatedItem { item, data_loss }) => {
-                match ImportLine::parse(item.as_bytes(), parse_mode) {
-                    Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
-                    Ok(item) => {
-                        item.write_to(json);
-                        (
-                            ParsedLine::Item { key: item.key, json },
-                            data_loss.or_else(|| item.expires_earlier.then_some(TTL_CLAMPED)),
-                        )
-                    }
-                    Err(error) => (ParsedLine::Invalid(error.to_string()), None),
-                }
-            }
-            Err(TranslateError::UnknownFormat) if resembles_consul(text) => (
-                ParsedLine::Invalid(
-                    "it resembles an entry from Consul, but has an unknown or invalid field; use \
-                     --format consul to ignore unknown fields"
-                        .into(),
-                ),
-                None,
-            ),
-            Err(TranslateError::UnknownFormat) if is_row(text) => (
-                ParsedLine::Invalid(format!(
-                    "{error}; to store each row as a document, specify the key field, for example \
-                     --key id"
-                )),
-                None,
-            ),
-            Err(TranslateError::UnknownFormat) => {
-                let reason = syntax_error_cause(text).unwrap_or_else(|| error.to_string());
-                (ParsedLine::Invalid(reason), None)
-            }
-            Err(TranslateError::Unsupported(reason)) => (ParsedLine::Unsupported(reason), None),
-            Err(TranslateError::Invalid(reason)) => (ParsedLine::Invalid(reason), None),
-        },
+        Err(error) => parse_foreign_line(text, &error, parse_mode, json),
+    }
+}
+
+/// Parses a final line that has no line break, which is a likely reason for an error.
+fn parse_last_line<'a>(
+    line: &[u8],
+    parse_mode: Lines,
+    json: &'a mut Vec<u8>,
+) -> (ParsedLine<'a>, Option<&'static str>) {
+    match parse_line(line, parse_mode, json) {
+        (ParsedLine::Invalid(reason), _) if syntax_error_cause(line).is_none() => {
+            let reason = format!(
+                "{reason}; this is the last line and it has no line break, so the input may be \
+                 truncated"
+            );
+            (ParsedLine::Invalid(reason), None)
+        }
+        other => other,
+    }
+}
+
+/// Parses a line as an item of another program. `item_error` is the reason why the line is not a
+/// kvstore item.
+fn parse_foreign_line<'a>(
+    text: &[u8],
+    item_error: &dyn Display,
+    parse_mode: Lines,
+    json: &'a mut Vec<u8>,
+) -> (ParsedLine<'a>, Option<&'static str>) {
+    let translated =
+        str::from_utf8(text).map_err(|_| TranslateError::UnknownFormat).and_then(translate);
+    let TranslatedItem { item, data_loss } = match translated {
+        Ok(translated) => translated,
+        Err(TranslateError::UnknownFormat) => {
+            return (ParsedLine::Invalid(explain_unknown_line(text, item_error)), None);
+        }
+        Err(TranslateError::Unsupported(reason)) => return (ParsedLine::Unsupported(reason), None),
+        Err(TranslateError::Invalid(reason)) => return (ParsedLine::Invalid(reason), None),
+    };
+
+    match ImportLine::parse(item.as_bytes(), parse_mode) {
+        Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
+        Ok(item) => {
+            item.write_to(json);
+            let data_loss = data_loss.or(item.expires_earlier.then_some(TTL_CLAMPED));
+            (ParsedLine::Item { key: item.key, json }, data_loss)
+        }
+        Err(error) => (ParsedLine::Invalid(error.to_string()), None),
+    }
+}
+
+/// Returns the most specific reason why a line is in none of the supported formats.
+fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> String {
+    if resembles_consul(text) {
+        "it resembles an entry from Consul, but has an unknown or invalid field; use \
+         --format consul to ignore unknown fields"
+            .into()
+    } else if is_row(text) {
+        format!(
+            "{item_error}; to store each row as a document, specify the key field, for example \
+             --key id"
+        )
+    } else {
+        syntax_error_cause(text).unwrap_or_else(|| item_error.to_string())
     }
 }
 
@@ -205,6 +217,10 @@ fn is_row(text: &[u8]) -> bool {
         .ok()
         .and_then(RawFields::parse)
         .is_some_and(|fields| fields.get("key").or(fields.get("value")).is_none())
+}
+
+fn is_consul(text: &[u8]) -> bool {
+    str::from_utf8(text).ok().and_then(ConsulItem::recognize).is_some()
 }
 
 fn resembles_consul(text: &[u8]) -> bool {

@@ -21,24 +21,43 @@ pub(super) const KEY_REPEATED: &str = "repeated the key of an earlier row";
 
 /// The number of affected entries and the first few keys, for each kind of loss.
 #[derive(Debug, Default)]
-pub(crate) struct DataLosses(BTreeMap<&'static str, (u64, Vec<String>)>);
+pub(crate) struct DataLosses(BTreeMap<&'static str, Occurrences>);
 
 impl DataLosses {
     /// Records a loss for an entry.
     pub(crate) fn add(&mut self, kind: &'static str, key: &Key) {
-        let (count, keys) = self.0.entry(kind).or_default();
-        *count += 1;
-        if keys.len() < IMPORT_LOSSES_SHOWN_MAX {
-            keys.push(display_key(key.as_bytes()));
-        }
+        self.0.entry(kind).or_default().add(|| display_key(key.as_bytes()));
     }
 
     /// Returns one warning for each kind of loss.
     pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.iter().map(|(kind, (count, keys))| {
-            let more = count - keys.len() as u64;
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            format!("{} {kind}: {}{more}", kvstore_text::entries(*count), keys.join(", "))
+        self.0.iter().map(|(kind, keys)| {
+            format!("{} {kind}: {}", kvstore_text::entries(keys.count), keys.list())
         })
+    }
+}
+
+/// Counts the occurrences of a warning, and keeps the first few as examples.
+#[derive(Debug, Default)]
+pub(super) struct Occurrences {
+    pub(super) count: u64,
+    examples: Vec<String>,
+}
+
+impl Occurrences {
+    pub(super) fn add(&mut self, example: impl FnOnce() -> String) {
+        self.count += 1;
+        if self.examples.len() < IMPORT_LOSSES_SHOWN_MAX {
+            self.examples.push(example());
+        }
+    }
+
+    /// Lists the examples, followed by the number of other occurrences.
+    pub(super) fn list(&self) -> String {
+        let examples = self.examples.join(", ");
+        match self.count - self.examples.len() as u64 {
+            0 => examples,
+            more => format!("{examples} and {more} more"),
+        }
     }
 }

@@ -24,12 +24,14 @@ mod losses;
 mod objects;
 mod other_items;
 mod outline;
+mod pending_batch;
 mod record_splitter;
 mod redis;
 mod repeated_keys;
 mod row_options;
 mod send;
 mod skipped_collections;
+mod source;
 mod state;
 mod suspect_keys;
 mod table;
@@ -37,28 +39,24 @@ mod unknown_format;
 mod wrapped_map;
 
 use std::{
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    path::{Path, PathBuf},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
-use anyhow::{Context, anyhow, ensure};
-use kvstore_client::{Client, Lines};
-use kvstore_storage::{Clock, SystemClock};
+use anyhow::{Context, anyhow, bail, ensure};
+use kvstore_client::Client;
 use tokio::sync::mpsc;
 
 pub(crate) use self::losses::DataLosses;
 use self::{
     batch_sender::BatchSender,
     batcher::{Batcher, OnInvalid, ReaderMessage},
-    detect::{DetectedFormat, detect_format},
+    detect::detect_format,
     input::{ImportInput, nothing_stored},
-    json_reader::{JsonReadError, JsonReader},
     key_prefix::KeyPrefix,
-    redis::{KeySelection, RedisDumpFormat},
+    redis::{KeySelection, RedisDumpFormat, RedisSource},
+    source::ImportSource,
     state::ImportState,
 };
 pub use self::{
@@ -72,6 +70,9 @@ use crate::{
     resume_file::ResumeFile,
     retry::OutageTracker,
 };
+
+/// The number of messages that the reader thread can send before it has to wait for the receiver.
+const READER_QUEUE_MESSAGES: usize = 2;
 
 /// The options of an import. Call [`ImportOptions::open`] first, then [`ImportOptions::run`] or
 /// [`ImportOptions::dry_run`].
@@ -114,6 +115,13 @@ pub struct ImportReport {
     pub can_resume: bool,
 }
 
+/// The state from which an import starts.
+struct InitialState {
+    state: ImportState,
+    /// Whether the state was loaded from an interrupted import.
+    is_resumed: bool,
+}
+
 impl ImportOptions {
     /// Opens the input and detects its format.
     ///
@@ -130,10 +138,10 @@ impl ImportOptions {
         // pass --resume for it. Accept the option and start over instead of failing.
         let is_json_dump =
             matches!(source, ImportSource::RedisDump(_, RedisDumpFormat::Json(_), _));
+        let asks_to_resume = self.resume || self.state.is_some();
+        let needs_resumable_source = self.with_metadata || (asks_to_resume && !is_json_dump);
         ensure!(
-            source.is_resumable()
-                || !(self.with_metadata
-                    || (!is_json_dump && (self.resume || self.state.is_some()))),
+            source.is_resumable() || !needs_resumable_source,
             "--resume, --state and --with-metadata are only supported for NDJSON and arrays of \
              items; omit them. It is safe to run the import again"
         );
@@ -157,7 +165,7 @@ impl ImportOptions {
         }
 
         let total = source.total();
-        let (sender, receiver) = mpsc::channel(2);
+        let (sender, receiver) = mpsc::channel(READER_QUEUE_MESSAGES);
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
         let batcher = self.batcher(sender, on_invalid, &source);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
@@ -175,35 +183,30 @@ impl ImportOptions {
         client: Client,
         frontend: &dyn Frontend,
     ) -> anyhow::Result<ImportReport> {
-        let (read, total) = (source.bytes_read_counter(), source.total());
-        let (sender, receiver) = mpsc::channel(2);
-        let mut file = self
-            .state_file(matches!(total, ProgressTotal::Bytes(_)))
-            .filter(|_| source.is_resumable());
-        let (state, resumed) =
-            self.initial_state(client.url(), file.as_ref(), source.is_resumable())?;
+        let bytes_read = source.bytes_read_counter();
+        let total = source.total();
+        let mut file = self.state_file(&source);
+        let InitialState { state, is_resumed } =
+            self.initial_state(client.url(), file.as_ref(), &source)?;
         if let ImportSource::Input(input, _) = &mut source {
             state.seek_to_offset(input)?;
         }
-        let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Stop };
-        let before =
-            ProgressAmount { entries: state.totals().entries, bytes: read.load(Ordering::Relaxed) };
+
+        let before = ProgressAmount {
+            entries: state.totals().entries,
+            bytes: bytes_read.load(Ordering::Relaxed),
+        };
         let progress = frontend.start_progress(total, before);
-        if resumed {
-            progress
-                .message_sink()
-                .show(&format!("resuming after line {}", state.input_totals().lines));
-        } else if self.resume {
-            progress
-                .message_sink()
-                .show("found no interrupted import of this input; starting from the beginning");
-        } else if file.as_ref().is_some_and(|file| matches!(ImportState::load(file), Ok(Some(_)))) {
-            progress.message_sink().show(
-                "an earlier import of this input was interrupted; starting from the beginning \
-                 because --resume was not given",
-            );
+        if is_resumed {
+            let line = state.input_totals().lines;
+            progress.message_sink().show(&format!("resuming after line {line}"));
+        } else if let Some(notice) = self.fresh_start_notice(file.as_ref()) {
+            progress.message_sink().show(notice);
         }
-        if let Some(default_state_file) = file.as_ref().filter(|_| self.state.is_none())
+
+        // Unlike a file from --state, the default state file is optional.
+        if self.state.is_none()
+            && let Some(default_state_file) = &file
             && let Err(error) = state.save(default_state_file)
         {
             progress.message_sink().show(&format!(
@@ -211,6 +214,9 @@ impl ImportOptions {
             ));
             file = None;
         }
+
+        let (sender, receiver) = mpsc::channel(READER_QUEUE_MESSAGES);
+        let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Stop };
         let mut batcher = self.batcher(sender, on_invalid, &source);
         batcher.resume(state.offset(), state.input_totals());
 
@@ -219,17 +225,28 @@ impl ImportOptions {
             BatchSender::new(client, outage, on_invalid, state, file.clone(), progress);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
         let outcome = batch_sender.run(receiver, frontend).await;
-        if let Some(file) = file.take_if(|_| !resumed && batch_sender.has_sent_nothing()) {
+
+        let is_done = matches!(outcome, Ok(ImportOutcome::Done(_)));
+        let has_progress = is_resumed || !batch_sender.has_sent_nothing();
+        let can_resume = file.is_some() && has_progress && !is_done;
+        if !can_resume && let Some(file) = file {
             file.remove();
         }
-        if let Some(file) = file.take_if(|_| matches!(outcome, Ok(ImportOutcome::Done(_)))) {
-            file.remove();
+
+        Ok(ImportReport { outcome, stored_totals: batch_sender.totals(), can_resume })
+    }
+
+    /// Explains why the import starts from the beginning, if the user may expect it to resume.
+    fn fresh_start_notice(&self, file: Option<&ResumeFile>) -> Option<&'static str> {
+        if self.resume {
+            return Some("found no interrupted import of this input; starting from the beginning");
         }
-        Ok(ImportReport {
-            outcome,
-            stored_totals: batch_sender.totals(),
-            can_resume: file.is_some(),
-        })
+
+        let was_interrupted = matches!(ImportState::load(file?), Ok(Some(_)));
+        was_interrupted.then_some(
+            "an earlier import of this input was interrupted; starting from the beginning \
+             because --resume was not given",
+        )
     }
 
     fn batcher(
@@ -256,10 +273,15 @@ impl ImportOptions {
 
     /// Returns the state file. By default it is stored next to a regular input file. A pipe has no
     /// default, because its data cannot be read again.
-    fn state_file(&self, is_resumable_file: bool) -> Option<ResumeFile> {
+    fn state_file(&self, source: &ImportSource) -> Option<ResumeFile> {
+        if !source.is_resumable() {
+            return None;
+        }
+
+        let is_regular_file = matches!(source.total(), ProgressTotal::Bytes(_));
         match (&self.state, &self.file) {
             (Some(path), _) => Some(ResumeFile::at(path.clone())),
-            (None, Some(file)) if is_resumable_file => Some(state::default_state_file(file)),
+            (None, Some(file)) if is_regular_file => Some(state::default_state_file(file)),
             _ => None,
         }
     }
@@ -270,182 +292,66 @@ impl ImportOptions {
             prefix: self.rows.prefix().to_owned(),
             moved_database: 0,
         };
-        let has_row_options = self.rows.key.is_some() || self.rows.has_csv_options();
+
         match (&self.from_redis, &self.file) {
             (Some(url), _) => {
-                // Connect on a separate thread, because the connection uses blocking I/O.
-                let (url, ca_file) = (url.clone(), self.ca_file.clone());
-                let connecting = std::thread::spawn(move || {
-                    redis::RedisSource::connect(&url, ca_file.as_deref())
-                });
-                let redis = connecting
-                    .join()
-                    .map_err(|_| anyhow!("the thread that connects to Redis panicked"))??;
+                let redis = self.connect_to_redis(url)?;
                 Ok(ImportSource::Redis(Box::new(redis), selection))
             }
-            (None, Some(file)) => {
-                ensure!(
-                    !is_redis_url(file),
-                    "the input is a Redis URL instead of a file; use --from-redis URL"
-                );
-                let mut input = ImportInput::open(file)?;
-                if matches!(self.format, None | Some(ImportFormat::Ndjson))
-                    && !has_row_options
-                    && let Some(format) = redis::detect_dump(&mut input).map_err(nothing_stored)?
-                {
-                    return Ok(ImportSource::RedisDump(Box::new(input), format, selection));
-                }
-                let format = detect_format(&mut input, file, self.format, &self.rows)
-                    .map_err(nothing_stored)?;
-                Ok(ImportSource::Input(Box::new(input), format))
-            }
-            (None, None) => Err(anyhow!("specify a file, `-` for stdin, or --from-redis URL")),
+            (None, Some(file)) => self.open_file(file, selection),
+            (None, None) => bail!("specify a file, `-` for stdin, or --from-redis URL"),
         }
     }
 
-    /// Returns the initial state and whether it was loaded from an interrupted import.
+    fn connect_to_redis(&self, url: &str) -> anyhow::Result<RedisSource> {
+        let url = url.to_owned();
+        let ca_file = self.ca_file.clone();
+
+        // Connect on a separate thread, because the connection uses blocking I/O.
+        let connecting = std::thread::spawn(move || RedisSource::connect(&url, ca_file.as_deref()));
+        connecting.join().map_err(|_| anyhow!("the thread that connects to Redis panicked"))?
+    }
+
+    fn open_file(&self, file: &Path, selection: KeySelection) -> anyhow::Result<ImportSource> {
+        ensure!(
+            !is_redis_url(file),
+            "the input is a Redis URL instead of a file; use --from-redis URL"
+        );
+        let mut input = ImportInput::open(file)?;
+
+        let has_row_options = self.rows.key.is_some() || self.rows.has_csv_options();
+        let may_be_dump =
+            matches!(self.format, None | Some(ImportFormat::Ndjson)) && !has_row_options;
+        if may_be_dump
+            && let Some(format) = redis::detect_dump(&mut input).map_err(nothing_stored)?
+        {
+            return Ok(ImportSource::RedisDump(Box::new(input), format, selection));
+        }
+
+        let format =
+            detect_format(&mut input, file, self.format, &self.rows).map_err(nothing_stored)?;
+        Ok(ImportSource::Input(Box::new(input), format))
+    }
+
     fn initial_state(
         &self,
         server: &str,
         file: Option<&ResumeFile>,
-        is_resumable: bool,
-    ) -> anyhow::Result<(ImportState, bool)> {
-        let fresh = ImportState::new(server, self.with_metadata, self.rows.prefix())?;
-        if !self.resume || !is_resumable {
-            return Ok((fresh, false));
+        source: &ImportSource,
+    ) -> anyhow::Result<InitialState> {
+        let state = ImportState::new(server, self.with_metadata, self.rows.prefix())?;
+        let fresh = InitialState { state, is_resumed: false };
+        if !self.resume || !source.is_resumable() {
+            return Ok(fresh);
         }
 
         let file = file.context(
             "an import from stdin has no default state file; to use --resume, pass --state FILE \
              on the first run too",
         )?;
-        match ImportState::load(file)? {
-            None => Ok((fresh, false)),
-            Some(state) => {
-                state.check(server, self.with_metadata, self.rows.prefix())?;
-                Ok((state, true))
-            }
-        }
-    }
-}
+        let Some(state) = ImportState::load(file)? else { return Ok(fresh) };
 
-/// The source of the imported entries.
-enum ImportSource {
-    Input(Box<ImportInput>, DetectedFormat),
-    RedisDump(Box<ImportInput>, RedisDumpFormat, KeySelection),
-    Redis(Box<redis::RedisSource>, KeySelection),
-}
-
-impl ImportSource {
-    /// Returns whether an interrupted import from this source can be resumed.
-    const fn is_resumable(&self) -> bool {
-        matches!(self, Self::Input(_, DetectedFormat::Lines))
+        state.check(server, self.with_metadata, self.rows.prefix())?;
+        Ok(InitialState { state, is_resumed: true })
     }
-
-    /// Returns the size of the source, if it is known.
-    fn total(&self) -> ProgressTotal {
-        match self {
-            Self::Input(input, _) | Self::RedisDump(input, ..) => {
-                input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
-            }
-            // Redis does not report how many keys match a pattern.
-            Self::Redis(_, KeySelection { pattern: Some(_), .. }) => ProgressTotal::Unknown,
-            Self::Redis(redis, _) => redis.key_count.map_or(ProgressTotal::Unknown, |key_count| {
-                ProgressTotal::Keys { estimate: key_count, seen: Arc::clone(&redis.keys_seen) }
-            }),
-        }
-    }
-
-    const fn empty_warning(&self) -> &'static str {
-        match self {
-            Self::RedisDump(.., selection) | Self::Redis(_, selection)
-                if selection.pattern.is_some() =>
-            {
-                "no key matches the pattern; check --match"
-            }
-            Self::Redis(..) => "the Redis database is empty; check the URL",
-            _ => "the input is empty or has no entries; check the command that produced it",
-        }
-    }
-
-    fn bytes_read_counter(&self) -> Arc<AtomicU64> {
-        match self {
-            Self::Input(input, _) | Self::RedisDump(input, ..) => Arc::clone(&input.bytes_read),
-            Self::Redis(redis, _) => Arc::clone(&redis.bytes_read),
-        }
-    }
-
-    /// Starts reading on a dedicated thread. The thread is never joined, because it may block
-    /// indefinitely on a pipe.
-    fn start(
-        mut self,
-        with_metadata: bool,
-        rows: RowOptions,
-        mut batcher: Batcher,
-    ) -> anyhow::Result<()> {
-        if !self.is_resumable() {
-            batcher.count_as_items();
-        }
-        let clock = SystemClock::default();
-        let lines = move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
-        let read = move || {
-            let result = match &mut self {
-                Self::Input(input, format) => {
-                    read_input(input, format, &rows, &lines, &mut batcher)
-                }
-                Self::RedisDump(input, format, selection) => {
-                    redis::read_dump(input.reader(), *format, selection, &mut batcher)
-                }
-                Self::Redis(redis, selection) => redis.read(selection, &mut batcher),
-            };
-            let result = result.and_then(|()| match batcher.totals {
-                ImportTotals { entries: 0, skipped: 0, expired: 0, .. } => {
-                    batcher.note(self.empty_warning().to_owned())
-                }
-                _ => Ok(()),
-            });
-            batcher.end(result);
-        };
-        std::thread::Builder::new()
-            .name("reader".into())
-            .spawn(read)
-            .context("failed to start the reader thread")?;
-        Ok(())
-    }
-}
-
-fn read_input(
-    input: &mut ImportInput,
-    format: &DetectedFormat,
-    rows: &RowOptions,
-    lines: impl Fn() -> Lines,
-    batcher: &mut Batcher,
-) -> anyhow::Result<()> {
-    let result = match format {
-        DetectedFormat::Lines => return lines::read(input, lines, batcher),
-        DetectedFormat::Csv(header) => {
-            return table::read(input, header, rows, lines, batcher);
-        }
-        DetectedFormat::IndentedItems => {
-            objects::read_indented(&mut JsonReader::new(input.reader())?, lines, batcher)
-        }
-        DetectedFormat::Rows(source) => {
-            objects::read_rows(&mut JsonReader::new(input.reader())?, source, lines, batcher)
-        }
-        DetectedFormat::Map { warning } => {
-            if let Some(warning) = warning {
-                batcher.note(warning.clone())?;
-            }
-            objects::read_map(&mut JsonReader::new(input.reader())?, lines, batcher)
-        }
-        DetectedFormat::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
-        DetectedFormat::Consul => {
-            foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher)
-        }
-    };
-    if result.as_ref().is_err_and(anyhow::Error::is::<JsonReadError>) {
-        // The entries before the syntax error are valid, so store them.
-        batcher.flush()?;
-    }
-    result
 }

@@ -14,6 +14,12 @@ use crate::{
     table::number::is_number,
 };
 
+/// The fields that point to the next page of an API response, in lowercase and without underscores.
+const NEXT_PAGE_FIELDS: [&str; 6] =
+    ["hasmore", "next", "nextcursor", "nexttoken", "nextpagetoken", "lastevaluatedkey"];
+/// The values of those fields on the last page.
+const NO_NEXT_PAGE_VALUES: [&str; 4] = ["null", "false", "0", "\"\""];
+
 /// Passes every field of an object such as `{"hero": "batman"}` to the batcher as an entry.
 pub(super) fn read_map(
     json: &mut JsonReader<'_>,
@@ -22,7 +28,8 @@ pub(super) fn read_map(
 ) -> anyhow::Result<()> {
     json.open(b'{')?;
     while let Some(key) = json.next_field()? {
-        push_item(Ok((item(&key, json.value()?), None)), parse_mode(), batcher)?;
+        let item = JsonItem { json: item_json(&key, json.value()?), warning: None };
+        push_item(Ok(item), parse_mode(), batcher)?;
     }
     Ok(json.end()?)
 }
@@ -34,7 +41,8 @@ pub(super) fn read_indented(
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     while json.peek()?.is_some() {
-        push_item(Ok((json::on_one_line(json.value()?), None)), parse_mode(), batcher)?;
+        let item = JsonItem { json: json::on_one_line(json.value()?), warning: None };
+        push_item(Ok(item), parse_mode(), batcher)?;
     }
     Ok(())
 }
@@ -56,39 +64,53 @@ pub(super) fn read_rows(
     parse_mode: impl Fn() -> Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
+    if let Some(rows_field) = &source.rows_field {
+        return read_pages(json, source, rows_field, &parse_mode, batcher);
+    }
+
+    while json.peek()?.is_some() {
+        read_row_or_array(json, source, &parse_mode, batcher)?;
+    }
+    Ok(())
+}
+
+/// Reads a sequence of objects that have their rows in `rows_field`.
+fn read_pages(
+    json: &mut JsonReader<'_>,
+    source: &RowSource,
+    rows_field: &str,
+    parse_mode: &impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
     let mut pages_without_rows = 0;
     let mut next_page_field = None;
-    let mut read_next = |json: &mut JsonReader<'_>| {
-        if json.peek()? != Some(b'[') {
-            return push_item(source.item(json.value()?), parse_mode(), batcher);
-        }
-        json.open(b'[')?;
-        while let Some(row) = json.next_element()? {
-            push_item(source.item(row), parse_mode(), batcher)?;
-        }
-        Ok(())
-    };
+
     while json.peek()?.is_some() {
-        let Some(rows_field) = &source.rows_field else {
-            read_next(json)?;
-            continue;
-        };
-        json.open(b'{')?;
         let mut has_rows = false;
         next_page_field = None;
+
+        json.open(b'{')?;
         while let Some(name) = json.next_field()? {
-            if name == *rows_field {
+            if name == rows_field {
                 has_rows = true;
-                read_next(json)?;
-            } else if announces_next_page(&name, json.value()?) {
+                read_row_or_array(json, source, parse_mode, batcher)?;
+                continue;
+            }
+
+            let value = json.value()?;
+            if announces_next_page(&name, value) {
                 next_page_field = Some(name);
             }
         }
-        pages_without_rows += u64::from(!has_rows);
+
+        if !has_rows {
+            pages_without_rows += 1;
+        }
     }
-    if let (Some(name), 1..) = (&source.rows_field, pages_without_rows) {
+
+    if pages_without_rows > 0 {
         let pages = kvstore_text::counted(pages_without_rows, "page", "pages");
-        batcher.note(format!("skipped {pages} without the field {name:?}"))?;
+        batcher.note(format!("skipped {pages} without the field {rows_field:?}"))?;
     }
     if let Some(name) = next_page_field {
         batcher.note(format!(
@@ -99,10 +121,26 @@ pub(super) fn read_rows(
     Ok(())
 }
 
+fn read_row_or_array(
+    json: &mut JsonReader<'_>,
+    source: &RowSource,
+    parse_mode: &impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
+    if json.peek()? != Some(b'[') {
+        return push_item(source.item(json.value()?), parse_mode(), batcher);
+    }
+
+    json.open(b'[')?;
+    while let Some(row) = json.next_element()? {
+        push_item(source.item(row), parse_mode(), batcher)?;
+    }
+    Ok(())
+}
+
 fn announces_next_page(name: &str, json: &str) -> bool {
-    let names = ["hasmore", "next", "nextcursor", "nexttoken", "nextpagetoken", "lastevaluatedkey"];
-    names.contains(&name.to_ascii_lowercase().replace('_', "").as_str())
-        && !["null", "false", "0", "\"\""].contains(&json)
+    let name = name.to_ascii_lowercase().replace('_', "");
+    NEXT_PAGE_FIELDS.contains(&name.as_str()) && !NO_NEXT_PAGE_VALUES.contains(&json)
 }
 
 /// Splits a field name or JSON pointer into the path of a row's key.
@@ -116,7 +154,7 @@ pub(super) fn key_path(key: &str) -> Vec<String> {
 }
 
 impl RowSource {
-    fn item(&self, row: &str) -> Result<ItemWithWarning, String> {
+    fn item(&self, row: &str) -> Result<JsonItem, String> {
         let name = &self.key;
         let key =
             key_path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
@@ -130,7 +168,10 @@ impl RowSource {
 
         match key {
             Some(key) if key.is_empty() => Err(format!("the field {name:?} is empty")),
-            Some(key) => Ok((item(&key, &self.document(row)), key_warning(&key))),
+            Some(key) => Ok(JsonItem {
+                json: item_json(&key, &self.document(row)),
+                warning: key_warning(&key),
+            }),
             None => Err(format!(
                 "the field {name:?} is not a string or a number; specify a nested field, for \
                  example --key '/_id/$oid'"
@@ -143,30 +184,34 @@ impl RowSource {
         if self.keeps_key_field {
             return row;
         }
-        let (RawFields(fields), path) =
-            (RawFields::parse(&row).unwrap_or_default(), key_path(&self.key));
+
+        let RawFields(fields) = RawFields::parse(&row).unwrap_or_default();
+        let path = key_path(&self.key);
         let others = fields.iter().filter(|(name, _)| path.first() != Some(name));
         json::object(others.map(|(name, json)| (name.as_str(), json.get())))
     }
 }
 
-/// The JSON of an item, and a warning about its key.
-type ItemWithWarning = (String, Option<&'static str>);
+struct JsonItem {
+    json: String,
+    /// A warning about the key.
+    warning: Option<&'static str>,
+}
 
-fn item(key: &str, value: &str) -> String {
+fn item_json(key: &str, value: &str) -> String {
     format!("{{\"key\":{},\"value\":{value}}}", json::string(key))
 }
 
 fn push_item(
-    item: Result<ItemWithWarning, String>,
+    item: Result<JsonItem, String>,
     parse_mode: Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let (parsed, data_loss) = match item {
-        Ok((item, warning)) => {
-            let (parsed, data_loss) = parse_line(item.as_bytes(), parse_mode, &mut json);
-            (parsed, data_loss.or(warning))
+        Ok(item) => {
+            let (parsed, data_loss) = parse_line(item.json.as_bytes(), parse_mode, &mut json);
+            (parsed, data_loss.or(item.warning))
         }
         Err(reason) => (ParsedLine::Invalid(reason), None),
     };

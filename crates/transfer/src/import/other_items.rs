@@ -13,6 +13,14 @@ use serde_json::{Map, Value, json, value::RawValue};
 
 use crate::json::RawFields;
 
+/// The warning for distinct keys of the other store that may map to the same kvstore key.
+const KEY_COLLISION: &str = "had a key that may collide with another key after conversion, in \
+    which case the last entry wins";
+/// The fields of a Consul entry that an import ignores.
+const CONSUL_INDEX_FIELDS: [&str; 3] = ["LockIndex", "CreateIndex", "ModifyIndex"];
+/// The TTL that redis-dump writes for a key that has expired.
+const REDIS_EXPIRED_TTL: i64 = -2;
+
 /// The result of translating an item.
 pub(super) struct TranslatedItem {
     /// The equivalent kvstore item, as JSON.
@@ -31,6 +39,22 @@ pub(super) enum TranslateError {
     Invalid(String),
 }
 
+/// Translates another program's item to a kvstore item.
+pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
+    let Some(item) = ForeignItem::parse(text) else {
+        return Err(
+            invalid_field(text).map_or(TranslateError::UnknownFormat, TranslateError::Invalid)
+        );
+    };
+
+    match item {
+        ForeignItem::Cloudflare(item) => item.translate(),
+        ForeignItem::Consul(item) => Ok(item.translate()),
+        ForeignItem::RedisDump(item) => item.translate(),
+        ForeignItem::Deno(item) => item.translate(),
+    }
+}
+
 enum ForeignItem<'a> {
     Deno(DenoItem<'a>),
     RedisDump(RedisDumpItem<'a>),
@@ -41,11 +65,15 @@ enum ForeignItem<'a> {
 impl<'a> ForeignItem<'a> {
     /// Returns the first format that matches. The formats have distinct sets of fields.
     fn parse(text: &'a str) -> Option<Self> {
-        let deno = || serde_json::from_str(text).map(Self::Deno).ok();
-        let redis_dump = || serde_json::from_str(text).map(Self::RedisDump).ok();
-        let consul = || ConsulItem::recognize(text).map(Self::Consul);
-        let cloudflare = || serde_json::from_str(text).map(Self::Cloudflare).ok();
-        deno().or_else(redis_dump).or_else(consul).or_else(cloudflare)
+        if let Ok(item) = serde_json::from_str(text) {
+            Some(Self::Deno(item))
+        } else if let Ok(item) = serde_json::from_str(text) {
+            Some(Self::RedisDump(item))
+        } else if let Some(item) = ConsulItem::recognize(text) {
+            Some(Self::Consul(item))
+        } else {
+            serde_json::from_str(text).ok().map(Self::Cloudflare)
+        }
     }
 }
 
@@ -61,6 +89,30 @@ struct CloudflareItem<'a> {
     base64: bool,
     #[serde(borrow)]
     metadata: Option<&'a RawValue>,
+}
+
+impl CloudflareItem<'_> {
+    fn translate(self) -> Result<TranslatedItem, TranslateError> {
+        let mut item = Map::from_iter([
+            ("key".to_owned(), self.key.into()),
+            ("value".to_owned(), self.value.into()),
+        ]);
+        if self.base64 {
+            item.insert("encoding".into(), "base64".into());
+        }
+
+        if let Some(seconds) = self.expiration_ttl {
+            item.insert("ttl".into(), seconds.into());
+        } else if let Some(seconds) = self.expiration {
+            let at = jiff::Timestamp::from_second(seconds)
+                .map_err(|error| TranslateError::Invalid(format!("expiration: {error}")))?;
+            item.insert("expires_at".into(), at.to_string().into());
+        }
+
+        let has_metadata = self.metadata.is_some_and(|metadata| metadata.get() != "null");
+        let data_loss = has_metadata.then_some("had metadata, which was dropped");
+        Ok(TranslatedItem { item: Value::Object(item).to_string(), data_loss })
+    }
 }
 
 /// An entry of `consul kv export`, or of Consul's HTTP API, which capitalizes the field names.
@@ -87,11 +139,10 @@ pub(super) struct ConsulItem {
 impl ConsulItem {
     /// Parses an entry that has flags and no fields that Consul does not write.
     pub(super) fn recognize(text: &str) -> Option<Self> {
-        let is_index =
-            |name: &String| ["LockIndex", "CreateIndex", "ModifyIndex"].contains(&&**name);
-        serde_json::from_str(text)
-            .ok()
-            .filter(|entry: &Self| entry.flags.is_some() && entry.others.keys().all(is_index))
+        let entry: Self = serde_json::from_str(text).ok()?;
+        let has_only_known_fields =
+            entry.others.keys().all(|name| CONSUL_INDEX_FIELDS.contains(&name.as_str()));
+        (entry.flags.is_some() && has_only_known_fields).then_some(entry)
     }
 
     /// Describes any data of this entry that an import cannot preserve.
@@ -102,10 +153,22 @@ impl ConsulItem {
             .any(|name| !matches!(name.as_str(), "" | "default"));
         let has_flags = self.flags.is_some_and(|flags| flags != 0);
         let is_locked = self.session.as_ref().is_some_and(|session| !session.is_empty());
-        is_non_default_scope
-            .then_some(KEY_COLLISION)
-            .or(has_flags.then_some("had flags, which were dropped"))
-            .or(is_locked.then_some("had a session lock, which was dropped"))
+
+        if is_non_default_scope {
+            Some(KEY_COLLISION)
+        } else if has_flags {
+            Some("had flags, which were dropped")
+        } else if is_locked {
+            Some("had a session lock, which was dropped")
+        } else {
+            None
+        }
+    }
+
+    fn translate(&self) -> TranslatedItem {
+        let value = self.value.as_deref().unwrap_or_default();
+        let item = json!({ "key": self.key, "value": value, "encoding": "base64" });
+        TranslatedItem { item: item.to_string(), data_loss: self.data_loss() }
     }
 }
 
@@ -123,6 +186,26 @@ struct RedisDumpItem<'a> {
     value: &'a RawValue,
     #[serde(rename = "size")]
     _size: Option<u64>,
+}
+
+impl RedisDumpItem<'_> {
+    fn translate(self) -> Result<TranslatedItem, TranslateError> {
+        let Self { db, key, ttl, r#type, value, .. } = self;
+        if db != 0 || r#type != "string" {
+            return Err(TranslateError::Unsupported(format!(
+                "the key {key:?} is not a string in database 0; import the Redis dump from a \
+                 file that contains nothing else"
+            )));
+        }
+
+        let text: String = serde_json::from_str(value.get()).map_err(invalid_value)?;
+        let item = if ttl == REDIS_EXPIRED_TTL {
+            json!({ "key": key, "value": text, "expires_at": "1970-01-01T00:00:00Z" })
+        } else {
+            json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) })
+        };
+        Ok(TranslatedItem { item: item.to_string(), data_loss: None })
+    }
 }
 
 #[derive(Deserialize)]
@@ -145,88 +228,19 @@ struct DenoValue<'a> {
     value: Option<&'a RawValue>,
 }
 
-/// The warning for distinct keys of the other store that may map to the same kvstore key.
-const KEY_COLLISION: &str = "had a key that may collide with another key after conversion, in \
-    which case the last entry wins";
+impl DenoItem<'_> {
+    fn translate(&self) -> Result<TranslatedItem, TranslateError> {
+        let parts = self.key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
+        let key = Value::String(parts.join("/"));
+        let may_collide = self
+            .key
+            .iter()
+            .zip(&parts)
+            .any(|(part, text)| part.r#type != "string" || text.contains('/'));
 
-/// Explains why an item with the fields of another program does not match that program's format.
-fn invalid_field(text: &str) -> Option<String> {
-    let fields = RawFields::parse(text).filter(|fields| fields.get("key").is_some())?;
-    let (program, error) = fields.0.iter().find_map(|(name, _)| match name.as_str() {
-        "flags" => Some(("Consul", serde_json::from_str::<ConsulItem>(text).err()?)),
-        "versionstamp" => Some(("Deno KV", serde_json::from_str::<DenoItem<'_>>(text).err()?)),
-        "db" => Some(("redis-dump", serde_json::from_str::<RedisDumpItem<'_>>(text).err()?)),
-        "expiration" | "expiration_ttl" | "base64" | "metadata" => {
-            Some(("Cloudflare", serde_json::from_str::<CloudflareItem<'_>>(text).err()?))
-        }
-        _ => None,
-    })?;
-    Some(format!("it resembles an entry from {program}, but is invalid: {}", json_error(&error)))
-}
-
-/// Translates another program's item to a kvstore item.
-pub(super) fn translate(text: &str) -> Result<TranslatedItem, TranslateError> {
-    let unknown =
-        || invalid_field(text).map_or(TranslateError::UnknownFormat, TranslateError::Invalid);
-    match ForeignItem::parse(text).ok_or_else(unknown)? {
-        ForeignItem::Cloudflare(CloudflareItem {
-            key,
-            value,
-            expiration,
-            expiration_ttl,
-            base64,
-            metadata,
-        }) => {
-            let mut item = Map::from_iter([
-                ("key".to_owned(), key.into()),
-                ("value".to_owned(), value.into()),
-            ]);
-            if base64 {
-                item.insert("encoding".into(), "base64".into());
-            }
-            if let Some(seconds) = expiration_ttl {
-                item.insert("ttl".into(), seconds.into());
-            } else if let Some(seconds) = expiration {
-                let at = jiff::Timestamp::from_second(seconds)
-                    .map_err(|error| TranslateError::Invalid(format!("expiration: {error}")))?;
-                item.insert("expires_at".into(), at.to_string().into());
-            }
-            let data_loss = metadata
-                .is_some_and(|metadata| metadata.get() != "null")
-                .then_some("had metadata, which was dropped");
-            Ok(TranslatedItem { item: Value::Object(item).to_string(), data_loss })
-        }
-        ForeignItem::Consul(entry) => {
-            let item = json!({ "key": entry.key, "value": entry.value.as_deref().unwrap_or_default(), "encoding": "base64" });
-            Ok(TranslatedItem { item: item.to_string(), data_loss: entry.data_loss() })
-        }
-        ForeignItem::RedisDump(RedisDumpItem { db, key, ttl, r#type, value, .. }) => {
-            if db != 0 || r#type != "string" {
-                return Err(TranslateError::Unsupported(format!(
-                    "the key {key:?} is not a string in database 0; import the Redis dump from a \
-                     file that contains nothing else"
-                )));
-            }
-            let text: String = serde_json::from_str(value.get())
-                .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
-            let item = if ttl == -2 {
-                json!({ "key": key, "value": text, "expires_at": "1970-01-01T00:00:00Z" })
-            } else {
-                json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) })
-            };
-            Ok(TranslatedItem { item: item.to_string(), data_loss: None })
-        }
-        ForeignItem::Deno(DenoItem { key, value, .. }) => {
-            let parts = key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
-            let is_unambiguous = key
-                .iter()
-                .zip(&parts)
-                .all(|(part, text)| part.r#type == "string" && !text.contains('/'));
-            let key = Value::String(parts.join("/"));
-            let (value, encoding) = value.value()?;
-            let item = format!("{{\"key\":{key},\"value\":{value}{encoding}}}");
-            Ok(TranslatedItem { item, data_loss: (!is_unambiguous).then_some(KEY_COLLISION) })
-        }
+        let (value, encoding) = self.value.value()?;
+        let item = format!("{{\"key\":{key},\"value\":{value}{encoding}}}");
+        Ok(TranslatedItem { item, data_loss: may_collide.then_some(KEY_COLLISION) })
     }
 }
 
@@ -254,8 +268,7 @@ impl DenoValue<'_> {
             "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" | "object"
             | "Array" => Ok((self.document(0)?, "")),
             "Uint8Array" | "ArrayBuffer" => {
-                let text: String = serde_json::from_str(raw)
-                    .map_err(|error| TranslateError::Invalid(format!("invalid value: {error}")))?;
+                let text: String = serde_json::from_str(raw).map_err(invalid_value)?;
                 let bytes = [&URL_SAFE_NO_PAD, &URL_SAFE, &STANDARD]
                     .iter()
                     .find_map(|engine| engine.decode(&text).ok());
@@ -271,38 +284,66 @@ impl DenoValue<'_> {
     /// Converts the value to a JSON document. Fails if any nested value has no JSON equivalent.
     /// As in `JSON.stringify`, an undefined field is omitted and an undefined element becomes null.
     fn document(&self, depth: usize) -> Result<String, TranslateError> {
-        let invalid =
-            |error: serde_json::Error| TranslateError::Invalid(format!("invalid value: {error}"));
-        match self.r#type.as_str() {
-            _ if depth > JSON_DEPTH_MAX => Err(TranslateError::Invalid(format!(
+        if depth > JSON_DEPTH_MAX {
+            return Err(TranslateError::Invalid(format!(
                 "the value is nested more than {JSON_DEPTH_MAX} levels deep"
-            ))),
+            )));
+        }
+
+        match self.r#type.as_str() {
             "string" | "bigint" | "KvU64" | "Date" | "number" | "boolean" | "null" => {
                 Ok(self.raw().to_owned())
             }
             "undefined" => Ok("null".to_owned()),
-            "Array" => {
-                let elements: Vec<DenoValue<'_>> =
-                    serde_json::from_str(self.raw()).map_err(invalid)?;
-                let elements = elements
-                    .iter()
-                    .map(|element| element.document(depth + 1))
-                    .collect::<Result<Vec<_>, _>>()?;
-                Ok(format!("[{}]", elements.join(",")))
-            }
-            "object" => {
-                let fields: BTreeMap<String, DenoValue<'_>> =
-                    serde_json::from_str(self.raw()).map_err(invalid)?;
-                let field = |(name, value): (String, DenoValue<'_>)| {
-                    Ok(format!("{}:{}", Value::from(name), value.document(depth + 1)?))
-                };
-                let defined = fields.into_iter().filter(|(_, value)| value.r#type != "undefined");
-                let fields = defined.map(field).collect::<Result<Vec<_>, _>>()?;
-                Ok(format!("{{{}}}", fields.join(",")))
-            }
+            "Array" => self.array_document(depth),
+            "object" => self.object_document(depth),
             other => Err(unsupported_type(other)),
         }
     }
+
+    fn array_document(&self, depth: usize) -> Result<String, TranslateError> {
+        let elements: Vec<DenoValue<'_>> =
+            serde_json::from_str(self.raw()).map_err(invalid_value)?;
+        let elements = elements
+            .iter()
+            .map(|element| element.document(depth + 1))
+            .collect::<Result<Vec<_>, _>>()?;
+        Ok(format!("[{}]", elements.join(",")))
+    }
+
+    fn object_document(&self, depth: usize) -> Result<String, TranslateError> {
+        let fields: BTreeMap<String, DenoValue<'_>> =
+            serde_json::from_str(self.raw()).map_err(invalid_value)?;
+
+        let mut members = Vec::new();
+        for (name, value) in fields {
+            if value.r#type != "undefined" {
+                members.push(format!("{}:{}", Value::from(name), value.document(depth + 1)?));
+            }
+        }
+        Ok(format!("{{{}}}", members.join(",")))
+    }
+}
+
+/// Explains why an item with the fields of another program does not match that program's format.
+fn invalid_field(text: &str) -> Option<String> {
+    let fields = RawFields::parse(text).filter(|fields| fields.get("key").is_some())?;
+
+    let (program, error) = fields.0.iter().find_map(|(name, _)| match name.as_str() {
+        "flags" => Some(("Consul", serde_json::from_str::<ConsulItem>(text).err()?)),
+        "versionstamp" => Some(("Deno KV", serde_json::from_str::<DenoItem<'_>>(text).err()?)),
+        "db" => Some(("redis-dump", serde_json::from_str::<RedisDumpItem<'_>>(text).err()?)),
+        "expiration" | "expiration_ttl" | "base64" | "metadata" => {
+            Some(("Cloudflare", serde_json::from_str::<CloudflareItem<'_>>(text).err()?))
+        }
+        _ => None,
+    })?;
+
+    Some(format!("it resembles an entry from {program}, but is invalid: {}", json_error(&error)))
+}
+
+fn invalid_value(error: serde_json::Error) -> TranslateError {
+    TranslateError::Invalid(format!("invalid value: {error}"))
 }
 
 fn unsupported_type(kind: &str) -> TranslateError {

@@ -91,17 +91,9 @@ impl ObjectOutline {
 
             if json.peek()? == Some(b'[') {
                 self.read_array(json, name)?;
-                continue;
+            } else {
+                self.record_value(&name, json.value()?);
             }
-            let value = json.value()?;
-            self.shape.record_value(value);
-            self.has_append |= name == "append"
-                && RawFields::parse(value).is_some_and(|append| append.get("elements").is_some());
-            let is_etcd = |header: RawFields<'_>| {
-                header.get("revision").or(header.get("cluster_id")).is_some()
-            };
-            self.has_etcd_header_or_kvs |=
-                name == "header" && RawFields::parse(value).is_some_and(is_etcd);
         }
 
         self.spans_lines = json.line() > first_line;
@@ -139,14 +131,12 @@ impl ObjectOutline {
     /// Returns the field that contains the rows, if the object looks like a page of an API
     /// response.
     pub(super) fn paginated_rows_field(&self) -> Option<&str> {
-        self.row_array.as_deref().filter(|name| {
-            self.row_arrays == 1 && (self.has_paging || name.eq_ignore_ascii_case("items"))
-        })
+        self.rows_field().filter(|name| self.has_paging || name.eq_ignore_ascii_case("items"))
     }
 
     /// Returns the field that is an array of objects, if there is exactly one.
     pub(super) fn rows_field(&self) -> Option<&str> {
-        self.row_array.as_deref().filter(|_| self.row_arrays == 1)
+        if self.row_arrays == 1 { self.row_array.as_deref() } else { None }
     }
 
     fn record_field(&mut self, name: &str) {
@@ -156,11 +146,32 @@ impl ObjectOutline {
         self.first_field_is_key_or_value |=
             self.field_count == 0 && (self.has_key || self.has_value);
         self.field_count += 1;
-        self.consul_api_fields += usize::from(CONSUL_API_FIELDS.contains(&name));
-        self.non_item_fields += u64::from(!ITEM_FIELDS.contains(&name));
-        self.non_etcd_fields += u64::from(!ETCD_FIELDS.contains(&name));
-        self.has_paging |=
-            PAGINATION_FIELDS.contains(&name.to_ascii_lowercase().replace('_', "").as_str());
+
+        if CONSUL_API_FIELDS.contains(&name) {
+            self.consul_api_fields += 1;
+        }
+        if !ITEM_FIELDS.contains(&name) {
+            self.non_item_fields += 1;
+        }
+        if !ETCD_FIELDS.contains(&name) {
+            self.non_etcd_fields += 1;
+        }
+
+        let normalized = name.to_ascii_lowercase().replace('_', "");
+        self.has_paging |= PAGINATION_FIELDS.contains(&normalized.as_str());
+    }
+
+    /// Records the value of a field that is not an array.
+    fn record_value(&mut self, name: &str, value: &str) {
+        self.shape.record_value(value);
+
+        match name {
+            "append" => self.has_append |= has_any_field(value, &["elements"]),
+            "header" => {
+                self.has_etcd_header_or_kvs |= has_any_field(value, &["revision", "cluster_id"]);
+            }
+            _ => {}
+        }
     }
 
     fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonReadError> {
@@ -179,4 +190,9 @@ impl ObjectOutline {
         }
         Ok(())
     }
+}
+
+/// Returns whether a JSON value is an object with at least one of these fields.
+fn has_any_field(json: &str, names: &[&str]) -> bool {
+    RawFields::parse(json).is_some_and(|fields| names.iter().any(|name| fields.get(name).is_some()))
 }

@@ -78,27 +78,24 @@ impl<'r> RecordSplitter<'r> {
             if chunk.is_empty() {
                 return Ok(self.at_end());
             }
-            let found = match &mut self.mode {
-                None => {
-                    self.detect_mode(batcher)?;
-                    continue;
-                }
-                Some(mode) => mode.scan(chunk),
+
+            let Some(mode) = &mut self.mode else {
+                self.detect_mode(batcher)?;
+                continue;
             };
-            let (bytes, ends) = match found {
-                ScanResult::Incomplete(bytes) => (bytes, false),
-                ScanResult::Item(bytes) => (bytes, true),
-                ScanResult::End(bytes) => {
-                    self.append(bytes)?;
-                    self.close_array(batcher)?;
-                    continue;
-                }
-            };
-            if self.raw.len() + bytes > large_line::bytes_max(self.text()) {
-                return self.skip_record(bytes, ends, batcher);
+
+            let scanned = mode.scan(chunk);
+            if let ScanResult::End(bytes) = scanned {
+                self.append(bytes)?;
+                self.close_array(batcher)?;
+                continue;
             }
-            self.append(bytes)?;
-            if ends {
+            if self.raw.len() + scanned.bytes() > large_line::bytes_max(self.text()) {
+                return self.skip_record(scanned, batcher);
+            }
+
+            self.append(scanned.bytes())?;
+            if scanned.is_complete() {
                 return Ok(SplitResult::Record);
             }
         }
@@ -120,9 +117,10 @@ impl<'r> RecordSplitter<'r> {
 
         if opening.is_some() {
             batcher.count_as_items();
+            self.mode = Some(SplitMode::Items(ArrayScanner::default()));
+        } else {
+            self.mode = Some(SplitMode::Lines);
         }
-        self.mode =
-            Some(opening.map_or(SplitMode::Lines, |_| SplitMode::Items(ArrayScanner::default())));
         Ok(())
     }
 
@@ -133,7 +131,8 @@ impl<'r> RecordSplitter<'r> {
 
         loop {
             let chunk = self.reader.fill_buf()?;
-            let (bytes, available) = (array::closing_len(chunk), chunk.len());
+            let available = chunk.len();
+            let bytes = array::closing_len(chunk);
             if bytes == 0 {
                 return Ok(());
             }
@@ -172,8 +171,7 @@ impl<'r> RecordSplitter<'r> {
     /// invalid line stops the import.
     fn skip_record(
         &mut self,
-        mut bytes: usize,
-        mut ends: bool,
+        mut scanned: ScanResult,
         batcher: &mut Batcher,
     ) -> io::Result<SplitResult> {
         let raw = std::mem::take(&mut self.raw);
@@ -184,17 +182,15 @@ impl<'r> RecordSplitter<'r> {
         drop(raw);
 
         loop {
+            let bytes = scanned.bytes();
             batcher.advance(self.reader.fill_buf()?.get(..bytes).unwrap_or_default());
             self.reader.consume(bytes);
 
             let chunk = self.reader.fill_buf()?;
-            if ends || chunk.is_empty() {
+            if scanned.is_complete() || chunk.is_empty() {
                 return Ok(SplitResult::TooLong);
             }
-            (bytes, ends) = match self.mode.get_or_insert(SplitMode::Lines).scan(chunk) {
-                ScanResult::Incomplete(bytes) => (bytes, false),
-                ScanResult::Item(bytes) | ScanResult::End(bytes) => (bytes, true),
-            };
+            scanned = self.mode.get_or_insert(SplitMode::Lines).scan(chunk);
         }
     }
 }

@@ -41,7 +41,9 @@ impl RepeatedKeys {
         }
 
         let is_repeated = order == Some(Ordering::Equal) || self.hashes.contains(&hash(key));
-        self.forgotten += u64::from(!is_repeated);
+        if !is_repeated {
+            self.forgotten += 1;
+        }
         is_repeated
     }
 

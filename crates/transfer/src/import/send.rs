@@ -26,6 +26,8 @@ use crate::{
 
 /// The number of hex digits of a batch's hash that are included in its idempotency key.
 const HASH_DIGITS: usize = 16;
+const BAD_REQUEST: u16 = 400;
+const CONTENT_TOO_LARGE: u16 = 413;
 
 /// Sends individual batches, using the client and settings shared by the whole import.
 pub(super) struct RetryingSender {
@@ -69,6 +71,13 @@ pub struct ImportBatchError {
     pub text: String,
 }
 
+/// The items of a batch that are sent in one request.
+struct BatchPart<'a> {
+    items: Cow<'a, EncodedItems>,
+    /// The line number of each item.
+    lines: Vec<u64>,
+}
+
 impl RetryingSender {
     pub(super) fn new(
         client: Client,
@@ -102,22 +111,24 @@ impl RetryingSender {
     ) -> Result<SendResult, SendError> {
         let mut sent = SendResult::default();
         let whole = match skipped_lines {
-            [] => (Cow::Borrowed(&batch.items), batch.lines.clone()),
+            [] => BatchPart { items: Cow::Borrowed(&batch.items), lines: batch.lines.clone() },
             _ => without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)),
         };
 
         // The parts that remain to be sent, in reverse order.
         let mut parts = vec![whole];
         let mut is_divided = false;
-        while let Some((items, lines)) = &parts.pop() {
+
+        while let Some(BatchPart { items, lines }) = &parts.pop() {
+            // A part is empty if all of its items were rejected, skipped or expired.
             let Some(middle) = lines.get(lines.len() / 2) else { continue };
             let mut key = self.idempotency_key(batch, sent.rejected.len());
-            key.extend(is_divided.then(|| format!("-{middle}-{}", lines.len())));
-            let Some(response) = self.send_with_retries(|| self.send_once(items, &key)).await
-            else {
-                return Err(SendError::Stopped);
-            };
-            match response {
+            if is_divided {
+                key.push_str(&format!("-{middle}-{}", lines.len()));
+            }
+
+            let response = self.send_with_retries(|| self.send_once(items, &key)).await;
+            match response.ok_or(SendError::Stopped)? {
                 Ok(()) => {}
                 // The batch was stored before the import was resumed. Its body differs because
                 // entries have expired since then, but the stored entries are correct.
@@ -128,16 +139,7 @@ impl RetryingSender {
                     parts.push(without_lines(items, lines, |line| line >= *middle));
                 }
                 Err(error) if self.on_invalid == OnInvalid::Skip => {
-                    let faults = item_errors(&error).into_iter().flatten();
-                    let mut rejected: Vec<_> =
-                        faults.filter_map(|(at, reason)| Some((*lines.get(at)?, reason))).collect();
-                    // A 413 response does not identify an item, but a batch of one item leaves no
-                    // doubt.
-                    if let (true, Some(413), [line]) =
-                        (rejected.is_empty(), error.status(), &lines[..])
-                    {
-                        rejected.push((*line, error.to_string()));
-                    }
+                    let rejected = rejected_lines(&error, lines);
                     if rejected.is_empty() {
                         return Err(SendError::Server(error, lines.clone()));
                     }
@@ -173,7 +175,7 @@ impl RetryingSender {
         let has_written = AtomicBool::new(false);
         match self.append(batch, request, 0, &has_written).await {
             Err(SendError::Server(error, lines))
-                if may_skip && matches!(error.status(), Some(400 | 413)) =>
+                if may_skip && matches!(error.status(), Some(BAD_REQUEST | CONTENT_TOO_LARGE)) =>
             {
                 if !request.options.replace || has_written.load(Ordering::Relaxed) {
                     let deletion = request.deletion().map_err(|error| {
@@ -197,19 +199,24 @@ impl RetryingSender {
         first_call: usize,
         has_written: &AtomicBool,
     ) -> Result<(), SendError> {
-        let failed = |error| SendError::Server(error, batch.lines.clone());
-        let (AppendRequest { key, kind, arrays, .. }, mut options) =
-            (request, request.options.clone());
+        let AppendRequest { key, kind, arrays, .. } = request;
+        let mut options = request.options.clone();
         let target = AppendTarget { client: &self.client, key, kind: *kind, has_written };
 
         for (call, elements) in (first_call..).zip(arrays) {
-            options.idempotency =
-                Some(parse_key(&self.idempotency_key(batch, call)).map_err(failed)?);
-            let append = || target.append(elements, &options);
-            match self.send_with_retries(append).await.ok_or(SendError::Stopped)? {
-                Err(error) if !is_idempotency_mismatch(&error) => return Err(failed(error)),
-                _ => options.replace = false,
+            let idempotency_key = parse_key(&self.idempotency_key(batch, call))
+                .map_err(|error| SendError::Server(error, batch.lines.clone()))?;
+            options.idempotency = Some(idempotency_key);
+
+            let response = self.send_with_retries(|| target.append(elements, &options)).await;
+            if let Err(error) = response.ok_or(SendError::Stopped)?
+                && !is_idempotency_mismatch(&error)
+            {
+                return Err(SendError::Server(error, batch.lines.clone()));
             }
+
+            // Only the first call may replace the key. The later calls add to its elements.
+            options.replace = false;
         }
         Ok(())
     }
@@ -227,7 +234,9 @@ impl RetryingSender {
     where
         F: Future<Output = Result<T, ClientError>>,
     {
-        let (mut backoff, mut uncertain) = (Backoff::default(), None);
+        let mut backoff = Backoff::default();
+        let mut uncertain = None;
+
         loop {
             let error = match send().await {
                 Ok(_) => {
@@ -240,7 +249,10 @@ impl RetryingSender {
             let Some(wait) = self.outage.retry_delay(&error, &mut backoff) else {
                 // Prefer an earlier error with an unknown outcome, because that attempt may have
                 // been applied even though the last one was not.
-                return Some(Err(uncertain.filter(|_| error.is_retryable()).unwrap_or(error)));
+                return Some(Err(match uncertain {
+                    Some(earlier) if error.is_retryable() => earlier,
+                    _ => error,
+                }));
             };
             if error.outcome() == WriteOutcome::Unknown {
                 uncertain = Some(error);
@@ -255,10 +267,11 @@ impl RetryingSender {
 
     async fn send_once(&self, items: &EncodedItems, key: &str) -> Result<(), ClientError> {
         let key = parse_key(key)?;
-        let request = self
-            .applied_revision()
-            .map(Revision)
-            .map_or(ItemsRequest::Batch(&key), ItemsRequest::Restore);
+        let request = match self.applied_revision() {
+            Some(revision) => ItemsRequest::Restore(Revision(revision)),
+            None => ItemsRequest::Batch(&key),
+        };
+
         let revision = send_items(&self.client, items, request).await?;
         if let (Some(applied_revision), Some(revision)) = (&self.applied_revision, revision) {
             applied_revision.store(revision.0, Ordering::Release);
@@ -276,29 +289,40 @@ fn without_lines(
     items: &EncodedItems,
     lines: &[u64],
     is_excluded: impl Fn(u64) -> bool,
-) -> (Cow<'static, EncodedItems>, Vec<u64>) {
-    let is_kept: Vec<bool> = lines.iter().map(|line| !is_excluded(*line)).collect();
-    let kept = lines
-        .iter()
-        .zip(&is_kept)
-        .filter(|(_, is_kept)| **is_kept)
-        .map(|(line, _)| *line)
-        .collect();
-    (Cow::Owned(items.filter(|at| is_kept.get(at).copied().unwrap_or(true))), kept)
+) -> BatchPart<'static> {
+    let kept_items = items.filter(|at| lines.get(at).is_none_or(|line| !is_excluded(*line)));
+    let kept_lines = lines.iter().copied().filter(|line| !is_excluded(*line)).collect();
+    BatchPart { items: Cow::Owned(kept_items), lines: kept_lines }
+}
+
+/// Returns the line number and reason of each item that an error identifies. `lines` has the line
+/// numbers of the items in the request.
+fn rejected_lines(error: &ClientError, lines: &[u64]) -> Vec<(u64, String)> {
+    let faults = item_errors(error).unwrap_or_default();
+    let mut rejected: Vec<_> =
+        faults.into_iter().filter_map(|(at, reason)| Some((*lines.get(at)?, reason))).collect();
+
+    // A 413 response does not identify an item, but a batch of one item leaves no doubt.
+    if rejected.is_empty()
+        && error.status() == Some(CONTENT_TOO_LARGE)
+        && let [line] = lines
+    {
+        rejected.push((*line, error.to_string()));
+    }
+    rejected
 }
 
 /// Returns the index and error message of each rejected item, or `None` if the error is not only
 /// about individual items.
 fn item_errors(error: &ClientError) -> Option<Vec<(usize, String)>> {
     let ClientError::Refused { problem } = error else { return None };
-    let item_errors: Option<Vec<_>> = problem
-        .errors
-        .iter()
-        .map(|item_error| {
-            Some((item_index(item_error.pointer.as_deref()?)?, item_error.detail.clone()))
-        })
-        .collect();
-    item_errors.filter(|item_errors| !item_errors.is_empty())
+
+    let mut item_errors = Vec::new();
+    for item_error in &problem.errors {
+        let at = item_index(item_error.pointer.as_deref()?)?;
+        item_errors.push((at, item_error.detail.clone()));
+    }
+    (!item_errors.is_empty()).then_some(item_errors)
 }
 
 /// Extracts the index of an item from a JSON pointer into the batch.
@@ -316,7 +340,8 @@ impl SendError {
             let text = format_item_errors(&faults, batch, &lines, problem);
             return ImportBatchError { error, text }.into();
         }
-        let (first, count) = (lines.first().copied().unwrap_or(batch.totals.lines), lines.len());
+
+        let first = lines.first().copied().unwrap_or(batch.totals.lines);
         let outcome = match error.outcome() {
             WriteOutcome::NotApplied => "and was not stored",
             WriteOutcome::Unknown => "and may or may not have been stored",
@@ -324,7 +349,7 @@ impl SendError {
         let explained = frontend.describe(&error);
         let request = match &batch.append {
             Some(append) => format!("the append to the collection {:?}", append.key),
-            None => format!("the batch of {count} items starting"),
+            None => format!("the batch of {} items starting", lines.len()),
         };
 
         let text = format!("{request} at {} {first} failed {outcome}: {explained:#}", batch.unit);
@@ -335,18 +360,24 @@ impl SendError {
 /// Adds the key to the reason for rejecting an item, because a user cannot find an item of a Redis
 /// server or a dump by its number.
 pub(super) fn with_key(reason: &str, batch: &ImportBatch, line: u64) -> String {
-    let key = || {
-        if let Some(append) = &batch.append {
-            return Some(append.key.as_str().to_owned());
-        }
-        let item = batch.items.get(batch.lines.binary_search(&line).ok()?)?;
-        serde_json::from_str::<String>(RawFields::parse(str::from_utf8(item).ok()?)?.get("key")?)
-            .ok()
-    };
-    match key().filter(|_| batch.unit == "item") {
-        Some(key) => format!("{reason} (key {})", display_key(key.as_bytes())),
-        None => reason.to_owned(),
+    if batch.unit == "item"
+        && let Some(key) = key_at_line(batch, line)
+    {
+        format!("{reason} (key {})", display_key(key.as_bytes()))
+    } else {
+        reason.to_owned()
     }
+}
+
+fn key_at_line(batch: &ImportBatch, line: u64) -> Option<String> {
+    if let Some(append) = &batch.append {
+        return Some(append.key.as_str().to_owned());
+    }
+
+    let at = batch.lines.binary_search(&line).ok()?;
+    let item = str::from_utf8(batch.items.get(at)?).ok()?;
+    let key = RawFields::parse(item)?.get("key")?;
+    serde_json::from_str(key).ok()
 }
 
 /// Formats the first few item errors with their line numbers.

@@ -161,23 +161,20 @@ impl ImportState {
     /// revision has advanced by then, so the server would fail the restore as if another client had
     /// written to the store.
     pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
-        let before = self
-            .passed_over
-            .take()
-            .filter(|skipped| skipped.batch == *batch)
-            .map_or_else(Vec::new, |skipped| skipped.lines);
-        self.passed_over = Some(SkippedLines {
-            batch: batch.clone(),
-            lines: before.into_iter().chain(lines).collect(),
-        });
+        let mut skipped_lines = match self.passed_over.take() {
+            Some(skipped) if skipped.batch == *batch => skipped.lines,
+            _ => Vec::new(),
+        };
+        skipped_lines.extend(lines);
+        self.passed_over = Some(SkippedLines { batch: batch.clone(), lines: skipped_lines });
     }
 
     /// Returns the lines of a batch that must be skipped.
     pub(super) fn skipped_lines(&self, batch: &InputRange) -> Vec<u64> {
-        self.passed_over
-            .as_ref()
-            .filter(|skipped| skipped.batch == *batch)
-            .map_or_else(Vec::new, |skipped| skipped.lines.clone())
+        match &self.passed_over {
+            Some(skipped) if skipped.batch == *batch => skipped.lines.clone(),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns the totals as read from the input, without accounting for rejections by the server.
@@ -200,7 +197,8 @@ impl ImportState {
         self.with_metadata
     }
 
-    /// Checks that the import is resumed with the same server, `--with-metadata` setting and prefix.
+    /// Checks that the import is resumed with the same server, `--with-metadata` setting and
+    /// prefix.
     pub(super) fn check(
         &self,
         server: &str,

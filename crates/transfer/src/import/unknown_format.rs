@@ -23,24 +23,20 @@ pub(super) fn resembled_format(beginning: &[u8]) -> Option<&'static str> {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
         .take(IMPORT_HEADER_LINES_MAX)
         .collect();
-    let is_majority = |has_syntax: fn(&str) -> bool| {
-        lines.first().is_some_and(|line| has_syntax(line))
-            && 2 * lines.iter().filter(|line| has_syntax(line)).count() > lines.len()
-    };
-    if is_majority(is_assignment) {
+
+    if has_syntax(&lines, is_assignment) {
         Some("a .env, TOML or INI file")
-    } else if is_majority(is_yaml) {
+    } else if has_syntax(&lines, is_yaml) {
         Some("YAML")
+    } else if has_syntax(&lines, |line| line.starts_with('<')) {
+        Some("XML or HTML")
     } else {
-        is_majority(|line| line.starts_with('<')).then_some("XML or HTML")
+        None
     }
 }
 
 /// Returns whether JSON follows the comments and Markdown code fences at the start of the input.
 pub(super) fn is_decorated_json(text: &str) -> bool {
-    let is_decoration = |line: &str| {
-        ["#", "//", "/*", "*", "```", "~~~"].iter().any(|start| line.starts_with(start))
-    };
     let content = text.lines().map(str::trim).find(|line| !line.is_empty() && !is_decoration(line));
     content
         .is_some_and(|line| line.starts_with(['[', '{']) && !starts_with_section(line.as_bytes()))
@@ -56,6 +52,17 @@ pub(super) fn starts_with_section(text: &[u8]) -> bool {
     rest.first().is_some_and(u8::is_ascii_alphabetic) && end == Some(&b']')
 }
 
+/// Returns whether the first line and more than half of all lines match.
+fn has_syntax(lines: &[&str], matches: fn(&str) -> bool) -> bool {
+    lines.first().is_some_and(|line| matches(line))
+        && 2 * lines.iter().filter(|line| matches(line)).count() > lines.len()
+}
+
+/// Returns whether a line is a comment or a Markdown code fence.
+fn is_decoration(line: &str) -> bool {
+    ["#", "//", "/*", "*", "```", "~~~"].iter().any(|start| line.starts_with(start))
+}
+
 fn is_assignment(line: &str) -> bool {
     let line = line.strip_prefix("export ").unwrap_or(line);
     starts_with_section(line.as_bytes())
@@ -63,9 +70,10 @@ fn is_assignment(line: &str) -> bool {
 }
 
 fn is_yaml(line: &str) -> bool {
-    let is_mapping =
-        |(name, rest): (&str, &str)| is_name(name) && (rest.is_empty() || rest.starts_with(' '));
-    line == "---" || line.starts_with("- ") || line.split_once(':').is_some_and(is_mapping)
+    let is_mapping = line
+        .split_once(':')
+        .is_some_and(|(name, rest)| is_name(name) && (rest.is_empty() || rest.starts_with(' ')));
+    line == "---" || line.starts_with("- ") || is_mapping
 }
 
 fn is_name(text: &str) -> bool {

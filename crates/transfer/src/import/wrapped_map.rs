@@ -3,24 +3,55 @@
 
 use crate::json::RawFields;
 
-/// The fields that identify each kind of object, its highest number of fields, and its description.
-const ENVELOPES: [(&[&str], usize, &str); 16] = [
-    (&["action", "node"], 3, "an etcd v2 listing"),
-    (&["lease_duration", "data"], 12, "a response from Vault"),
-    (&["apiVersion", "kind"], 8, "a Kubernetes resource"),
-    (&["success", "errors", "result"], 5, "a response from Cloudflare's API"),
-    (&["took", "hits"], 8, "a response from Elasticsearch"),
-    (&["ARN", "SecretString"], 8, "a secret from AWS Secrets Manager"),
-    (&["cache", "lastExpire"], 2, "a Keyv file"),
-    (&["__collections__"], 1, "a Firestore export"),
-    (&["Item"], 2, "a DynamoDB item"),
-    (&["result"], 1, "an API response"),
-    (&["data"], 1, "an API response"),
-    (&["error"], 4, "an error response"),
-    (&["errors"], 2, "an error response"),
-    (&["errorCode", "message"], 4, "an error response"),
-    (&["code", "message"], 3, "an error response"),
-    (&["title", "status", "detail"], 8, "an error response"),
+/// A kind of object that another tool wraps around its data.
+struct Envelope {
+    /// The fields that identify the object.
+    names: &'static [&'static str],
+    fields_max: usize,
+    description: &'static str,
+}
+
+const ENVELOPES: [Envelope; 16] = [
+    Envelope { names: &["action", "node"], fields_max: 3, description: "an etcd v2 listing" },
+    Envelope {
+        names: &["lease_duration", "data"],
+        fields_max: 12,
+        description: "a response from Vault",
+    },
+    Envelope {
+        names: &["apiVersion", "kind"],
+        fields_max: 8,
+        description: "a Kubernetes resource",
+    },
+    Envelope {
+        names: &["success", "errors", "result"],
+        fields_max: 5,
+        description: "a response from Cloudflare's API",
+    },
+    Envelope {
+        names: &["took", "hits"],
+        fields_max: 8,
+        description: "a response from Elasticsearch",
+    },
+    Envelope {
+        names: &["ARN", "SecretString"],
+        fields_max: 8,
+        description: "a secret from AWS Secrets Manager",
+    },
+    Envelope { names: &["cache", "lastExpire"], fields_max: 2, description: "a Keyv file" },
+    Envelope { names: &["__collections__"], fields_max: 1, description: "a Firestore export" },
+    Envelope { names: &["Item"], fields_max: 2, description: "a DynamoDB item" },
+    Envelope { names: &["result"], fields_max: 1, description: "an API response" },
+    Envelope { names: &["data"], fields_max: 1, description: "an API response" },
+    Envelope { names: &["error"], fields_max: 4, description: "an error response" },
+    Envelope { names: &["errors"], fields_max: 2, description: "an error response" },
+    Envelope { names: &["errorCode", "message"], fields_max: 4, description: "an error response" },
+    Envelope { names: &["code", "message"], fields_max: 3, description: "an error response" },
+    Envelope {
+        names: &["title", "status", "detail"],
+        fields_max: 8,
+        description: "an error response",
+    },
 ];
 
 #[derive(Debug, Default)]
@@ -36,33 +67,36 @@ pub(super) struct MapShape {
 impl MapShape {
     pub(super) fn record_name(&mut self, name: &str) {
         self.fields += 1;
-        for ((names, fields_max, _), found) in ENVELOPES.iter().zip(&mut self.envelope_fields) {
-            *found += usize::from(self.fields <= *fields_max && names.contains(&name));
+        for (envelope, found) in ENVELOPES.iter().zip(&mut self.envelope_fields) {
+            if self.fields <= envelope.fields_max && envelope.names.contains(&name) {
+                *found += 1;
+            }
         }
     }
 
     pub(super) fn record_value(&mut self, json: &str) {
-        let has_value =
-            |fields: RawFields<'_>| fields.get("value").or(fields.get("Value")).is_some();
         // After the first ordinary value, the others need not be parsed.
-        if self.wrappers + self.nulls + 1 == self.fields {
-            self.nulls += usize::from(json == "null");
-            self.wrappers += usize::from(RawFields::parse(json).is_some_and(has_value));
+        if self.wrappers + self.nulls + 1 != self.fields {
+            return;
+        }
+
+        if json == "null" {
+            self.nulls += 1;
+        } else if is_wrapper(json) {
+            self.wrappers += 1;
         }
     }
 
     /// Returns a warning if the map resembles something else. `rows_field` is its array of objects.
     pub(super) fn warning(&self, rows_field: Option<&str>) -> Option<String> {
-        let envelope =
-            ENVELOPES.iter().zip(self.envelope_fields).find(|((names, fields_max, _), found)| {
-                *found == names.len() && self.fields <= *fields_max
-            });
-        let problem = if let Some(name) = rows_field.filter(|_| self.fields == 1) {
+        let problem = if self.fields == 1
+            && let Some(name) = rows_field
+        {
             format!(
                 "all rows in {name:?} become a single entry; specify their key field, for example \
                  --key id"
             )
-        } else if let Some(((.., name), _)) = envelope {
+        } else if let Some(name) = self.envelope_description() {
             format!(
                 "the input looks like {name}, but each of its top-level fields becomes an entry; \
                  check the input and extract its keys and values"
@@ -78,4 +112,19 @@ impl MapShape {
 
         Some(format!("{problem}, or use --format map if this is intended"))
     }
+
+    /// Describes the first envelope that the object matches.
+    fn envelope_description(&self) -> Option<&'static str> {
+        let mut envelopes = ENVELOPES.iter().zip(self.envelope_fields);
+        let (envelope, _) = envelopes.find(|(envelope, found)| {
+            *found == envelope.names.len() && self.fields <= envelope.fields_max
+        })?;
+        Some(envelope.description)
+    }
+}
+
+/// Returns whether a JSON value is an object that has the actual value in one of its fields.
+fn is_wrapper(json: &str) -> bool {
+    RawFields::parse(json)
+        .is_some_and(|fields| fields.get("value").or(fields.get("Value")).is_some())
 }

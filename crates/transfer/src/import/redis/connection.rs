@@ -89,8 +89,8 @@ pub(super) fn parse_reply<T: FromRedisValue>(reply: Option<Value>) -> Result<T, 
     }
 }
 
-/// Copies the `db` parameter, which redis-py accepts, into the path. The library reads that parameter
-/// only for a Unix socket.
+/// Copies the `db` parameter, which redis-py accepts, into the path. The library reads that
+/// parameter only for a Unix socket.
 fn with_database_in_path(url: &str) -> anyhow::Result<String> {
     let (address, rest) = url.split_once('?').unwrap_or((url, ""));
     let query = rest.split('#').next().unwrap_or_default();

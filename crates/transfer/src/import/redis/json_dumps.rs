@@ -38,7 +38,8 @@ struct DumpedKey<'a> {
     r#type: String,
     #[serde(borrow)]
     value: &'a RawValue,
-    /// The TTL in seconds. It is -1 or missing if the key does not expire, and -2 if it has expired.
+    /// The TTL in seconds. It is -1 or missing if the key does not expire, and -2 if the key has
+    /// expired.
     ttl: Option<f64>,
     /// The expiry time as a Unix timestamp in seconds.
     expireat: Option<f64>,
@@ -132,7 +133,7 @@ fn read_first_object(json: &mut JsonReader<'_>) -> Option<FirstObject> {
 
     while let Some(name) = json.next_field().ok()? {
         let is_item_field = ITEM_FIELDS.contains(&name.as_str());
-        // In a dump, a field that is not an item field must be a Redis key whose value is an object.
+        // In a dump, any field other than an item field is a Redis key whose value is an object.
         // Check this before reading the value, which could be a huge array with all the rows of
         // another format.
         if !is_item_field && json.peek().ok()? != Some(b'{') {

@@ -321,7 +321,8 @@ fn is_own_node_with_all_slots(line: &str) -> bool {
 
 fn scan_error(error: &str) -> anyhow::Error {
     let hint = if error.starts_with("ERR") {
-        "; if the server is a proxy or a Sentinel, use the address of the master, or import an RDB file"
+        "; if the server is a proxy or a Sentinel, use the address of the master, or import an \
+         RDB file"
     } else {
         ""
     };

@@ -8,6 +8,8 @@ use super::records::{CsvReader, NOT_UTF_8, WhitespaceMode};
 use crate::{limits::IMPORT_HEADER_LINES_MAX, text_encoding::strip_bom};
 
 const DELIMITERS: [u8; 3] = [b',', b';', b'\t'];
+/// The maximum number of column names that an error message lists.
+const COLUMNS_SHOWN_MAX: usize = 10;
 
 pub(crate) struct CsvHeader {
     /// The number of bytes before the header, such as a byte order mark, titles and empty lines.
@@ -40,14 +42,11 @@ impl CsvHeader {
             let line = beginning.get(bytes_before..)?;
             let interpretations = candidates(line, delimiter).filter_map(|(delimiter, names)| {
                 let (kind, key) = detect_kind(&names, key)?;
-                let whitespace =
-                    if cells(line, delimiter, WhitespaceMode::Text).as_ref() == Some(&names) {
-                        WhitespaceMode::Text
-                    } else {
-                        WhitespaceMode::Padding
-                    };
+                let whitespace = detect_whitespace(line, delimiter, &names);
                 Some(Self { bytes_before, rows_before, delimiter, whitespace, names, kind, key })
             });
+
+            // `max_by_key` returns the last maximum, so `rev` lets the first delimiter win a tie.
             interpretations.rev().max_by_key(|header| header.names.len())
         })
     }
@@ -59,17 +58,18 @@ impl CsvHeader {
         key: Option<&str>,
         delimiter: Option<u8>,
     ) -> anyhow::Result<()> {
+        if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
+            bail!("cannot read the input: {NOT_UTF_8}");
+        }
+
         let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
         let interpretations: Vec<_> =
             lines.flat_map(|line| candidates(line, delimiter)).map(|(_, names)| names).collect();
         let widest = interpretations.into_iter().rev().max_by_key(|names| non_empty(names).count());
-        if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
-            bail!("cannot read the input: {NOT_UTF_8}");
-        }
         let Some(names) = widest else { return Ok(()) };
 
         let listed = non_empty(&names)
-            .take(10)
+            .take(COLUMNS_SHOWN_MAX)
             .map(|name| format!("{name:?}"))
             .collect::<Vec<_>>()
             .join(", ");
@@ -99,6 +99,11 @@ impl CsvHeader {
         Ok(())
     }
 
+    /// Returns the number of the row below the header. The first row of the file has number 1.
+    pub(super) const fn first_data_row(&self) -> u64 {
+        self.rows_before + 2
+    }
+
     pub(super) fn position(&self, name: &str) -> Option<usize> {
         position(&self.names, name)
     }
@@ -109,25 +114,41 @@ impl CsvHeader {
     }
 }
 
+/// Returns the layout and the index of the key column, or `None` if a required column is missing.
 fn detect_kind(names: &[String], key: Option<&str>) -> Option<(CsvKind, usize)> {
-    let has = |name| position(names, name).is_some();
     let kind = match key {
-        None | Some("key") if has("kv:guard") => CsvKind::Columns,
-        None => has("value").then_some(CsvKind::Entries)?,
+        None | Some("key") if position(names, "kv:guard").is_some() => CsvKind::Columns,
+        None if position(names, "value").is_some() => CsvKind::Entries,
+        None => return None,
         Some(_) => CsvKind::Rows,
     };
-    Some((kind, position(names, key.unwrap_or("key").trim())?))
+
+    let key_column = position(names, key.unwrap_or("key").trim())?;
+    Some((kind, key_column))
+}
+
+/// Treats whitespace as padding in the whole file if the column names are padded.
+fn detect_whitespace(line: &[u8], delimiter: u8, names: &[String]) -> WhitespaceMode {
+    if cells(line, delimiter, WhitespaceMode::Text).as_deref() == Some(names) {
+        WhitespaceMode::Text
+    } else {
+        WhitespaceMode::Padding
+    }
 }
 
 /// Finds the closest match for a name. Case and word separators may differ, as in `Expires At`.
 fn position(names: &[String], wanted: &str) -> Option<usize> {
-    let forms: [fn(&str) -> String; 3] =
-        [str::to_owned, str::to_lowercase, |name| match name.trim_matches('_') {
-            // `_key` and `key` are different columns.
-            words if words == name => name.to_lowercase().replace([' ', '-', '_'], ""),
-            _ => name.to_owned(),
-        }];
+    let forms: [fn(&str) -> String; 3] = [str::to_owned, str::to_lowercase, without_separators];
     forms.iter().find_map(|form| names.iter().position(|name| form(name) == form(wanted)))
+}
+
+/// Converts a name to lowercase and joins its words.
+fn without_separators(name: &str) -> String {
+    // `_key` and `key` are different columns.
+    if name.starts_with('_') || name.ends_with('_') {
+        return name.to_owned();
+    }
+    name.to_lowercase().replace([' ', '-', '_'], "")
 }
 
 fn non_empty(names: &[String]) -> impl Iterator<Item = &String> {
@@ -140,21 +161,24 @@ fn candidates(
     line: &[u8],
     configured: Option<u8>,
 ) -> impl DoubleEndedIterator<Item = (u8, Vec<String>)> {
-    configured.map_or(DELIMITERS.to_vec(), |configured| vec![configured]).into_iter().filter_map(
-        move |delimiter| {
-            let names: Vec<_> = cells(line, delimiter, WhitespaceMode::Padding)?
-                .iter()
-                .map(|name| name.trim().to_owned())
-                .collect();
-            (non_empty(&names).count() >= 2).then_some((delimiter, names))
-        },
-    )
+    let delimiters = configured.map_or(DELIMITERS.to_vec(), |configured| vec![configured]);
+
+    delimiters.into_iter().filter_map(move |delimiter| {
+        let cells = cells(line, delimiter, WhitespaceMode::Padding)?;
+        let names: Vec<_> = cells.iter().map(|name| name.trim().to_owned()).collect();
+        (non_empty(&names).count() >= 2).then_some((delimiter, names))
+    })
 }
 
+/// Returns the cells of the first row, or `None` if it is missing or invalid.
 fn cells(mut line: &[u8], delimiter: u8, whitespace: WhitespaceMode) -> Option<Vec<String>> {
-    CsvReader::new(&mut line, delimiter, whitespace).next().ok()??.ok()
+    match CsvReader::new(&mut line, delimiter, whitespace).next() {
+        Ok(Some(Ok(cells))) => Some(cells),
+        _ => None,
+    }
 }
 
+/// Returns the offsets of the first lines. A line ends with CR, LF or CRLF.
 fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {
     let ends = memchr::memchr2_iter(b'\r', b'\n', beginning)
         .filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));

@@ -71,43 +71,29 @@ type ItemFields = Vec<(&'static str, String)>;
 impl<'a> ColumnLayout<'a> {
     pub(super) fn new(header: &'a CsvHeader, options: &RowOptions) -> anyhow::Result<Self> {
         header.check()?;
-        let (numbers, keeps_key) = (&options.numbers, options.keeps_key_field == Some(true));
+        let keeps_key = options.keeps_key_field == Some(true);
         ensure!(
             !keeps_key || header.kind == CsvKind::Rows,
             "--key-field does not apply to an export, whose documents are complete; omit it"
         );
-        ensure!(
-            numbers.is_empty() || header.kind == CsvKind::Rows,
-            "--numbers is not needed for an export, which already preserves number types; omit it"
-        );
-        let find_number_column = |name: &String| {
-            header
-                .position(name.trim())
-                .with_context(|| format!("the column {name:?} in --numbers is not in the header"))
-        };
-        let numbers = numbers.iter().map(find_number_column).collect::<anyhow::Result<Vec<_>>>()?;
-        let reserved =
-            ["value", "encoding", "content_type", "ttl", "expires_at", "guard"].map(|name| {
-                match header.kind {
-                    CsvKind::Entries => header.position(name),
-                    CsvKind::Columns => header.position(&format!("{RESERVED_PREFIX}{name}")),
-                    CsvKind::Rows => None,
-                }
-            });
+        let number_columns = number_columns(header, &options.numbers)?;
+
+        let reserved = ["value", "encoding", "content_type", "ttl", "expires_at", "guard"]
+            .map(|name| reserved_column(header, name));
         let [value, encoding, content_type, ttl, expires_at, guard] = reserved;
-        let (mut fields, mut ignored) = (Vec::new(), Vec::new());
-        for (at, name) in
-            header.names.iter().enumerate().filter(|(at, _)| {
-                (keeps_key || *at != header.key) && !reserved.contains(&Some(*at))
-            })
-        {
+
+        let mut fields = Vec::new();
+        let mut ignored = Vec::new();
+        for (at, name) in header.names.iter().enumerate() {
+            let is_only_key = at == header.key && !keeps_key;
+            if is_only_key || reserved.contains(&Some(at)) {
+                continue;
+            }
+
             match header.kind {
                 CsvKind::Rows if !name.is_empty() => {
-                    fields.push(FieldColumn {
-                        at,
-                        name: name.clone(),
-                        has_numbers: numbers.contains(&at),
-                    });
+                    let has_numbers = number_columns.contains(&at);
+                    fields.push(FieldColumn { at, name: name.clone(), has_numbers });
                 }
                 CsvKind::Columns if !name.is_empty() => {
                     fields.push(FieldColumn { at, name: unescape(name), has_numbers: false })
@@ -117,8 +103,9 @@ impl<'a> ColumnLayout<'a> {
         }
 
         let last_named = header.names.iter().rposition(|name| !name.is_empty());
-        let last = if header.kind == CsvKind::Entries { value } else { last_named };
-        let cells_min = 1 + last.unwrap_or_default().max(header.key);
+        let last_required = if header.kind == CsvKind::Entries { value } else { last_named };
+        let cells_min = 1 + last_required.unwrap_or_default().max(header.key);
+
         Ok(Self {
             header,
             numbers: NumberReader::new(options.dialect, header.delimiter),
@@ -144,7 +131,37 @@ impl<'a> ColumnLayout<'a> {
 
     /// Converts a non-empty row to an item.
     pub(super) fn item(&self, cells: &[String]) -> Result<RowItem, String> {
-        let (count, columns) = (cells.len(), self.header.names.len());
+        self.check_cell_count(cells)?;
+        let row = CsvRow::new(self.header, cells, self.guard);
+
+        let mut item = vec![("key", json::string(&self.key(&row)?))];
+        match self.document(&row)? {
+            Some(document) => item.push(("value", document)),
+            None => item.extend(self.single_cell_value(&row)?),
+        }
+        let mut warnings = self.row_warnings(&row, cells.len());
+
+        let ttl = row.cell(self.ttl).trim();
+        if !ttl.is_empty() {
+            item.push(("ttl", json::string(ttl)));
+        }
+
+        let time = row.cell(self.expires_at).trim();
+        if !time.is_empty()
+            && let Some(at) = self.expires_at
+        {
+            let (time, warning) =
+                expiry(time).map_err(|reason| self.header.cell_error(at, &reason))?;
+            item.push(("expires_at", json::string(&time.to_string())));
+            warnings.extend(warning);
+        }
+
+        Ok(RowItem { json: json::object(item), warnings })
+    }
+
+    fn check_cell_count(&self, cells: &[String]) -> Result<(), String> {
+        let count = cells.len();
+        let columns = self.header.names.len();
         if cells.iter().skip(columns).any(|cell| !cell.trim().is_empty()) {
             return Err(format!(
                 "the row has {count} cells but the header has {columns} columns; a cell that \
@@ -166,55 +183,59 @@ impl<'a> ColumnLayout<'a> {
                  truncated, or a cell may need quotes"
             ));
         }
-        let row = CsvRow::new(self.header, cells, self.guard);
-        let mut item = vec![("key", json::string(&self.key(&row)?))];
-        match self.document(&row)? {
-            Some(document) => item.push(("value", document)),
-            None => item.extend(self.single_cell_value(&row)?),
-        }
+        Ok(())
+    }
+
+    /// Returns the signs that a row is not the data that the user expects.
+    fn row_warnings(&self, row: &CsvRow<'_>, cell_count: usize) -> Vec<&'static str> {
         let mut warnings = Vec::new();
-        warnings.extend(
-            self.ignored
-                .iter()
-                .any(|at| !row.cell(Some(*at)).trim().is_empty())
-                .then_some(IGNORED_COLUMNS_WARNING),
-        );
-        let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
-        let is_sum = (self.header.kind != CsvKind::Entries || self.guard.is_none())
-            && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
-        warnings.extend(is_sum.then_some(TOTALS_ROW_WARNING));
-        let is_key_name = |name: &String| name.eq_ignore_ascii_case(label);
-        let is_header = self.header.kind == CsvKind::Rows
-            && self.header.names.get(self.header.key).is_some_and(is_key_name);
-        warnings.extend(is_header.then_some(OTHER_HEADER_WARNING));
-        // A file with a `guard` column comes from a kvstore export, which does not alter keys.
-        warnings.extend(key_warning(label).filter(|_| self.guard.is_none()));
-        warnings.extend((count < self.width).then_some(SHORT_ROW_WARNING));
-        warnings.extend((count > columns).then_some(LONG_ROW_WARNING));
-        let (ttl, time) = (row.cell(self.ttl).trim(), row.cell(self.expires_at).trim());
-        item.extend((!ttl.is_empty()).then(|| ("ttl", json::string(ttl))));
-        if let Some(at) = self.expires_at.filter(|_| !time.is_empty()) {
-            let (time, warning) =
-                expiry(time).map_err(|reason| self.header.cell_error(at, &reason))?;
-            item.push(("expires_at", json::string(&time.to_string())));
-            warnings.extend(warning);
+        if self.ignored.iter().any(|at| !row.cell(Some(*at)).trim().is_empty()) {
+            warnings.push(IGNORED_COLUMNS_WARNING);
         }
-        Ok(RowItem { json: json::object(item), warnings })
+
+        let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
+        let may_have_sums = self.header.kind != CsvKind::Entries || self.guard.is_none();
+        if may_have_sums && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum)) {
+            warnings.push(TOTALS_ROW_WARNING);
+        }
+
+        let key_name = self.header.names.get(self.header.key);
+        if self.header.kind == CsvKind::Rows
+            && key_name.is_some_and(|name| name.eq_ignore_ascii_case(label))
+        {
+            warnings.push(OTHER_HEADER_WARNING);
+        }
+
+        // A file with a `guard` column comes from a kvstore export, which does not alter keys.
+        if self.guard.is_none()
+            && let Some(warning) = key_warning(label)
+        {
+            warnings.push(warning);
+        }
+
+        if cell_count < self.width {
+            warnings.push(SHORT_ROW_WARNING);
+        }
+        if cell_count > self.header.names.len() {
+            warnings.push(LONG_ROW_WARNING);
+        }
+        warnings
     }
 
     fn key(&self, row: &CsvRow<'_>) -> Result<String, String> {
         let cell = row.text("key", Some(self.header.key))?;
         // In an export, surrounding whitespace is part of the key.
         let key = if self.guard.is_some() { &cell } else { cell.trim() };
-        let invalid = |reason: &str| Err(self.header.cell_error(self.header.key, reason));
+
         if key.is_empty() {
-            return invalid("the key is empty");
+            return Err(self.header.cell_error(self.header.key, "the key is empty"));
         }
         if self.header.kind == CsvKind::Rows && is_rounded_integer(key) {
-            return invalid(&format!(
+            let reason = format!(
                 "{key} looks like a number that a spreadsheet has rounded; format the column as \
                  text and save the file again"
-            ));
+            );
+            return Err(self.header.cell_error(self.header.key, &reason));
         }
 
         Ok(key.to_owned())
@@ -241,15 +262,13 @@ impl<'a> ColumnLayout<'a> {
                 }
                 _ if !has_numbers => Ok(Some(json::string(cell))),
                 _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
-                _ => self.numbers.parse(cell).and_then(|number| {
-                    number.map(Some).ok_or_else(|| format!("{cell:?} is not a number"))
-                }),
+                _ => self.parse_number(cell).map(Some),
             };
-            fields.extend(
-                field
-                    .map_err(|reason| self.header.cell_error(*at, &reason))?
-                    .map(|field| (name.as_str(), field)),
-            );
+
+            let field = field.map_err(|reason| self.header.cell_error(*at, &reason))?;
+            if let Some(field) = field {
+                fields.push((name.as_str(), field));
+            }
         }
 
         match self.value {
@@ -262,6 +281,11 @@ impl<'a> ColumnLayout<'a> {
         }
     }
 
+    fn parse_number(&self, cell: &str) -> Result<String, String> {
+        self.numbers.parse(cell)?.ok_or_else(|| format!("{cell:?} is not a number"))
+    }
+
+    /// Returns the `value` field of an item, and the fields that describe it.
     fn single_cell_value(&self, row: &CsvRow<'_>) -> Result<ItemFields, String> {
         let mut value = row.text("value", self.value)?;
         let exported =
@@ -269,8 +293,9 @@ impl<'a> ColumnLayout<'a> {
         if let Some(number) = exported {
             value = number.to_owned();
         }
-        let (mut encoding, content_type) =
-            (row.cell(self.encoding).trim(), row.text("content_type", self.content_type)?);
+
+        let mut encoding = row.cell(self.encoding).trim();
+        let content_type = row.text("content_type", self.content_type)?;
         let content_type = content_type.trim();
         let is_json = MediaType::new(content_type).is_ok_and(|kind| kind.is_json());
 
@@ -288,31 +313,65 @@ impl<'a> ColumnLayout<'a> {
                 // A cell such as `1.250` is valid JSON even if the point marks thousands, so check
                 // the number against the file's decimal separator.
                 if exported.is_none() && is_number(document) {
-                    self.numbers.parse(document).map_err(|reason| {
-                        self.header.cell_error(self.value.unwrap_or_default(), &reason)
-                    })?;
+                    self.numbers.parse(document).map_err(|reason| self.value_error(&reason))?;
                 }
                 document.to_owned()
             }
-            Err(error) => {
-                let normalized = parse_boolean(&value).map_or_else(
-                    || self.numbers.parse(&value),
-                    |boolean| Ok(Some(boolean.to_owned())),
-                );
-                let normalized = normalized.and_then(|json| {
-                    json.ok_or_else(|| format!("the value is not valid JSON: {error}"))
-                });
-                normalized.map_err(|reason| {
-                    self.header.cell_error(self.value.unwrap_or_default(), &reason)
-                })?
-            }
+            Err(error) => self.scalar_as_json(&value, &error)?,
         };
-        let optional_fields = [("encoding", encoding), ("content_type", content_type)]
-            .into_iter()
-            .filter(|(_, text)| !text.is_empty());
-        Ok(std::iter::once(("value", value))
-            .chain(optional_fields.map(|(name, text)| (name, json::string(text))))
-            .collect())
+
+        let mut fields = vec![("value", value)];
+        if !encoding.is_empty() {
+            fields.push(("encoding", json::string(encoding)));
+        }
+        if !content_type.is_empty() {
+            fields.push(("content_type", json::string(content_type)));
+        }
+        Ok(fields)
+    }
+
+    /// Converts a boolean or a number in the notation of a spreadsheet to JSON. Any other value
+    /// fails with `json_error`.
+    fn scalar_as_json(
+        &self,
+        value: &str,
+        json_error: &serde_json::Error,
+    ) -> Result<String, String> {
+        if let Some(boolean) = parse_boolean(value) {
+            return Ok(boolean.to_owned());
+        }
+
+        let number = self.numbers.parse(value).map_err(|reason| self.value_error(&reason))?;
+        number
+            .ok_or_else(|| self.value_error(&format!("the value is not valid JSON: {json_error}")))
+    }
+
+    fn value_error(&self, reason: &str) -> String {
+        self.header.cell_error(self.value.unwrap_or_default(), reason)
+    }
+}
+
+/// Returns the indexes of the columns in `--numbers`.
+fn number_columns(header: &CsvHeader, names: &[String]) -> anyhow::Result<Vec<usize>> {
+    ensure!(
+        names.is_empty() || header.kind == CsvKind::Rows,
+        "--numbers is not needed for an export, which already preserves number types; omit it"
+    );
+
+    let columns = names.iter().map(|name| {
+        header
+            .position(name.trim())
+            .with_context(|| format!("the column {name:?} in --numbers is not in the header"))
+    });
+    columns.collect()
+}
+
+/// Finds the column for a field of the item itself, as opposed to a field of its document.
+fn reserved_column(header: &CsvHeader, name: &str) -> Option<usize> {
+    match header.kind {
+        CsvKind::Entries => header.position(name),
+        CsvKind::Columns => header.position(&format!("{RESERVED_PREFIX}{name}")),
+        CsvKind::Rows => None,
     }
 }
 
@@ -321,12 +380,13 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
     if let Ok(time) = cell.parse() {
         return Ok((time, None));
     }
-    let time = cell
-        .parse::<DateTime>()
-        .ok()
-        .filter(|_| cell.contains('-'))
-        .and_then(|time| TimeZone::UTC.to_timestamp(time).ok());
-    time.map(|time| (time, Some(NO_TIME_ZONE_WARNING))).ok_or_else(|| {
-        format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00")
-    })
+
+    if cell.contains('-')
+        && let Ok(civil_time) = cell.parse::<DateTime>()
+        && let Ok(time) = TimeZone::UTC.to_timestamp(civil_time)
+    {
+        return Ok((time, Some(NO_TIME_ZONE_WARNING)));
+    }
+
+    Err(format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00"))
 }

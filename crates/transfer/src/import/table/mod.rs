@@ -26,6 +26,14 @@ use super::{
 };
 use crate::limits::IMPORT_DECIMAL_PROBE_BYTES_MAX;
 
+/// The result of reading one row below the header.
+enum RowOutcome {
+    /// The row is empty or does not contain data.
+    Skipped,
+    Invalid(String),
+    Item(RowItem),
+}
+
 /// Passes every row to the batcher.
 pub(super) fn read(
     input: &mut ImportInput,
@@ -46,7 +54,9 @@ pub(super) fn read(
     skipped.check_preamble(&preamble, layout.cells_min, batcher)?;
 
     let result = read_rows(records, &layout, &mut skipped, parse_mode, batcher);
-    skipped.warnings().try_for_each(|warning| batcher.note(warning))?;
+    for warning in skipped.warnings() {
+        batcher.note(warning)?;
+    }
     result
 }
 
@@ -73,11 +83,13 @@ fn probe_numbers(
     bytes_max: u64,
 ) -> anyhow::Result<()> {
     let (_, mut records) = open(reader, header)?;
-    for row in header.rows_before + 2.. {
+
+    for row in header.first_data_row().. {
         let record = records.next().with_context(|| read_error(row))?;
         let Some(record) = record else { break };
-        if let Some(cells) =
-            record.ok().filter(|cells| cells.iter().any(|cell| may_be_decimal(cell)))
+
+        if let Ok(cells) = record
+            && cells.iter().any(|cell| may_be_decimal(cell))
         {
             // The error is reported when the row is read again.
             let _ = layout.item(&cells);
@@ -107,24 +119,25 @@ fn read_rows(
 
     loop {
         let row = batcher.next_line();
-        let item = match records.next() {
+        let outcome = match records.next() {
             Ok(None) => return Ok(()),
-            Ok(Some(Ok(cells))) => {
-                skipped.skips(&cells, row).map(|skips| (!skips).then(|| layout.item(&cells)))
-            }
-            Ok(Some(Err(reason))) => Ok(Some(Err(reason.to_owned()))),
+            Ok(Some(Ok(cells))) => convert_row(&cells, row, layout, skipped),
+            Ok(Some(Err(reason))) => Ok(RowOutcome::Invalid(reason.to_owned())),
             Err(error) => Err(anyhow!("{}: {error}", read_error(row))),
         };
         if let Some(warning) = layout.numbers.take_warning() {
             batcher.note(format!("row {row}: {warning}"))?;
         }
-        let (parsed, data_loss) = match item {
-            Ok(None) => (ParsedLine::Blank, None),
-            Ok(Some(Err(reason))) => (ParsedLine::Invalid(reason), None),
-            Ok(Some(Ok(RowItem { json: item, warnings }))) => {
-                let (parsed, data_loss) = parse_line(item.as_bytes(), parse_mode(), &mut json);
+
+        let (parsed, data_loss) = match outcome {
+            Ok(RowOutcome::Skipped) => (ParsedLine::Blank, None),
+            Ok(RowOutcome::Invalid(reason)) => (ParsedLine::Invalid(reason), None),
+            Ok(RowOutcome::Item(item)) => {
+                let (parsed, data_loss) = parse_line(item.json.as_bytes(), parse_mode(), &mut json);
                 if let ParsedLine::Item { key, .. } = &parsed {
-                    warnings.into_iter().for_each(|warning| batcher.report_data_loss(warning, key));
+                    for warning in item.warnings {
+                        batcher.report_data_loss(warning, key);
+                    }
                 }
                 (parsed, data_loss)
             }
@@ -136,6 +149,18 @@ fn read_rows(
         };
         batcher.push(SourceRecord::from_entry(parsed, data_loss))?;
     }
+}
+
+fn convert_row(
+    cells: &[String],
+    row: u64,
+    layout: &ColumnLayout<'_>,
+    skipped: &mut SkippedRows<'_>,
+) -> anyhow::Result<RowOutcome> {
+    if skipped.skips(cells, row)? {
+        return Ok(RowOutcome::Skipped);
+    }
+    Ok(layout.item(cells).map_or_else(RowOutcome::Invalid, RowOutcome::Item))
 }
 
 fn read_error(row: u64) -> String {

@@ -11,6 +11,9 @@ use crate::limits::{IMPORT_CELLS_MAX, IMPORT_LINE_BYTES_MAX};
 pub(super) const NOT_UTF_8: &str = "the text is not UTF-8 and probably uses a Windows encoding; \
     save it as \"CSV UTF-8\", or convert it with iconv -f WINDOWS-1252 -t UTF-8";
 
+const TEXT_AFTER_QUOTE: &str = "unexpected text after a closing quote; enclose a cell that \
+    contains quotes in quotes, and double each quote inside it";
+
 /// The cells of a row, or the reason why the row is invalid.
 pub(super) type CsvRecord = Result<Vec<String>, &'static str>;
 
@@ -62,17 +65,20 @@ impl<'r> CsvReader<'r> {
 
     /// Returns the next row, or `None` at the end of the input.
     pub(super) fn next(&mut self) -> io::Result<Option<CsvRecord>> {
-        if std::mem::take(&mut self.is_after_cr) && self.reader.fill_buf()?.starts_with(b"\n") {
+        let is_after_cr = std::mem::take(&mut self.is_after_cr);
+        if is_after_cr && self.reader.fill_buf()?.starts_with(b"\n") {
             self.reader.consume(1);
         }
-        let (mut row, mut bytes) = (PartialRow::default(), 0);
+
+        let mut row = PartialRow::default();
+        let mut bytes = 0;
         loop {
             let chunk = self.reader.fill_buf()?;
             if chunk.is_empty() {
                 return Ok((bytes > 0).then(|| row.end(self.whitespace)));
             }
-            let end =
-                chunk.iter().position(|byte| row.push_byte(*byte, self.delimiter, self.whitespace));
+
+            let end = row.push_chunk(chunk, self.delimiter, self.whitespace);
             self.is_after_cr = end.and_then(|at| chunk.get(at)) == Some(&b'\r');
 
             let consumed = end.map_or(chunk.len(), |at| at + 1);
@@ -94,42 +100,53 @@ impl<'r> CsvReader<'r> {
 }
 
 impl PartialRow {
-    /// Processes the next byte and returns whether it ends the row.
-    fn push_byte(&mut self, byte: u8, delimiter: u8, whitespace: WhitespaceMode) -> bool {
-        let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
-        match (self.state, byte) {
-            (CsvParserState::InQuotes, b'"') => self.state = CsvParserState::AfterQuote,
-            (CsvParserState::InQuotes, _) | (CsvParserState::AfterQuote, b'"') => {
-                self.cell.push(byte);
-                self.state = CsvParserState::InQuotes;
-            }
-            (_, b'\r' | b'\n') => return true,
-            _ if byte == delimiter => self.end_cell(whitespace),
-            (CsvParserState::BeforeCell, b'"') => self.state = CsvParserState::InQuotes,
-            (CsvParserState::BeforeCell, _) if is_padding => {}
-            (CsvParserState::BeforeCell | CsvParserState::InBareCell, _) => {
-                self.cell.push(byte);
-                self.state = CsvParserState::InBareCell;
-            }
-            _ if is_padding => self.state = CsvParserState::InPaddingAfterQuote,
-            _ => {
-                self.error = Some(
-                    "unexpected text after a closing quote; enclose a cell that contains quotes \
-                     in quotes, and double each quote inside it",
-                );
-                self.state = CsvParserState::InBareCell;
+    /// Processes bytes up to the end of the row. Returns the offset of the line break that ends
+    /// the row, or `None` if the row continues in the next chunk.
+    fn push_chunk(
+        &mut self,
+        chunk: &[u8],
+        delimiter: u8,
+        whitespace: WhitespaceMode,
+    ) -> Option<usize> {
+        use CsvParserState::{AfterQuote, BeforeCell, InBareCell, InPaddingAfterQuote, InQuotes};
+
+        for (at, &byte) in chunk.iter().enumerate() {
+            let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
+
+            match (self.state, byte) {
+                (InQuotes, b'"') => self.state = AfterQuote,
+                (InQuotes, _) | (AfterQuote, b'"') => {
+                    self.cell.push(byte);
+                    self.state = InQuotes;
+                }
+                (_, b'\r' | b'\n') => return Some(at),
+                _ if byte == delimiter => self.end_cell(whitespace),
+                (BeforeCell, b'"') => self.state = InQuotes,
+                (BeforeCell, _) if is_padding => {}
+                (BeforeCell | InBareCell, _) => {
+                    self.cell.push(byte);
+                    self.state = InBareCell;
+                }
+                (AfterQuote | InPaddingAfterQuote, _) if is_padding => {
+                    self.state = InPaddingAfterQuote;
+                }
+                (AfterQuote | InPaddingAfterQuote, _) => {
+                    self.error = Some(TEXT_AFTER_QUOTE);
+                    self.state = InBareCell;
+                }
             }
         }
-        false
+
+        None
     }
 
     fn end_cell(&mut self, whitespace: WhitespaceMode) {
         let mut cell = std::mem::take(&mut self.cell);
-        if std::mem::take(&mut self.state) == CsvParserState::InBareCell
-            && whitespace == WhitespaceMode::Padding
-        {
+        if self.state == CsvParserState::InBareCell && whitespace == WhitespaceMode::Padding {
             cell.truncate(cell.trim_ascii_end().len());
         }
+        self.state = CsvParserState::BeforeCell;
+
         match String::from_utf8(cell) {
             Ok(cell) if self.cells.len() < IMPORT_CELLS_MAX => self.cells.push(cell),
             Ok(_) => self.error = Some("the row has more cells than a spreadsheet supports"),

@@ -16,14 +16,9 @@ pub(super) struct CsvRow<'a> {
 
 impl<'a> CsvRow<'a> {
     pub(super) fn new(header: &'a CsvHeader, cells: &'a [String], guard: Option<usize>) -> Self {
-        Self {
-            header,
-            cells,
-            guard: guard
-                .and_then(|at| cells.get(at))
-                .map(|cell| strip_inner_escapes(cell))
-                .unwrap_or_default(),
-        }
+        let guard_cell = guard.and_then(|at| cells.get(at));
+        let guard = guard_cell.map(|cell| strip_inner_escapes(cell)).unwrap_or_default();
+        Self { header, cells, guard }
     }
 
     /// Returns the raw content of a cell, or an empty string if the cell does not exist.
@@ -34,32 +29,20 @@ impl<'a> CsvRow<'a> {
     /// Returns the unescaped content of a cell. `name` is the name that the `guard` column uses for
     /// the cell.
     pub(super) fn text(&self, name: &str, column: Option<usize>) -> Result<String, String> {
-        let cell = self.cell(column);
-        let text = if self.header.kind == CsvKind::Columns {
-            unescape(cell)
-        } else {
-            let cell = if self.hint(name) == Some("") { strip_leading_escape(cell) } else { cell };
-            if self.hint(&format!("{name}-inner")).is_some() {
-                strip_inner_escapes(cell)
-            } else {
-                cell.to_owned()
-            }
-        };
-        match self
-            .hint(&format!("{name}-length"))
-            .filter(|exported| exported.parse() != Ok(utf16_length(&text)))
-        {
-            Some(exported) => Err(self.header.cell_error(
-                column.unwrap_or_default(),
-                &format!(
-                    "the cell was exported with {exported} characters but now has {}, so a \
-                     spreadsheet may have truncated it; if the change is intended, remove \
-                     {name}-length from the last column",
-                    utf16_length(&text)
-                ),
-            )),
-            None => Ok(text),
+        let text = self.unescape_cell(name, self.cell(column));
+        let Some(exported) = self.hint(&format!("{name}-length")) else { return Ok(text) };
+
+        let length = utf16_length(&text);
+        if exported.parse() != Ok(length) {
+            let reason = format!(
+                "the cell was exported with {exported} characters but now has {length}, so a \
+                 spreadsheet may have truncated it; if the change is intended, remove \
+                 {name}-length from the last column"
+            );
+            return Err(self.header.cell_error(column.unwrap_or_default(), &reason));
         }
+
+        Ok(text)
     }
 
     /// Looks up a hint in the `guard` column. Returns the part after its colon, which is empty if
@@ -75,5 +58,19 @@ impl<'a> CsvRow<'a> {
     /// Returns the JSON object with per-field hints, if there is one.
     pub(super) fn field_hints(&self) -> Option<&str> {
         self.guard.get(self.guard.find('{')?..)
+    }
+
+    /// Removes the escapes from a cell. Unless the file comes from `export --columns`, this removes
+    /// only the escapes for which the `guard` column has a hint.
+    fn unescape_cell(&self, name: &str, cell: &str) -> String {
+        if self.header.kind == CsvKind::Columns {
+            return unescape(cell);
+        }
+
+        let has_leading_escape = self.hint(name) == Some("");
+        let has_inner_escapes = self.hint(&format!("{name}-inner")).is_some();
+
+        let cell = if has_leading_escape { strip_leading_escape(cell) } else { cell };
+        if has_inner_escapes { strip_inner_escapes(cell) } else { cell.to_owned() }
     }
 }

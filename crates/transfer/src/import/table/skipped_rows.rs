@@ -10,8 +10,10 @@ use super::{
     records::CsvReader,
 };
 use crate::{
-    import::batcher::{Batcher, ParsedLine, SourceRecord},
-    limits::IMPORT_LOSSES_SHOWN_MAX,
+    import::{
+        batcher::{Batcher, ParsedLine, SourceRecord},
+        losses::Occurrences,
+    },
     text_encoding::strip_bom,
 };
 
@@ -20,7 +22,7 @@ pub(super) struct SkippedRows<'a> {
     header: &'a CsvHeader,
     /// The column names, normalized by [`comparable`].
     names: Vec<String>,
-    reasons: BTreeMap<&'static str, (u64, Vec<String>)>,
+    reasons: BTreeMap<&'static str, Occurrences>,
 }
 
 impl<'a> SkippedRows<'a> {
@@ -38,13 +40,12 @@ impl<'a> SkippedRows<'a> {
         batcher: &mut Batcher,
     ) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
-        let (header_row, mut invalid) = (self.header.rows_before + 1, 0);
+        let header_row = self.header.rows_before + 1;
+        // The batcher counts the invalid rows itself, so they are subtracted from its row offset.
+        let mut invalid = 0;
+
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
-            let mut bytes = line.as_bytes();
-            let record =
-                CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace).next()?;
-            let cells = record.map(|cells| cells.unwrap_or_else(|_| vec![line.to_owned()]));
-            let cells = cells.unwrap_or_default();
+            let cells = self.preamble_cells(line)?;
             if self.looks_like_data(&cells, cells_min) && !line.starts_with("# ") {
                 batcher.count_as_rows(row - 1 - invalid);
                 invalid += 1;
@@ -68,7 +69,7 @@ impl<'a> SkippedRows<'a> {
         if filled(cells) == 0 {
             return Ok(true);
         }
-        if row == self.header.rows_before + 2 && cells.iter().all(|cell| is_underline(cell)) {
+        if row == self.header.first_data_row() && cells.iter().all(|cell| is_underline(cell)) {
             self.add("underlining the header", row);
             return Ok(true);
         }
@@ -95,16 +96,28 @@ impl<'a> SkippedRows<'a> {
 
     /// Returns one warning for each reason.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.reasons.iter().map(|(reason, (count, rows))| {
-            let more = count - rows.len() as u64;
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let count = kvstore_text::counted(*count, "row", "rows");
-            format!("skipped {count} {reason}: {}{more}", rows.join(", "))
+        self.reasons.iter().map(|(reason, rows)| {
+            let count = kvstore_text::counted(rows.count, "row", "rows");
+            format!("skipped {count} {reason}: {}", rows.list())
+        })
+    }
+
+    /// Splits a line above the header. A line that is not valid CSV counts as a single cell.
+    fn preamble_cells(&self, line: &str) -> anyhow::Result<Vec<String>> {
+        let mut bytes = line.as_bytes();
+        let mut reader = CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace);
+
+        Ok(match reader.next()? {
+            Some(Ok(cells)) => cells,
+            Some(Err(_)) => vec![line.to_owned()],
+            None => Vec::new(),
         })
     }
 
     fn looks_like_data(&self, cells: &[String], cells_min: usize) -> bool {
-        let (named, filled) = (filled(&self.header.names), filled(cells));
+        let named = filled(&self.header.names);
+        let filled = filled(cells);
+
         // A spreadsheet pads a title with empty cells, so a data row must fill more than half of
         // the columns. In an export, two cells are enough, because the optional columns are usually
         // empty.
@@ -113,11 +126,7 @@ impl<'a> SkippedRows<'a> {
     }
 
     fn add(&mut self, reason: &'static str, row: u64) {
-        let (count, rows) = self.reasons.entry(reason).or_default();
-        *count += 1;
-        if rows.len() < IMPORT_LOSSES_SHOWN_MAX {
-            rows.push(format!("row {row}"));
-        }
+        self.reasons.entry(reason).or_default().add(|| format!("row {row}"));
     }
 }
 
@@ -140,7 +149,8 @@ fn is_underline(cell: &str) -> bool {
 /// Converts cells to column names for a comparison, and drops the empty ones at the end.
 fn comparable(cells: &[String]) -> Vec<String> {
     let mut names: Vec<_> = cells.iter().map(|cell| normalize(cell)).collect();
-    names.truncate(names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1));
+    let width = names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
+    names.truncate(width);
     names
 }
 

@@ -59,7 +59,7 @@ pub(super) enum RdbElementFormat {
 }
 
 impl RdbLayout {
-    /// Returns the collection and layout for a record's type code, or `None` if the code is unknown.
+    /// Returns the collection and layout for a record's type code, or `None` if it is unknown.
     pub(super) fn of_type(code: u8, dialect: RdbDialect) -> Option<(CollectionKind, Self)> {
         let is_valkey = dialect == RdbDialect::Valkey;
 

@@ -235,8 +235,8 @@ fn read_consumer(
     let owner = Rc::from(name.as_str());
     reader.repeat(|reader| {
         let id = decode_raw_id(reader.array()?);
-        // Only the group's list has the delivery time and count. An ID that is missing there has
-        // nothing to import, so it is ignored.
+        // Only the group's list has the delivery time and count. An ID that is missing from that
+        // list has nothing to import, so it is ignored.
         if let Some(entry) = pending.get_mut(&id) {
             entry.owner = Some(Rc::clone(&owner));
         }

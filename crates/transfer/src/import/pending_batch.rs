@@ -1,0 +1,68 @@
+//! Holds the batch that is being built, and keeps only the latest item for each key.
+
+use foldhash::{HashMap, HashMapExt};
+use kvstore_client::EncodedItems;
+use kvstore_types::Key;
+
+use super::append::AppendRequest;
+use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
+
+pub(super) struct PendingBatch {
+    pub(super) items: EncodedItems,
+    pub(super) append: Option<Box<AppendRequest>>,
+    pub(super) lines: Vec<u64>,
+    /// The index of each key's item, or `None` if the latest entry for the key has expired. Expired
+    /// entries still count toward the batch size, so that the batch boundaries stay the same if
+    /// more entries have expired by the time the import is resumed.
+    pub(super) keys: HashMap<Key, Option<usize>>,
+    /// The indexes of the items whose key occurs again later in the batch.
+    superseded: Vec<usize>,
+    /// The total input size of the lines with these keys.
+    pub(super) bytes: usize,
+    pub(super) hasher: blake3::Hasher,
+}
+
+impl PendingBatch {
+    pub(super) fn new() -> Self {
+        Self {
+            items: EncodedItems::default(),
+            append: None,
+            lines: Vec::new(),
+            keys: HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX),
+            superseded: Vec::new(),
+            bytes: 0,
+            hasher: blake3::Hasher::new(),
+        }
+    }
+
+    /// Returns whether a line with this key and size must go into the next batch.
+    pub(super) fn is_full(&self, key: &Key, bytes: usize) -> bool {
+        let is_new_key = !self.keys.contains_key(key);
+        (is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
+            || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
+    }
+
+    /// Records the latest line for a key and marks the key's earlier item in this batch as
+    /// superseded.
+    pub(super) fn record_key(&mut self, key: Key, at: Option<usize>) {
+        let earlier_item = self.keys.insert(key, at).flatten();
+        if let Some(earlier_item) = earlier_item {
+            self.superseded.push(earlier_item);
+        }
+    }
+
+    /// Removes the superseded items and their line numbers. This invalidates the indexes in `keys`,
+    /// so the batch must be complete.
+    pub(super) fn remove_superseded(&mut self) {
+        if self.superseded.is_empty() {
+            return;
+        }
+
+        self.superseded.sort_unstable();
+        let is_kept = |at: usize| self.superseded.binary_search(&at).is_err();
+        self.items = self.items.filter(is_kept);
+
+        let mut indexes = 0..;
+        self.lines.retain(|_| indexes.next().is_some_and(is_kept));
+    }
+}

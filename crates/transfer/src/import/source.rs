@@ -1,0 +1,152 @@
+//! Describes the source of an import, and reads it on a dedicated thread.
+
+use std::sync::{Arc, atomic::AtomicU64};
+
+use anyhow::Context;
+use kvstore_client::Lines;
+use kvstore_storage::{Clock, SystemClock};
+
+use super::{
+    batcher::Batcher,
+    detect::DetectedFormat,
+    foreign,
+    input::ImportInput,
+    json_reader::{JsonReadError, JsonReader},
+    lines, objects,
+    redis::{self, KeySelection, RedisDumpFormat, RedisSource},
+    row_options::RowOptions,
+    state::ImportTotals,
+    table,
+};
+use crate::amount::ProgressTotal;
+
+/// The source of the imported entries.
+pub(super) enum ImportSource {
+    Input(Box<ImportInput>, DetectedFormat),
+    RedisDump(Box<ImportInput>, RedisDumpFormat, KeySelection),
+    Redis(Box<RedisSource>, KeySelection),
+}
+
+impl ImportSource {
+    /// Returns whether an interrupted import from this source can be resumed.
+    pub(super) const fn is_resumable(&self) -> bool {
+        matches!(self, Self::Input(_, DetectedFormat::Lines))
+    }
+
+    /// Returns the size of the source, if it is known.
+    pub(super) fn total(&self) -> ProgressTotal {
+        match self {
+            Self::Input(input, _) | Self::RedisDump(input, ..) => {
+                input.bytes.map_or(ProgressTotal::Unknown, ProgressTotal::Bytes)
+            }
+            // Redis does not report how many keys match a pattern.
+            Self::Redis(_, KeySelection { pattern: Some(_), .. }) => ProgressTotal::Unknown,
+            Self::Redis(redis, _) => redis.key_count.map_or(ProgressTotal::Unknown, |key_count| {
+                ProgressTotal::Keys { estimate: key_count, seen: Arc::clone(&redis.keys_seen) }
+            }),
+        }
+    }
+
+    pub(super) fn bytes_read_counter(&self) -> Arc<AtomicU64> {
+        match self {
+            Self::Input(input, _) | Self::RedisDump(input, ..) => Arc::clone(&input.bytes_read),
+            Self::Redis(redis, _) => Arc::clone(&redis.bytes_read),
+        }
+    }
+
+    /// Starts reading on a dedicated thread. The thread is never joined, because it may block
+    /// indefinitely on a pipe.
+    pub(super) fn start(
+        mut self,
+        with_metadata: bool,
+        rows: RowOptions,
+        mut batcher: Batcher,
+    ) -> anyhow::Result<()> {
+        if !self.is_resumable() {
+            batcher.count_as_items();
+        }
+
+        let clock = SystemClock::default();
+        let parse_mode =
+            move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };
+
+        std::thread::Builder::new()
+            .name("reader".into())
+            .spawn(move || {
+                let result = self.read(&rows, &parse_mode, &mut batcher);
+                batcher.end(result);
+            })
+            .context("failed to start the reader thread")?;
+        Ok(())
+    }
+
+    /// Passes every entry to the batcher, and warns if there was none.
+    fn read(
+        &mut self,
+        rows: &RowOptions,
+        parse_mode: &impl Fn() -> Lines,
+        batcher: &mut Batcher,
+    ) -> anyhow::Result<()> {
+        match self {
+            Self::Input(input, format) => read_input(input, format, rows, parse_mode, batcher)?,
+            Self::RedisDump(input, format, selection) => {
+                redis::read_dump(input.reader(), *format, selection, batcher)?;
+            }
+            Self::Redis(redis, selection) => redis.read(selection, batcher)?,
+        }
+
+        if matches!(batcher.totals, ImportTotals { entries: 0, skipped: 0, expired: 0, .. }) {
+            batcher.note(self.empty_warning().to_owned())?;
+        }
+        Ok(())
+    }
+
+    const fn empty_warning(&self) -> &'static str {
+        match self {
+            Self::RedisDump(.., selection) | Self::Redis(_, selection)
+                if selection.pattern.is_some() =>
+            {
+                "no key matches the pattern; check --match"
+            }
+            Self::Redis(..) => "the Redis database is empty; check the URL",
+            _ => "the input is empty or has no entries; check the command that produced it",
+        }
+    }
+}
+
+fn read_input(
+    input: &mut ImportInput,
+    format: &DetectedFormat,
+    rows: &RowOptions,
+    parse_mode: impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<()> {
+    let result = match format {
+        DetectedFormat::Lines => return lines::read(input, parse_mode, batcher),
+        DetectedFormat::Csv(header) => {
+            return table::read(input, header, rows, parse_mode, batcher);
+        }
+        DetectedFormat::IndentedItems => {
+            objects::read_indented(&mut JsonReader::new(input.reader())?, parse_mode, batcher)
+        }
+        DetectedFormat::Rows(source) => {
+            objects::read_rows(&mut JsonReader::new(input.reader())?, source, parse_mode, batcher)
+        }
+        DetectedFormat::Map { warning } => {
+            if let Some(warning) = warning {
+                batcher.note(warning.clone())?;
+            }
+            objects::read_map(&mut JsonReader::new(input.reader())?, parse_mode, batcher)
+        }
+        DetectedFormat::Etcd => foreign::read_etcd(&mut JsonReader::new(input.reader())?, batcher),
+        DetectedFormat::Consul => {
+            foreign::read_consul(&mut JsonReader::new(input.reader())?, batcher)
+        }
+    };
+
+    if result.as_ref().is_err_and(anyhow::Error::is::<JsonReadError>) {
+        // The entries before the syntax error are valid, so store them.
+        batcher.flush()?;
+    }
+    result
+}
