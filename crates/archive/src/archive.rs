@@ -233,6 +233,7 @@ impl ArchiveHandle {
                 }
             }
         }
+
         Ok(objects)
     }
 
@@ -250,6 +251,7 @@ impl ArchiveHandle {
                 files.claims.push((meta.location.to_string(), last_modified(&meta)));
             }
         }
+
         Ok(files)
     }
 
@@ -272,6 +274,7 @@ impl ArchiveHandle {
         if paths.is_empty() {
             return Ok(());
         }
+
         count_request("delete");
         let mut deleted = self
             .objects
@@ -297,12 +300,14 @@ impl ArchiveHandle {
                 paths.push(object.to_string());
                 continue;
             }
+
             let listed = self.list_log_from(&object.store, object.first()).await?;
             paths.extend(
                 listed.iter().filter(|part| object.covers(part.last)).map(ArchiveObject::to_string),
             );
             self.delete(std::mem::take(&mut paths)).await?;
         }
+
         self.delete(paths).await
     }
 
@@ -342,6 +347,7 @@ impl ArchiveHandle {
         let ranges = files
             .into_iter()
             .flat_map(|file| parts(file.bytes).map(move |range| (file.clone(), range)));
+
         in_order(ranges.map(move |(file, range)| {
             let archive = archive.clone();
             async move {
@@ -395,6 +401,7 @@ impl ArchiveHandle {
                     return result;
                 }
             }
+
             tokio::time::sleep(READ_RETRY_WAIT).await;
         }
     }

@@ -67,6 +67,7 @@ pub async fn check(
     if objects.is_empty() {
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
+
     let mut check =
         ArchiveChecker { archive, observer, read: CheckProgress::default(), errors: Vec::new() };
     let (log, others): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(ArchiveObject::is_log);
@@ -204,6 +205,7 @@ fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
                 .into(),
         );
     }
+
     losses.dedup();
     losses
 }

@@ -25,6 +25,7 @@ pub(crate) async fn write(
     if hashes.is_empty() {
         return Ok(None);
     }
+
     let contents: String = hashes.iter().flat_map(|hash| [hash.as_str(), "\n"]).collect();
     let path = path_of(contents.as_bytes());
     archive.put(path.clone(), contents.into()).await?;

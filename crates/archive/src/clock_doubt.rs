@@ -43,6 +43,7 @@ pub(crate) async fn find(
             format_time(snapshot.position.stamp)
         ));
     }
+
     let dated = target.object.taken().unwrap_or(target.object.position.stamp);
     are_far_apart(dated, target.object.written).then(|| {
         format!(
@@ -69,6 +70,7 @@ async fn next_stamp(archive: &ArchiveHandle, target: &RestoreEndRecord<'_>) -> O
         matches!(object.kind, ObjectKind::Log { .. })
             && (object.first()..=target.history.last_record_in(object).number).contains(&next)
     })?;
+
     // The restore may be avoiding this object because it is corrupt.
     let records = archive.read_log(object).await.ok()?;
     Some(records.iter().find(|record| record.id.number == next)?.position?.stamp)

@@ -62,9 +62,11 @@ impl DiscardPlan {
             );
             return Err(ArchiveError::Rejected(reason));
         }
+
         for (object, last) in &self.shared {
             upload_truncated_log_object(archive, object, *last).await?;
         }
+
         // Delete the newest records first. If the command is interrupted, the history is then
         // merely shorter, and no records are missing from its middle.
         let mut objects: Vec<_> =
@@ -81,6 +83,7 @@ impl DiscardPlan {
         let (histories, location) = (histories(&scan.objects), archive.location());
         let (target, others): (Vec<&ArchivedHistory<'_>>, Vec<_>) =
             histories.iter().partition(|history| history.id() == id);
+
         let Some(target) = target.first() else {
             return Err(ArchiveError::Rejected(format!(
                 "{location} has no history {id}. Run `kvstore archive status` to list its \
@@ -94,6 +97,7 @@ impl DiscardPlan {
                  key to that server first, which gives the server a separate history"
             )));
         }
+
         let kept: HashSet<_> =
             others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
         let (shared, exclusive): (Vec<_>, Vec<_>) =

@@ -92,6 +92,7 @@ impl Ancestry<'_> {
         if number == object.last.number {
             return Ok(object.position.revision);
         }
+
         // The histories diverge in the middle of this object, so download it to find the revision
         // of the last shared record. If the object is missing or corrupt, treat none of its writes
         // as shared.
@@ -126,6 +127,7 @@ pub async fn writes_after(
 ) -> Result<Option<MissingWrites>, ArchiveError> {
     let objects = archive.list_merged().await?;
     let histories = histories(&objects);
+
     let is_archived = objects.iter().any(|object| *object.store == *store);
     let (record, revision) =
         match restored.filter(|point| !is_archived && point.abandoned.is_none()) {

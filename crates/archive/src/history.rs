@@ -120,6 +120,7 @@ impl WriterIncarnation<'_> {
             before.incarnation != self.end.last.incarnation
                 && incarnations.contains_key(&before.incarnation)
         });
+
         // Prefer a log object, which names its exact predecessor. The predecessor in a gap marker
         // may be just a guess.
         let (object, guess) =
@@ -180,6 +181,7 @@ impl<'a> ArchivedHistory<'a> {
             ranges: Vec::new(),
             last_records: ancestors.map(|id| (id.incarnation, id.number)).collect(),
         };
+
         let candidates = history
             .last_records
             .keys()
@@ -189,6 +191,7 @@ impl<'a> ArchivedHistory<'a> {
             .filter(|object| history.last_record_in(object).number >= object.first())
             .collect();
         objects.sort_by_key(|object| (object.starts_after(), object.last.number, object.taken()));
+
         history.ranges = history.build_ranges(objects.into_iter());
         history
     }

@@ -48,6 +48,7 @@ pub(crate) fn encode(
         (last, position) = (record.id, record.position.unwrap_or(position));
         let lowest: &mut Position = lowest.get_or_insert(position);
         lowest.stamp = lowest.stamp.min(position.stamp);
+
         uncompressed.put_varint(position.revision.0);
         uncompressed.put_time(position.stamp);
         uncompressed.put_bytes(&record.headers);
@@ -109,6 +110,7 @@ fn decode_records(
             values,
         });
     }
+
     if rest.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
 }
 

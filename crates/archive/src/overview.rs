@@ -40,10 +40,12 @@ pub struct HistoryOverview {
 pub async fn overview(archive: &ArchiveHandle) -> Result<Vec<HistoryOverview>, ArchiveError> {
     let scan = ArchiveScan::read(archive, archive.list().await?).await?;
     let histories = histories(&scan.objects);
+
     let (newest, others) = histories
         .split_first()
         .ok_or_else(|| ArchiveError::Empty(archive.location().to_owned()))?;
     let has_default = !others.iter().any(|other| newest.conflicts_with(other));
+
     let overviews = histories.iter().map(|history| {
         let restorable = scan.restorable(history);
         HistoryOverview {

@@ -89,6 +89,7 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             }
             found => found?,
         };
+
         if let Some(first) = request.replays_from {
             let later =
                 target.history.snapshots().filter(|snapshot| snapshot.position.revision >= first);

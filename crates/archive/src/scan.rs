@@ -121,16 +121,19 @@ impl ArchiveScan {
         archive.delete_objects(&snapshots).await?;
         archive.delete_objects(&log).await?;
         let count = objects.iter().map(|object| object.count as usize).sum();
+
         // If a remaining manifest cannot be read, it may refer to any file, so delete no files.
         if kept.iter().any(|manifest| manifest.is_err()) {
             return Ok(count);
         }
+
         for (path, _) in self.files.claims.iter().filter(|(_, written)| *written < claimed_before) {
             if let Some(hashes) = claim::read(archive, path).await? {
                 unused_files.extend(hashes.into_iter().filter(is_unused));
                 claims.push(path.clone());
             }
         }
+
         archive.delete(unused_files.iter().map(|hash| format!("{FILES}/{hash}")).collect()).await?;
         archive.delete(claims).await?;
         Ok(count + unused_files.len())

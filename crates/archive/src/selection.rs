@@ -142,6 +142,7 @@ pub(crate) fn select<'a>(
         .filter(|history| request.history.is_none_or(|id| history.id() == id))
         .collect();
     let (newest, others) = histories.split_first().ok_or(SelectionError::UnknownHistory)?;
+
     let Some(at) = request.at else {
         if let Some(other) = others.iter().find(|other| newest.conflicts_with(other)) {
             return Err(SelectionError::AmbiguousNewestHistory(newest.id(), other.id()));
@@ -161,6 +162,7 @@ pub(crate) fn select<'a>(
     {
         return Err(SelectionError::AfterLastRevision);
     }
+
     let targets: Vec<_> = histories
         .iter()
         .filter_map(|history| last_at(history, at, positions).transpose())
@@ -297,9 +299,11 @@ fn equivalent_before_gap<'a>(
     let earlier = history.objects().filter(|object| {
         object.last.number < target.record.number && history.contains(object.last)
     });
+
     let same = earlier.filter(|object| {
         is_same(object.position) && history.base_snapshots_for(object.last.number).next().is_some()
     });
+
     same.max_by_key(|object| object.last.number)
 }
 

@@ -36,6 +36,7 @@ pub(super) async fn rescan(
     retention: RetentionMode,
 ) -> Result<(), ArchiveError> {
     let mut expected = context.expected.lock().await;
+
     // Read the status before listing, so that the listing is guaranteed to contain the last
     // archived record.
     let (archived, gaps) = {
@@ -47,6 +48,7 @@ pub(super) async fn rescan(
         ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
     let comparison = HistoryComparison::compare(context, &scan, record).await?;
     job_health::clear(jobs::SCAN);
+
     if retention == RetentionMode::Run {
         let deleted = if comparison.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
@@ -60,6 +62,7 @@ pub(super) async fn rescan(
         context.status.lock().retention_problem =
             deleted.err().map(|error| format!("cannot delete expired objects: {error}"));
     }
+
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
         *expected = comparison.update_status(context, store, &scan, record, &mut status);
@@ -90,6 +93,7 @@ impl HistoryComparison {
             .map(|history| history.end.last)
             .filter(|end| known.contains(end))
             .collect();
+
         let own = histories.iter().find(|history| history.contains(record));
         let (ancestry, mut missing) =
             (Ancestry { history: own, record: record.number, abandoned: &abandoned }, Vec::new());
@@ -104,6 +108,7 @@ impl HistoryComparison {
                     .map(|writes| (writes, other.end.clone())),
             );
         }
+
         Ok(Self { missing, abandoned })
     }
 
@@ -266,6 +271,7 @@ fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<T
     if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {
         return Some(now);
     }
+
     let trusted_upload_times = own
         .objects()
         .map(|object| object.written)

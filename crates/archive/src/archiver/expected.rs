@@ -66,6 +66,7 @@ impl ExpectedObjects {
             let end = incarnation_ends.entry(object.last.incarnation).or_default();
             *end = object.last.number.max(*end);
         }
+
         let last_log = scan
             .objects
             .iter()
@@ -75,6 +76,7 @@ impl ExpectedObjects {
             .iter()
             .filter(|object| object.store != *store)
             .max_by_key(|object| (object.written, object.last.number));
+
         Self {
             required,
             diverged,

@@ -97,6 +97,7 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
                 }
             }
         }
+
         uploader.memory = None;
         context.tick().await;
     }
@@ -141,6 +142,7 @@ impl LogUploader<'_> {
             // sent.
             let _ = memory.resize(memory.bytes().min(contents.len() as u64));
         }
+
         archive.put(object.to_string(), contents.into()).await?;
         self.memory.take_if(|_| bytes < bytes_max);
         self.advance(&object);
@@ -155,6 +157,7 @@ impl LogUploader<'_> {
         let (source, (before, position)) = (&self.context.source, self.cursor);
         let (written_bytes, (end, end_position)) = (source.written_bytes(), source.last_applied());
         source.retain_after(end.number);
+
         let is_new = {
             let mut status = self.context.status.lock();
             status.set_base(None);
@@ -169,8 +172,10 @@ impl LogUploader<'_> {
                  snapshot will be taken, and points in time within the gap cannot be restored"
             );
         }
+
         let marker = ArchiveObject::new(self.store, ObjectKind::Gap { before }, end, end_position);
         self.context.archive.put(marker.to_string(), Bytes::new()).await?;
+
         {
             let mut status = self.context.status.lock();
             (status.has_open_gap, status.gaps, status.archived_bytes) =
@@ -189,6 +194,7 @@ impl LogUploader<'_> {
         }
         self.save_failed = saved.is_err();
         source.retain_after(stored.last.number);
+
         let mut status = status.lock();
         status.archived = Some(stored.last);
         if status.log_problem.take().is_some() {

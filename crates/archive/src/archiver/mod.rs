@@ -71,6 +71,7 @@ impl Archiver {
         if archive.is_new_to(&*source) {
             initialize_location(&archive, &*source).await?;
         }
+
         status::describe_metrics();
         let (context, runtime, (exit_sender, exited)) = (
             Arc::new(ArchiverContext::new(archive, source, options)),
@@ -88,6 +89,7 @@ impl Archiver {
             .name("archive".into())
             .spawn(work)
             .map_err(ArchiveError::local)?;
+
         Ok(Self { _abort: context.abort.clone().drop_guard(), context, exited })
     }
 
@@ -103,10 +105,12 @@ impl Archiver {
         self.context.finish.cancel();
         let is_in_time = timeout(time_limit, &mut self.exited).await.is_ok();
         let lagging_health = self.context.health().filter(|health| !health.lag.is_zero());
+
         if !is_in_time {
             self.context.abort.cancel();
             let _ = timeout(RELEASE_TIMEOUT, &mut self.exited).await;
         }
+
         let Some(ArchiveHealth { lag: behind, problem, .. }) = lagging_health else { return true };
         let problem = problem.as_deref().unwrap_or("the upload took longer than --drain-ms");
         tracing::error!(
@@ -168,6 +172,7 @@ async fn initialize_location(
 ) -> Result<(), ArchiveError> {
     let objects = archive.list_merged().await?;
     reject_other_application(archive, &objects).await?;
+
     // A node that has not joined its cluster yet has no store name to compare with the archive.
     // Such a node checks for a different store later, when it first becomes the leader.
     if let Some(store) = source.name() {
@@ -177,12 +182,14 @@ async fn initialize_location(
             &resume::store_and_origin_names(&store, source),
         )?;
     }
+
     archive.put(PROBE.into(), Bytes::new()).await?;
     // Another node that starts at the same time may delete the probe first. A "not found" response
     // still proves the permission to read.
     let read = archive.exists(PROBE).await;
     archive.delete(vec![PROBE.into()]).await?;
     read?;
+
     archive.put(MARKER.into(), Bytes::new()).await?;
     save_location(archive, source);
     Ok(())
@@ -207,6 +214,7 @@ async fn run(context: Arc<ArchiverContext>) {
     while !context.abort.is_cancelled() {
         let is_last_round = context.finish.is_cancelled();
         save_location(&context.archive, &*context.source);
+
         let end = match (context.source.role(), context.source.name()) {
             (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
             (ArchiveRole::Follower, _) => {
@@ -215,6 +223,7 @@ async fn run(context: Arc<ArchiverContext>) {
             }
             _ => None,
         };
+
         if is_last_round || end == Some(SessionEnd::Finished) {
             return;
         }

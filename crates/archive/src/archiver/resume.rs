@@ -43,6 +43,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
         context.status.lock().caught_up_at = Some(instant_of(context, time));
     }
+
     let mut backoff = ArchiverBackoff::default();
     loop {
         match try_resume(context, store).await {
@@ -52,6 +53,7 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
                     tracing::error!(%error, next_try_in_seconds, "cannot open the archive; \
                         retaining the log until it is available");
                 }
+
                 job_health::record_failure(jobs::UPLOAD, &error);
                 context.status.lock().log_problem = Some(error.to_string());
                 backoff.wait(context).await;
@@ -67,6 +69,7 @@ async fn try_resume(
     let (archive, source) = (&context.archive, &*context.source);
     let objects = archive.list_merged().await?;
     let is_emptied = objects.is_empty() && !archive.exists(MARKER).await?;
+
     if is_emptied && archive.is_directory() {
         let advice = "mount its disk, or start a new archive by removing the ARCHIVE file from \
             the data directory and restarting";
@@ -136,6 +139,7 @@ fn first_write_after(
 /// Converts a timestamp from kvstore's clock to an `Instant` that is not in the future.
 fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
+
     // A store that has never been written has the timestamp zero.
     let age = Duration::from_micros(if time == Timestamp::ZERO {
         0
@@ -220,6 +224,7 @@ fn find_cursor(
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
+
     // The local log continues from none of the candidates, so choose the record after which the gap
     // starts. Objects of an origin store only qualify up to the restore point. For example, if this
     // store was restored at record 100 and its origin wrote on until record 120, a gap marker after

@@ -144,6 +144,7 @@ impl PeriodicScans {
         {
             return;
         }
+
         let scanned = rescan(context, store, RetentionMode::Run).await;
         self.has_failed = scanned.is_err();
         if let Err(error) = scanned {
@@ -153,6 +154,7 @@ impl PeriodicScans {
                 job_health::record_failure(jobs::SCAN, error);
             }
         }
+
         self.retry_wait = if is_failing {
             (self.retry_wait * 2).min(SCAN_INTERVAL_MAX)
         } else {
@@ -165,6 +167,7 @@ impl PeriodicScans {
 /// Scans the archive after a snapshot, and fails unless the scan finds that snapshot.
 async fn confirm_snapshot(context: &ArchiverContext, store: &Arc<str>) -> Result<(), ArchiveError> {
     rescan(context, store, RetentionMode::Run).await?;
+
     let exists = context.status.lock().base.is_some();
     if exists {
         Ok(())
@@ -181,12 +184,14 @@ fn snapshot_trigger(
     let (end, position) = context.source.last_applied();
     let now = context.options.clock.wall();
     let status = context.status.lock();
+
     let Some(base) = &status.base else {
         return (!status.has_open_gap).then_some(SnapshotTrigger::Other);
     };
     if context.finish.is_cancelled() {
         return None;
     }
+
     // A snapshot whose timestamp is far in the future was taken with a wrong clock, so treat it as
     // old.
     let is_old = base

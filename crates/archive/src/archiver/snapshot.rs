@@ -52,6 +52,7 @@ pub(super) async fn take_snapshot(
         let status = context.status.lock();
         (status.gaps, status.log_bytes, status.snapshot_requests)
     };
+
     let UploadedSnapshot { snapshot, manifest, claim } =
         upload_files_unless_disk_is_low(context, store, stored, cancel).await?;
     cancel
@@ -73,6 +74,7 @@ pub(super) async fn take_snapshot(
         bytes,
         "archived a snapshot"
     );
+
     let mut status = context.status.lock();
     if status.gaps == gaps && !status.has_open_gap {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
@@ -101,6 +103,7 @@ async fn upload_files_unless_disk_is_low(
         &stored,
         &thread_stop
     )));
+
     loop {
         tokio::select! {
             done = &mut work => return done.ok_or_else(|| ArchiveError::local(CANCELED))?,
@@ -128,6 +131,7 @@ fn upload_files(
         // A store that has never been written has no timestamp, so use the time of the snapshot.
         position.stamp = taken_at;
     }
+
     let mut throttle = IoThrottle::new(READ_BYTES_PER_SECOND, stop.clone());
     match first_finding(context.options.check_database, checkpoint.path(), &mut throttle) {
         _ if throttle.is_cancelled() => return Err(ArchiveError::local(CANCELED)),
@@ -200,6 +204,7 @@ async fn wait_for_log(
             }
             status.awaited_record = snapshot.last.number;
         }
+
         context.tick().await;
     }
 }

@@ -147,6 +147,7 @@ impl ArchiverStatus {
                 descriptions.push(description);
             }
         }
+
         Some(ArchiveHealth {
             lag: behind.unwrap_or_default(),
             restorable_since: self.base.as_ref().map(|base| base.since),
@@ -190,6 +191,7 @@ impl ArchiverStatus {
             gauge!(PROBLEM, "kind" => kind)
                 .set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
         }
+
         let behind = health.map(|health| health.lag).unwrap_or_default();
         gauge!(BEHIND_SECONDS).set(behind.as_secs_f64());
         gauge!(BEHIND_BYTES).set(if behind.is_zero() {

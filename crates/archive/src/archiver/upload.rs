@@ -38,6 +38,7 @@ pub(super) fn hash_file(
         let chunk = reader.read((file.bytes - offset).min(BACKUP_PIECE_BYTES as u64))?;
         throttle.wait_blocking(chunk.len() as u64).map_err(ArchiveError::local)?;
     }
+
     Ok(ManifestFile { name: file.name.clone(), bytes: file.bytes, blake3: reader.hash() })
 }
 
@@ -64,6 +65,7 @@ pub(super) async fn upload_file(
             // If the abort fails, a bucket lifecycle rule must remove the uploaded parts.
             let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
         }
+
         match result {
             Err(error @ ArchiveError::Storage(_)) if backoff.failures() + 1 < FILE_ATTEMPTS_MAX => {
                 context.status.lock().snapshot_problem = Some(error.to_string());
@@ -87,6 +89,7 @@ async fn upload(
         reader.verify_hash(file)?;
         return context.archive.put(file.path(), contents).await;
     }
+
     let upload = multipart.insert(context.archive.begin_multipart_upload(file.path()).await?);
     let mut in_flight = FuturesUnordered::new();
     for range in parts(file.bytes) {
@@ -103,6 +106,7 @@ async fn upload(
     }
     in_flight.try_collect::<()>().await?;
     reader.verify_hash(file)?;
+
     count_request("put");
     upload.complete().await?;
     Ok(())

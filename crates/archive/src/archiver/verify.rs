@@ -112,12 +112,14 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
     else {
         return;
     };
+
     // Treat the latest state as not restorable, so that the shutdown reports a failure unless the
     // following scan finds a usable snapshot or a new snapshot completes.
     context.status.lock().no_base_since.get_or_insert_with(Instant::now);
     if let Err(error) = assess_loss(context, store, change).await {
         context.status.lock().verification_problem = Some(error.to_string());
     }
+
     while context.status.lock().no_base_since.is_some() {
         context.tick().await;
     }
@@ -131,7 +133,9 @@ async fn assess_loss(
     if change == ArchiveChange::MarkerMissing {
         context.status.lock().report_deletion();
     }
+
     rescan(context, store, RetentionMode::Skip).await?;
+
     if change == ArchiveChange::MarkerMissing {
         context.archive.put(MARKER.into(), Bytes::new()).await
     } else {
@@ -161,6 +165,7 @@ async fn compare(
             return Ok(ArchiveChange::ObjectMissing);
         }
     }
+
     if let Some((other, next_record)) = &expected.other_log {
         has_other_writer |= archive
             .list_log_from(other, *next_record)
@@ -168,6 +173,7 @@ async fn compare(
             .iter()
             .any(|object| expected.is_new(object));
     }
+
     let change = compare_own_log(context, store, &mut expected).await?;
     Ok(change.max(if has_other_writer { ArchiveChange::OtherWriter } else { ArchiveChange::None }))
 }
@@ -192,9 +198,11 @@ async fn compare_own_log(
             change = ArchiveChange::OtherWriter;
         }
     }
+
     if needed.number >= expected.log_from {
         return Ok(ArchiveChange::ObjectMissing);
     }
+
     // If another server has uploaded objects, do not advance `log_from`, so that later
     // verifications keep listing those objects until a scan has examined them.
     if change == ArchiveChange::None {
