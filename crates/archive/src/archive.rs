@@ -86,17 +86,10 @@ impl StoredFiles {
 /// Returns whether a local directory looks like an archive, even an incomplete one.
 #[must_use]
 pub fn is_archive(dir: &std::path::Path) -> bool {
-    let names = |dir: &std::path::Path| {
-        fs::read_dir(dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|file| file.file_name().into_string().ok())
-    };
-    let has_objects = |name: String| {
+    let has_store = file_names(dir).any(|name| {
         is_store(&name) && STORE_SUBDIRS.iter().any(|prefix| dir.join(&name).join(prefix).is_dir())
-    };
-    names(dir).any(has_objects) || names(&dir.join(FILES)).any(|name| is_hash(&name))
+    });
+    has_store || file_names(&dir.join(FILES)).any(|name| is_hash(&name))
 }
 
 impl ArchiveHandle {
@@ -170,12 +163,14 @@ impl ArchiveHandle {
         first_record: u64,
     ) -> Result<Vec<ArchiveObject>, ArchiveError> {
         count_request("list");
-        let (prefix, offset) = (Path::from(&**store), log_offset(store, first_record).into());
-        let listing = self
-            .objects
-            .list_with_offset(Some(&format!("{store}/{LOG}").into()), &offset)
-            .take(LOG_TAIL_OBJECTS_MAX);
+
+        let prefix = Path::from(&**store);
+        let offset = Path::from(log_offset(store, first_record));
+        let log_prefix = Path::from(format!("{store}/{LOG}"));
+        let listing = self.objects.list_with_offset(Some(&log_prefix), &offset);
+
         listing
+            .take(LOG_TAIL_OBJECTS_MAX)
             .err_into()
             .try_filter_map(|meta| std::future::ready(parse(store, &prefix, &meta)))
             .try_collect()
@@ -185,26 +180,22 @@ impl ArchiveHandle {
     pub(crate) async fn list_top_level(&self) -> Result<TopLevel, ArchiveError> {
         count_request("list");
         let listing = self.objects.list_with_delimiter(None).await?;
-        Ok(TopLevel {
-            has_marker: listing.objects.iter().any(|object| object.location.as_ref() == MARKER),
-            stores: listing
-                .common_prefixes
-                .iter()
-                .map(ToString::to_string)
-                .filter(|prefix| is_store(prefix))
-                .collect(),
-        })
+
+        let has_marker = listing.objects.iter().any(|object| object.location.as_ref() == MARKER);
+        let prefixes = listing.common_prefixes.iter().map(ToString::to_string);
+        let stores = prefixes.filter(|prefix| is_store(prefix)).collect();
+        Ok(TopLevel { has_marker, stores })
     }
 
     /// Returns whether `files/` contains an object whose name is a content hash.
     pub(crate) async fn has_files(&self) -> Result<bool, ArchiveError> {
         count_request("list");
         let prefix = Path::from(FILES);
-        Ok(self
-            .objects
-            .list(Some(&prefix))
-            .try_any(|meta| std::future::ready(is_hash(relative_name(&prefix, &meta))))
-            .await?)
+        let listing = self.objects.list(Some(&prefix));
+
+        let has_hash =
+            listing.try_any(|meta| std::future::ready(is_hash(relative_name(&prefix, &meta))));
+        Ok(has_hash.await?)
     }
 
     pub(crate) async fn list_files(&self) -> Result<StoredFiles, ArchiveError> {
@@ -215,18 +206,14 @@ impl ArchiveHandle {
         &self,
         push: fn(&mut Vec<ArchiveObject>, ArchiveObject),
     ) -> Result<Vec<ArchiveObject>, ArchiveError> {
+        let top_level = self.objects.list_with_delimiter(None).await?;
+
         let mut objects = Vec::new();
-        for prefix in self
-            .objects
-            .list_with_delimiter(None)
-            .await?
-            .common_prefixes
-            .iter()
-            .filter(|prefix| is_store(prefix.as_ref()))
-        {
+        for prefix in top_level.common_prefixes.iter().filter(|prefix| is_store(prefix.as_ref())) {
             count_request("list");
-            let (store, mut listing) =
-                (Arc::from(prefix.as_ref()), self.objects.list(Some(prefix)));
+            let store = Arc::from(prefix.as_ref());
+            let mut listing = self.objects.list(Some(prefix));
+
             while let Some(meta) = listing.try_next().await? {
                 if let Some(object) = parse(&store, prefix, &meta)? {
                     push(&mut objects, object);
@@ -238,15 +225,15 @@ impl ArchiveHandle {
     }
 
     async fn list_files_once(&self) -> Result<StoredFiles, ArchiveError> {
-        let (prefix, mut files) = (Path::from(FILES), StoredFiles::default());
+        let prefix = Path::from(FILES);
         let mut listing = self.objects.list(Some(&prefix));
+
+        let mut files = StoredFiles::default();
         while let Some(meta) = listing.try_next().await? {
             let name = relative_name(&prefix, &meta);
             if is_hash(name) {
-                files.by_hash.insert(
-                    name.to_owned(),
-                    StoredFile { bytes: meta.size, written: last_modified(&meta) },
-                );
+                let file = StoredFile { bytes: meta.size, written: last_modified(&meta) };
+                files.by_hash.insert(name.to_owned(), file);
             } else if name.strip_suffix(CLAIM_SUFFIX).is_some_and(is_hash) {
                 files.claims.push((meta.location.to_string(), last_modified(&meta)));
             }
@@ -276,9 +263,9 @@ impl ArchiveHandle {
         }
 
         count_request("delete");
-        let mut deleted = self
-            .objects
-            .delete_stream(stream::iter(paths.into_iter().map(|path| Ok(path.into()))).boxed());
+        let paths = stream::iter(paths.into_iter().map(|path| Ok(path.into())));
+        let mut deleted = self.objects.delete_stream(paths.boxed());
+
         while let Some(result) = deleted.next().await {
             match result {
                 Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
@@ -302,9 +289,8 @@ impl ArchiveHandle {
             }
 
             let listed = self.list_log_from(&object.store, object.first()).await?;
-            paths.extend(
-                listed.iter().filter(|part| object.covers(part.last)).map(ArchiveObject::to_string),
-            );
+            let covered = listed.iter().filter(|part| object.covers(part.last));
+            paths.extend(covered.map(ArchiveObject::to_string));
             self.delete(std::mem::take(&mut paths)).await?;
         }
 
@@ -350,17 +336,22 @@ impl ArchiveHandle {
 
         in_order(ranges.map(move |(file, range)| {
             let archive = archive.clone();
-            async move {
-                let path = file.path().into();
-                let get = || {
-                    archive
-                        .objects
-                        .get_range(&path, range.clone())
-                        .map_err(|error| map_not_found(error, file.label()))
-                };
-                archive.read_with_retries("get", get).await
-            }
+            async move { archive.read_part(&file, range).await }
         }))
+    }
+
+    async fn read_part(
+        &self,
+        file: &ManifestFile,
+        range: Range<u64>,
+    ) -> Result<Bytes, ArchiveError> {
+        let path = file.path().into();
+        self.read_with_retries("get", || {
+            self.objects
+                .get_range(&path, range.clone())
+                .map_err(|error| map_not_found(error, file.label()))
+        })
+        .await
     }
 
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, ArchiveError> {
@@ -385,21 +376,20 @@ impl ArchiveHandle {
         let mut first_failure = None;
         loop {
             count_request(operation);
-            match request().await {
-                Err(ArchiveError::Storage(error)) => {
-                    let has_time = first_failure.get_or_insert_with(Instant::now).elapsed()
-                        < READ_RETRY_TIMEOUT;
-                    if !(has_time
-                        && (self.is_transient)(&error)
-                        && self.has_responded.load(Ordering::Relaxed))
-                    {
-                        return Err(error.into());
-                    }
-                }
+            let error = match request().await {
+                Err(ArchiveError::Storage(error)) => error,
                 result => {
                     self.has_responded.store(true, Ordering::Relaxed);
                     return result;
                 }
+            };
+
+            let failing_since = first_failure.get_or_insert_with(Instant::now);
+            let may_retry = failing_since.elapsed() < READ_RETRY_TIMEOUT
+                && (self.is_transient)(&error)
+                && self.has_responded.load(Ordering::Relaxed);
+            if !may_retry {
+                return Err(error.into());
             }
 
             tokio::time::sleep(READ_RETRY_WAIT).await;
@@ -415,6 +405,12 @@ pub(crate) fn parts(bytes: u64) -> impl Iterator<Item = Range<u64>> {
 
 pub(crate) fn count_request(operation: &'static str) {
     metrics::counter!(REQUESTS_METRIC, "operation" => operation).increment(1);
+}
+
+/// Returns the names in a local directory, skipping whatever cannot be read or is not UTF-8.
+fn file_names(dir: &std::path::Path) -> impl Iterator<Item = String> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten();
+    entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok())
 }
 
 /// Runs downloads as separate tasks, so that they continue while the consumer writes to disk.
@@ -451,6 +447,8 @@ fn map_not_found(error: object_store::Error, label: String) -> ArchiveError {
     }
 }
 
+/// Returns the part of an object's path after `prefix`. An object whose path is the prefix itself
+/// has an empty name, so it is ignored like any other object that kvstore did not write.
 fn relative_name<'a>(prefix: &Path, meta: &'a ObjectMeta) -> &'a str {
     meta.location.as_ref().get(prefix.as_ref().len() + 1..).unwrap_or_default()
 }

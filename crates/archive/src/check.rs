@@ -7,17 +7,16 @@ use std::{
     pin::pin,
 };
 
-use futures_util::StreamExt as _;
 use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 
 use crate::{
     archive::ArchiveHandle,
+    download::{next_download, receive_and_verify_file},
     error::ArchiveError,
     history::{ArchivedHistory, histories},
     manifest::ManifestFile,
     object::ArchiveObject,
     restorable_range::{RestorableRange, restorable_ranges},
-    restore::receive_and_verify_file,
 };
 
 /// The advice for a corrupt file. The operator must delete the file, because a server never uploads
@@ -44,6 +43,12 @@ pub struct CheckedArchive {
 struct ObjectError {
     error: ArchiveError,
     affected: Vec<String>,
+}
+
+/// A file and the paths of the manifests that list it.
+struct ListedFile {
+    file: ManifestFile,
+    manifests: Vec<String>,
 }
 
 struct ArchiveChecker<'a> {
@@ -80,38 +85,21 @@ pub async fn check(
     // running server can cause false alarms in two ways: retention may delete an object during the
     // check, and the first listing may miss an object that was being uploaded.
     let later = archive.list().await?;
-    let (paths, later_losses): (HashSet<_>, _) =
-        (later.iter().map(ArchiveObject::to_string).collect(), losses(&histories(&later)));
-    errors.retain(|failure| failure.affected.iter().any(|path| paths.contains(path)));
-    let histories_before = histories(&objects);
-    let losses = losses(&histories_before).into_iter().filter(|loss| later_losses.contains(loss));
-    let unusable: HashSet<_> = errors.iter().flat_map(|failure| &failure.affected).collect();
-    let is_intact = |object: &ArchiveObject| {
-        paths.contains(&object.to_string()) && !unusable.contains(&object.to_string())
-    };
-    let ranges: Vec<_> = histories_before
-        .iter()
-        .flat_map(|history| restorable_ranges(&history.filtered(is_intact)))
-        .collect();
-    let reaches_end = |newest: &ArchivedHistory<'_>| {
-        ranges.iter().any(|range| {
-            range.history == newest.id() && range.to.revision == newest.end.position.revision
-        })
-    };
-    let advice = if histories_before.first().is_some_and(reaches_end) {
-        EARLIER_POINTS_ONLY_ADVICE
-    } else {
-        SNAPSHOT_REMEDY
-    };
+    let later_paths: HashSet<_> = later.iter().map(ArchiveObject::to_string).collect();
+    let later_losses = losses(&histories(&later));
+    let histories = histories(&objects);
+    errors.retain(|failure| failure.affected.iter().any(|path| later_paths.contains(path)));
+    let losses = losses(&histories).into_iter().filter(|loss| later_losses.contains(loss));
+
+    let ranges = intact_ranges(&histories, &later_paths, &errors);
+    let advice = advice(&histories, &ranges);
     for description in errors.iter().map(|failure| failure.error.to_string()).chain(losses) {
-        let description = if description.ends_with(FILE_REMEDY) {
-            description
-        } else {
-            format!("{description}. {advice}")
-        };
-        observer.finding(CheckFinding { location: "the archive".into(), key: None, description });
+        observer.finding(finding(description, advice));
     }
-    notes(&histories_before).into_iter().for_each(|note| observer.note(note));
+    for note in notes(&histories) {
+        observer.note(note);
+    }
+
     Ok(CheckedArchive { read, ranges })
 }
 
@@ -120,41 +108,51 @@ impl ArchiveChecker<'_> {
         &mut self,
         snapshots: impl Iterator<Item = &ArchiveObject>,
     ) -> Result<(), ArchiveError> {
-        let mut files: BTreeMap<String, (ManifestFile, Vec<String>)> = BTreeMap::new();
-        for snapshot in snapshots {
-            let manifest = self.archive.read_manifest(snapshot).await;
-            for file in self
-                .record_error(manifest, vec![snapshot.to_string()])?
-                .into_iter()
-                .flat_map(|manifest| manifest.files)
-            {
-                files
-                    .entry(file.blake3.clone())
-                    .or_insert((file, Vec::new()))
-                    .1
-                    .push(snapshot.to_string());
+        let files = self.read_manifests(snapshots).await?;
+
+        let stored = self.archive.list_files().await?;
+        let mut present = Vec::new();
+        for listed in files.into_values() {
+            let verified =
+                self.record_error(stored.verify(&listed.file), listed.manifests.clone())?;
+            if verified.is_some() {
+                present.push(listed);
             }
         }
-        let (stored, mut present) = (self.archive.list_files().await?, Vec::new());
-        for (file, manifests) in files.into_values() {
-            present.extend(
-                self.record_error(stored.verify(&file), manifests.clone())?
-                    .map(|()| (file, manifests)),
-            );
-        }
+
         self.read.items_expected += present.len() as u64;
-        let mut downloads =
-            pin!(self.archive.read_files(present.iter().map(|(file, _)| file.clone()).collect()));
-        for (file, manifests) in present {
-            let received =
-                receive_and_verify_file(&file, downloads.as_mut(), &mut |_| Ok(())).await;
-            let with_remedy = received.map_err(|error| match error {
-                ArchiveError::Corrupt { object, reason } => {
-                    ArchiveError::Corrupt { object, reason: format!("{reason}. {FILE_REMEDY}") }
-                }
-                other => other,
-            });
-            self.record_error(with_remedy, manifests)?;
+        self.check_files(present).await
+    }
+
+    /// Returns the files that the intact manifests list, by hash.
+    async fn read_manifests(
+        &mut self,
+        snapshots: impl Iterator<Item = &ArchiveObject>,
+    ) -> Result<BTreeMap<String, ListedFile>, ArchiveError> {
+        let mut files = BTreeMap::new();
+        for snapshot in snapshots {
+            let read = self.archive.read_manifest(snapshot).await;
+            let Some(manifest) = self.record_error(read, vec![snapshot.to_string()])? else {
+                continue;
+            };
+
+            for file in manifest.files {
+                let listed = files
+                    .entry(file.blake3.clone())
+                    .or_insert(ListedFile { file, manifests: Vec::new() });
+                listed.manifests.push(snapshot.to_string());
+            }
+        }
+        Ok(files)
+    }
+
+    async fn check_files(&mut self, files: Vec<ListedFile>) -> Result<(), ArchiveError> {
+        let requested = files.iter().map(|listed| listed.file.clone()).collect();
+        let mut downloads = pin!(self.archive.read_files(requested));
+
+        for ListedFile { file, manifests } in files {
+            let received = receive_and_verify_file(&file, downloads.as_mut(), |_| Ok(())).await;
+            self.record_error(received.map_err(with_file_remedy), manifests)?;
             self.advance(file.bytes);
         }
         Ok(())
@@ -163,7 +161,8 @@ impl ArchiveChecker<'_> {
     async fn check_log(&mut self, objects: Vec<ArchiveObject>) -> Result<(), ArchiveError> {
         let mut downloads = pin!(self.archive.read_logs(objects.clone()));
         for object in objects {
-            self.record_error(downloads.next().await.transpose(), vec![object.to_string()])?;
+            let records = next_download(downloads.as_mut()).await;
+            self.record_error(records, vec![object.to_string()])?;
             self.advance(object.bytes);
         }
         Ok(())
@@ -192,13 +191,63 @@ impl ArchiveChecker<'_> {
     }
 }
 
+fn with_file_remedy(error: ArchiveError) -> ArchiveError {
+    match error {
+        ArchiveError::Corrupt { object, reason } => {
+            ArchiveError::Corrupt { object, reason: format!("{reason}. {FILE_REMEDY}") }
+        }
+        other => other,
+    }
+}
+
+/// Returns the ranges that can be restored from the objects that are in `existing_paths` and that
+/// no error affects.
+fn intact_ranges(
+    histories: &[ArchivedHistory<'_>],
+    existing_paths: &HashSet<String>,
+    errors: &[ObjectError],
+) -> Vec<RestorableRange> {
+    let unusable: HashSet<_> = errors.iter().flat_map(|failure| &failure.affected).collect();
+
+    let mut ranges = Vec::new();
+    for history in histories {
+        let intact = history.filtered(|object| {
+            let path = object.to_string();
+            existing_paths.contains(&path) && !unusable.contains(&path)
+        });
+        ranges.extend(restorable_ranges(&intact));
+    }
+    ranges
+}
+
+/// Returns the advice for a finding, which depends on whether the latest state can be restored.
+fn advice(histories: &[ArchivedHistory<'_>], ranges: &[RestorableRange]) -> &'static str {
+    let is_latest_restorable = histories.first().is_some_and(|newest| {
+        ranges.iter().any(|range| {
+            range.history == newest.id() && range.to.revision == newest.end.position.revision
+        })
+    });
+    if is_latest_restorable { EARLIER_POINTS_ONLY_ADVICE } else { SNAPSHOT_REMEDY }
+}
+
+/// Returns a finding that ends with `advice`, unless the description has its own remedy.
+fn finding(description: String, advice: &str) -> CheckFinding {
+    let description = if description.ends_with(FILE_REMEDY) {
+        description
+    } else {
+        format!("{description}. {advice}")
+    };
+    CheckFinding { location: "the archive".into(), key: None, description }
+}
+
 /// Describes the missing log records that no gap marker explains.
 fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut losses: Vec<_> = histories.iter().flat_map(ArchivedHistory::losses).collect();
-    if histories
+
+    let lacks_snapshot = histories
         .first()
-        .is_some_and(|newest| newest.base_snapshots_for(newest.end.last.number).next().is_none())
-    {
+        .is_some_and(|newest| newest.base_snapshots_for(newest.end.last.number).next().is_none());
+    if lacks_snapshot {
         losses.push(
             "there is no snapshot to restore the newest log from, because it is not complete yet \
              or was deleted"
@@ -213,24 +262,23 @@ fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
 fn notes(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut notes = Vec::new();
     for (at, history) in histories.iter().enumerate() {
-        let (id, marked) =
-            (history.id(), history.holes().into_iter().filter(|(_, is_marked)| *is_marked));
-        let gap = |(first, last)| {
-            format!(
+        let id = history.id();
+        for gap in history.holes().into_iter().filter(|hole| hole.is_marked) {
+            let (first, last) = gap.records.into_inner();
+            notes.push(format!(
                 "history {id} has a gap: records {first} to {last} had left its server's log \
                  before they were archived"
-            )
-        };
-        notes.extend(marked.map(|(records, _)| gap(records.into_inner())));
-        let conflicting =
-            histories.iter().skip(at + 1).filter(|other| history.conflicts_with(other));
-        notes.extend(conflicting.map(|other| {
-            format!(
+            ));
+        }
+
+        let older = histories.iter().skip(at + 1);
+        for other in older.filter(|other| history.conflicts_with(other)) {
+            notes.push(format!(
                 "the histories {id} and {} were written side by side, or either may be the newer \
                  one; a restore needs --history",
                 other.id()
-            )
-        }));
+            ));
+        }
     }
     notes
 }

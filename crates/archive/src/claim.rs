@@ -38,12 +38,16 @@ pub(crate) async fn read(
     archive: &ArchiveHandle,
     path: &str,
 ) -> Result<Option<Vec<String>>, ArchiveError> {
-    match archive.get(path).await {
-        Ok(contents) => Ok((path_of(&contents) == path)
-            .then(|| String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect())),
-        Err(ArchiveError::Missing(_)) => Ok(None),
-        Err(error) => Err(error),
+    let contents = match archive.get(path).await {
+        Ok(contents) => contents,
+        Err(ArchiveError::Missing(_)) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    if path_of(&contents) != path {
+        return Ok(None);
     }
+
+    Ok(Some(String::from_utf8_lossy(&contents).lines().map(str::to_owned).collect()))
 }
 
 fn path_of(contents: &[u8]) -> String {

@@ -8,9 +8,7 @@
 use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 
 use crate::{
-    archive::ArchiveHandle,
-    object::{ArchiveObject, ObjectKind},
-    restorable_range::format_time,
+    archive::ArchiveHandle, object::ArchiveObject, restorable_range::format_time,
     selection::RestoreEndRecord,
 };
 
@@ -31,13 +29,13 @@ pub(crate) async fn find(
             format_time(next)
         ));
     }
-    let is_before = |snapshot: &&ArchiveObject| snapshot.last.number <= target.record.number;
-    let neighbors = [
-        target.history.snapshots().rfind(is_before),
-        target.history.snapshots().find(|snapshot| !is_before(snapshot)),
-    ];
-    if let Some(snapshot) = neighbors.into_iter().flatten().find(|snapshot| shows_setback(snapshot))
-    {
+
+    let record = target.record.number;
+    let previous_snapshot =
+        target.history.snapshots().rfind(|snapshot| snapshot.last.number <= record);
+    let next_snapshot = target.history.snapshots().find(|snapshot| snapshot.last.number > record);
+    let mut neighbors = previous_snapshot.into_iter().chain(next_snapshot);
+    if let Some(snapshot) = neighbors.find(|snapshot| shows_setback(snapshot)) {
         return Some(format!(
             "the server's system clock was far behind its store clock at {}",
             format_time(snapshot.position.stamp)
@@ -67,8 +65,8 @@ pub(crate) fn shows_setback(snapshot: &ArchiveObject) -> bool {
 async fn next_stamp(archive: &ArchiveHandle, target: &RestoreEndRecord<'_>) -> Option<Timestamp> {
     let next = target.record.number + 1;
     let object = target.history.objects().find(|object| {
-        matches!(object.kind, ObjectKind::Log { .. })
-            && (object.first()..=target.history.last_record_in(object).number).contains(&next)
+        let records = object.first()..=target.history.last_record_in(object).number;
+        object.is_log() && records.contains(&next)
     })?;
 
     // The restore may be avoiding this object because it is corrupt.

@@ -42,8 +42,8 @@ impl DiscardPlan {
     /// Returns an error if the object store fails, the history does not exist, or no other history
     /// can be restored.
     pub async fn plan(archive: &ArchiveHandle, id: HistoryId) -> Result<Self, ArchiveError> {
-        Self::from_scan(archive, &ArchiveScan::read(archive, archive.list().await?).await?, id)
-            .await
+        let scan = ArchiveScan::read(archive, archive.list().await?).await?;
+        Self::from_scan(archive, &scan, id).await
     }
 
     /// Deletes the history and returns the number of deleted objects.
@@ -54,7 +54,7 @@ impl DiscardPlan {
     pub async fn apply(self, archive: &ArchiveHandle) -> Result<usize, ArchiveError> {
         let scan = ArchiveScan::read(archive, archive.list().await?).await?;
         let current = Self::from_scan(archive, &scan, self.history).await?;
-        if (&current.exclusive, &current.shared) != (&self.exclusive, &self.shared) {
+        if current.exclusive != self.exclusive || current.shared != self.shared {
             let reason = format!(
                 "history {} has changed, so a server is still writing to it. Stop that server \
                  first",
@@ -80,7 +80,8 @@ impl DiscardPlan {
         scan: &ArchiveScan,
         id: HistoryId,
     ) -> Result<Self, ArchiveError> {
-        let (histories, location) = (histories(&scan.objects), archive.location());
+        let location = archive.location();
+        let histories = histories(&scan.objects);
         let (target, others): (Vec<&ArchivedHistory<'_>>, Vec<_>) =
             histories.iter().partition(|history| history.id() == id);
 
@@ -102,32 +103,46 @@ impl DiscardPlan {
             others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
         let (shared, exclusive): (Vec<_>, Vec<_>) =
             target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
-        let needed_until = |object: &ArchiveObject| {
-            others.iter().map(|other| other.last_record_in(object).number).max().unwrap_or_default()
-        };
-        let shared = shared.into_iter().filter(|object| needed_until(object) < object.last.number);
-        let mut missing = Vec::new();
-        for other in &others {
-            missing.push(
-                Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] }
-                    .missing_writes(archive, target)
-                    .await?,
-            );
-        }
-        let first = missing
+        let shared = shared
             .into_iter()
-            .map(|missing| Some(missing?.first))
-            .collect::<Option<Vec<_>>>()
-            .and_then(|all| all.into_iter().max());
+            .map(|object| (object, last_needed_record(object, &others)))
+            .filter(|(object, last)| *last < object.last.number);
+
+        let first = first_exclusive_revision(archive, target, &others).await?;
         Ok(Self {
             history: id,
             revisions: first.map(|first| (first, target.end.position.revision)),
             is_newest: histories.first().is_some_and(|newest| newest.id() == id),
             last_upload: target.written,
             exclusive: exclusive.into_iter().cloned().collect(),
-            shared: shared.map(|object| (object.clone(), needed_until(object))).collect(),
+            shared: shared.map(|(object, last)| (object.clone(), last)).collect(),
         })
     }
+}
+
+/// Returns the number of the last record of an object that any of these histories contains.
+fn last_needed_record(object: &ArchiveObject, histories: &[&ArchivedHistory<'_>]) -> u64 {
+    histories.iter().map(|history| history.last_record_in(object).number).max().unwrap_or_default()
+}
+
+/// Returns the first revision of `target` that none of the other histories contains. Returns `None`
+/// if one of them contains all writes of `target`.
+async fn first_exclusive_revision(
+    archive: &ArchiveHandle,
+    target: &ArchivedHistory<'_>,
+    others: &[&ArchivedHistory<'_>],
+) -> Result<Option<Revision>, ArchiveError> {
+    let mut first_missing = Vec::new();
+    for other in others {
+        let ancestry = Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] };
+        let missing = ancestry.missing_writes(archive, target).await?;
+        first_missing.push(missing.map(|missing| missing.first));
+    }
+
+    if first_missing.contains(&None) {
+        return Ok(None);
+    }
+    Ok(first_missing.into_iter().flatten().max())
 }
 
 /// Stores the records of a log object up to `last` as a new object.
@@ -138,9 +153,14 @@ async fn upload_truncated_log_object(
 ) -> Result<(), ArchiveError> {
     let mut records = archive.read_log(object).await?;
     records.retain(|record| record.id.number <= last);
-    let before = (object.before().unwrap_or_default(), object.lowest());
-    let Some((truncated, contents)) = log_object::encode(&object.store, before, records)? else {
-        return Ok(());
-    };
+
+    // The original object is deleted next, so skipping its replacement would lose records.
+    let before = object
+        .before()
+        .ok_or_else(|| ArchiveError::internal("a shared object is not a log object"))?;
+    let (truncated, contents) =
+        log_object::encode(&object.store, (before, object.lowest()), records)?
+            .ok_or_else(|| ArchiveError::internal("a shared log object has no shared records"))?;
+
     archive.put(truncated.to_string(), contents.into()).await
 }

@@ -58,8 +58,9 @@ impl Ancestry<'_> {
         {
             return Ok(None);
         }
-        let (shared, last) =
-            (self.last_shared_revision(archive, other).await?, other.end.position.revision);
+
+        let shared = self.last_shared_revision(archive, other).await?;
+        let last = other.end.position.revision;
         Ok((last > shared).then(|| MissingWrites {
             history: other.id(),
             first: shared.next(),
@@ -72,21 +73,7 @@ impl Ancestry<'_> {
         archive: &ArchiveHandle,
         other: &ArchivedHistory<'_>,
     ) -> Result<Revision, ArchiveError> {
-        let shared_until = |object: &ArchiveObject| {
-            Some(
-                self.history?
-                    .last_record_in(object)
-                    .number
-                    .min(other.last_record_in(object).number)
-                    .min(self.record),
-            )
-        };
-        let shared = other.objects().filter_map(|object| {
-            Some((shared_until(object).filter(|last| *last >= object.first())?, object))
-        });
-        let Some((number, object)) =
-            shared.max_by_key(|(number, object)| (*number, *number == object.last.number))
-        else {
+        let Some((number, object)) = self.last_shared_record(other) else {
             return Ok(Revision(0));
         };
         if number == object.last.number {
@@ -104,9 +91,26 @@ impl Ancestry<'_> {
             .iter()
             .find(|record| record.id.number == number)
             .and_then(|record| record.position);
-        Ok(position.map_or(Revision(object.lowest().revision.0.saturating_sub(1)), |position| {
-            position.revision
-        }))
+
+        let before_object = Revision(object.lowest().revision.0.saturating_sub(1));
+        Ok(position.map_or(before_object, |position| position.revision))
+    }
+
+    /// Returns the number of the last record that the store shares with `other`, and an object that
+    /// contains the record. An object that ends with the record is preferred, because its name
+    /// contains the record's revision.
+    fn last_shared_record<'o>(
+        &self,
+        other: &ArchivedHistory<'o>,
+    ) -> Option<(u64, &'o ArchiveObject)> {
+        let own = self.history?;
+        let shared = other.objects().filter_map(|object| {
+            let own_last = own.last_record_in(object).number.min(self.record);
+            let last = own_last.min(other.last_record_in(object).number);
+            (last >= object.first()).then_some((last, object))
+        });
+
+        shared.max_by_key(|(number, object)| (*number, *number == object.last.number))
     }
 }
 
@@ -129,27 +133,30 @@ pub async fn writes_after(
     let histories = histories(&objects);
 
     let is_archived = objects.iter().any(|object| *object.store == *store);
-    let (record, revision) =
-        match restored.filter(|point| !is_archived && point.abandoned.is_none()) {
-            Some(point) => (point.record, point.position.revision),
-            None => end,
-        };
+    let (record, revision) = match restored {
+        Some(point) if !is_archived && point.abandoned.is_none() => {
+            (point.record, point.position.revision)
+        }
+        _ => end,
+    };
+
     // Retention may already have deleted the object that contained `record`. In that case, look for
     // a history of the same store that starts after `record`.
-    let begins_later = |history: &ArchivedHistory<'_>| {
-        history
-            .objects()
-            .next()
-            .is_some_and(|first| *first.store == *store && first.starts_after() > record.number)
-    };
     let successor = histories
         .iter()
         .find(|history| history.contains(record))
-        .or_else(|| histories.iter().find(|history| begins_later(history)));
+        .or_else(|| histories.iter().find(|history| starts_after(history, store, record)));
+
     let missing = successor.map(|history| MissingWrites {
         history: history.id(),
         first: revision.next(),
         last: history.end.position.revision,
     });
     Ok(missing.filter(|missing| missing.last > revision))
+}
+
+/// Returns whether the oldest object of a history belongs to `store` and starts after `record`.
+fn starts_after(history: &ArchivedHistory<'_>, store: &str, record: RecordId) -> bool {
+    let first = history.objects().next();
+    first.is_some_and(|first| *first.store == *store && first.starts_after() > record.number)
 }

@@ -47,6 +47,11 @@ impl ArchiveError {
         Self::Local(error.to_string())
     }
 
+    /// Reports a broken invariant of this crate, which no content of an archive can cause.
+    pub(crate) fn internal(problem: &str) -> Self {
+        Self::Local(format!("internal error: {problem}"))
+    }
+
     pub(crate) fn unwritable(error: io::Error) -> Self {
         Self::Local(format!(
             "cannot write to the data directory: {error}; the partially restored data was removed"

@@ -73,6 +73,15 @@ pub(crate) struct ContiguousRange<'a> {
     pub(crate) objects: Vec<&'a ArchiveObject>,
 }
 
+/// A range of records that is missing from a history.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Hole {
+    pub(crate) records: RangeInclusive<u64>,
+    /// Whether a gap marker covers the records. A hole with a marker is a gap, and a hole without
+    /// one means that objects were lost.
+    pub(crate) is_marked: bool,
+}
+
 /// The objects of one writer incarnation.
 struct WriterIncarnation<'a> {
     objects: Vec<&'a ArchiveObject>,
@@ -82,7 +91,32 @@ struct WriterIncarnation<'a> {
 
 /// Returns all histories, starting with the most recently written one.
 pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<ArchivedHistory<'_>> {
-    let mut incarnations: BTreeMap<u64, WriterIncarnation<'_>> = BTreeMap::new();
+    let incarnations = group_by_incarnation(objects);
+    let parents: BTreeMap<u64, RecordId> = incarnations
+        .iter()
+        .filter_map(|(id, incarnation)| Some((*id, incarnation.parent(&incarnations)?)))
+        .collect();
+
+    // An incarnation ends a history unless another one continues from its last record.
+    let mut continued = HashSet::new();
+    for parent in parents.values() {
+        if let Some(incarnation) = incarnations.get(&parent.incarnation)
+            && parent.number >= incarnation.end.last.number
+        {
+            continued.insert(parent.incarnation);
+        }
+    }
+
+    let ends = incarnations.iter().filter(|(id, _)| !continued.contains(*id));
+    let mut histories: Vec<_> = ends
+        .map(|(_, incarnation)| ArchivedHistory::ending_with(incarnation, &incarnations, &parents))
+        .collect();
+    histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.last_activity)));
+    histories
+}
+
+fn group_by_incarnation(objects: &[ArchiveObject]) -> BTreeMap<u64, WriterIncarnation<'_>> {
+    let mut incarnations = BTreeMap::new();
     for object in objects {
         let incarnation = incarnations
             .entry(object.last.incarnation)
@@ -92,26 +126,10 @@ pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<ArchivedHistory<'_>> {
             incarnation.end = object;
         }
     }
-    let parents: BTreeMap<u64, RecordId> = incarnations
-        .iter()
-        .filter_map(|(id, incarnation)| Some((*id, incarnation.parent(&incarnations)?)))
-        .collect();
-    let reaches_end = |parent: &&RecordId| {
-        incarnations
-            .get(&parent.incarnation)
-            .is_some_and(|incarnation| parent.number >= incarnation.end.last.number)
-    };
-    let continued: HashSet<u64> =
-        parents.values().filter(reaches_end).map(|parent| parent.incarnation).collect();
-    let ends = incarnations.iter().filter(|(id, _)| !continued.contains(id));
-    let mut histories: Vec<_> = ends
-        .map(|(_, incarnation)| ArchivedHistory::ending_with(incarnation, &incarnations, &parents))
-        .collect();
-    histories.sort_by_key(|history| std::cmp::Reverse((history.written, history.last_activity)));
-    histories
+    incarnations
 }
 
-impl WriterIncarnation<'_> {
+impl<'a> WriterIncarnation<'a> {
     /// Returns the record that this incarnation continues from. Returns `None` if the archive has
     /// no objects of the parent incarnation.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
@@ -123,26 +141,13 @@ impl WriterIncarnation<'_> {
 
         // Prefer a log object, which names its exact predecessor. The predecessor in a gap marker
         // may be just a guess.
-        let (object, guess) =
-            match links.max_by_key(|(object, before)| (object.is_log(), before.number)) {
-                Some((object, before)) if object.is_log() => return Some(before),
-                Some(link) => link,
-                None => {
-                    // No object names this incarnation's predecessor, so the incarnation's first
-                    // object may have been lost. Guess that this incarnation follows the latest
-                    // earlier incarnation of the same store. The records between the two are then
-                    // reported as missing.
-                    let first = self.objects.iter().min_by_key(|object| object.starts_after())?;
-                    let written = self.objects.iter().map(|object| object.written).min()?;
-                    let ends = incarnations.values().map(|incarnation| incarnation.end);
-                    let earlier = ends.filter(|end| {
-                        end.store == self.end.store
-                            && end.last.number < first.starts_after()
-                            && end.written <= written
-                    });
-                    (*first, earlier.map(|end| end.last).max_by_key(|last| last.number)?)
-                }
-            };
+        let best_link = links.max_by_key(|(object, before)| (object.is_log(), before.number));
+        let (object, guess) = match best_link {
+            Some((object, before)) if object.is_log() => return Some(before),
+            Some(link) => link,
+            None => self.guess_link(incarnations)?,
+        };
+
         // Reject the guess if this incarnation starts with older data than the guessed predecessor
         // has, which means that the store was rolled back. For example, the predecessor was last
         // written at 12:00, but this incarnation starts with the data from 10:00. If both formed
@@ -152,6 +157,29 @@ impl WriterIncarnation<'_> {
             .last_write_until(guess.number)
             .is_some_and(|time| object.lowest().stamp < time);
         (!is_rolled_back).then_some(guess)
+    }
+
+    /// Returns this incarnation's first object and the record that probably precedes it.
+    ///
+    /// If no object names this incarnation's predecessor, the incarnation's first object may have
+    /// been lost. The guess is that this incarnation follows the latest earlier incarnation of the
+    /// same store. The records between the two are then reported as missing.
+    fn guess_link(
+        &self,
+        incarnations: &BTreeMap<u64, Self>,
+    ) -> Option<(&'a ArchiveObject, RecordId)> {
+        let first = *self.objects.iter().min_by_key(|object| object.starts_after())?;
+        let written = self.objects.iter().map(|object| object.written).min()?;
+
+        let ends = incarnations.values().map(|incarnation| incarnation.end);
+        let earlier = ends.filter(|end| {
+            end.store == self.end.store
+                && end.last.number < first.starts_after()
+                && end.written <= written
+        });
+        let predecessor = earlier.map(|end| end.last).max_by_key(|last| last.number)?;
+
+        Some((first, predecessor))
     }
 
     /// Returns the time of the last write in the objects that end at or before this record.
@@ -244,7 +272,8 @@ impl<'a> ArchivedHistory<'a> {
     }
 
     /// Returns the last of an object's records that belongs to this history. A history can branch
-    /// off in the middle of an object.
+    /// off in the middle of an object. The number is 0 if the object's incarnation is not part of
+    /// this history.
     pub(crate) fn last_record_in(&self, object: &ArchiveObject) -> RecordId {
         let limit = self.last_records.get(&object.last.incarnation).copied().unwrap_or_default();
         RecordId { number: object.last.number.min(limit), ..object.last }
@@ -274,29 +303,32 @@ impl<'a> ArchivedHistory<'a> {
         objects.filter(move |object| object.is_snapshot() && object.last.number <= record)
     }
 
-    /// Returns the holes after the oldest snapshot, and whether each hole has a gap marker. A hole
-    /// is any range of missing records. A hole with a marker is a gap, and a hole without one means
-    /// that objects were lost.
-    pub(crate) fn holes(&self) -> Vec<(RangeInclusive<u64>, bool)> {
+    /// Returns the holes after the oldest snapshot.
+    pub(crate) fn holes(&self) -> Vec<Hole> {
         let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
-        let pairs = self
-            .ranges
-            .iter()
-            .zip(self.ranges.iter().skip(1))
-            .filter(|(earlier, _)| earlier.last >= oldest);
-        let covers = |object: &ArchiveObject, after: u64, last: u64| matches!(object.kind, ObjectKind::Gap { before } if before.number <= after && last <= object.last.number);
-        let is_marked = |after, last| self.objects().any(|object| covers(object, after, last));
-        pairs
-            .map(|(earlier, later)| {
-                (earlier.last + 1..=later.after, is_marked(earlier.last, later.after))
+        let neighbors = self.ranges.iter().zip(self.ranges.iter().skip(1));
+
+        neighbors
+            .filter(|(earlier, _)| earlier.last >= oldest)
+            .map(|(earlier, later)| Hole {
+                records: earlier.last + 1..=later.after,
+                is_marked: self.has_gap_marker(earlier.last, later.after),
             })
             .collect()
     }
 
+    /// Returns whether one gap marker covers all records after `after` and up to `last`.
+    fn has_gap_marker(&self, after: u64, last: u64) -> bool {
+        self.objects().any(|object| match object.kind {
+            ObjectKind::Gap { before } => before.number <= after && last <= object.last.number,
+            ObjectKind::Log { .. } | ObjectKind::Snapshot { .. } => false,
+        })
+    }
+
     /// Describes each range of missing records that has no gap marker.
     pub(crate) fn losses(&self) -> impl Iterator<Item = String> + use<> {
-        let unmarked = self.holes().into_iter().filter(|(_, is_marked)| !is_marked);
-        unmarked.map(|(records, _)| {
+        let unmarked = self.holes().into_iter().filter(|hole| !hole.is_marked);
+        unmarked.map(|Hole { records, .. }| {
             format!("records {} to {} are missing from the log", records.start(), records.end())
         })
     }
@@ -333,15 +365,18 @@ impl<'a> ArchivedHistory<'a> {
     fn resumed_after(&self, other: &Self) -> bool {
         let is_restored = other.end.store != self.end.store
             && other.objects().any(|object| object.store == self.end.store);
-        let (started, ended) = (other.diverged_at(self), other.written);
-        is_restored
-            && !self.objects().any(|object| started < object.written && object.written < ended)
+        if !is_restored {
+            return false;
+        }
+
+        let started = other.diverged_at(self);
+        let ended = other.written;
+        !self.objects().any(|object| started < object.written && object.written < ended)
     }
 }
 
 /// Returns the time that is `duration` before `time`. The subtraction saturates.
 pub(crate) fn minus(time: Timestamp, duration: Duration) -> Timestamp {
-    Timestamp::from_micros(
-        time.as_micros().saturating_sub(i64::try_from(duration.as_micros()).unwrap_or(i64::MAX)),
-    )
+    let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
+    Timestamp::from_micros(time.as_micros().saturating_sub(micros))
 }

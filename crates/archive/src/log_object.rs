@@ -37,15 +37,16 @@ pub(crate) fn encode(
     (before, mut position): (RecordId, Position),
     records: Vec<LogRecord>,
 ) -> Result<Option<(ArchiveObject, Vec<u8>)>, ArchiveError> {
-    let mut uncompressed = Vec::with_capacity(
-        records
-            .iter()
-            .map(|record| FRAMING_BYTES + record.headers.len() + record.values.len())
-            .sum(),
-    );
-    let (mut last, mut lowest) = (before, None);
+    let sizes =
+        records.iter().map(|record| FRAMING_BYTES + record.headers.len() + record.values.len());
+    let mut uncompressed = Vec::with_capacity(sizes.sum());
+
+    let mut last = before;
+    let mut lowest = None;
     for record in records {
-        (last, position) = (record.id, record.position.unwrap_or(position));
+        last = record.id;
+        // A record without a position changed no data, so the previous position still applies.
+        position = record.position.unwrap_or(position);
         let lowest: &mut Position = lowest.get_or_insert(position);
         lowest.stamp = lowest.stamp.min(position.stamp);
 
@@ -55,14 +56,9 @@ pub(crate) fn encode(
         uncompressed.put_bytes(&record.values);
     }
     let Some(lowest) = lowest else { return Ok(None) };
-    let mut contents = vec![0; FRAMING_BYTES + zstd_safe::compress_bound(uncompressed.len())];
-    let (format, frame) = contents.split_at_mut(FORMAT.len());
-    format.copy_from_slice(FORMAT);
-    let length = zstd_safe::compress(frame, &uncompressed, LEVEL)
-        .map_err(|code| ArchiveError::local(zstd_safe::get_error_name(code)))?;
-    contents.truncate(FORMAT.len() + length);
+
     let object = ArchiveObject::new(store, ObjectKind::Log { before, lowest }, last, position);
-    let sealed = seal(&object, contents);
+    let sealed = seal(&object, compress(&uncompressed)?);
     Ok(Some((object, sealed)))
 }
 
@@ -76,18 +72,40 @@ pub(crate) fn decode(
         .strip_prefix(FORMAT)
         .or_else(|| contents.strip_prefix(FORMAT_WITHOUT_COLLECTIONS))
         .ok_or_else(|| ArchiveError::UnsupportedFormat(object.to_string()))?;
-    let length = zstd_safe::get_frame_content_size(frame)
-        .ok()
-        .flatten()
-        .and_then(|length| usize::try_from(length).ok());
-    let mut uncompressed = Vec::new();
-    if length.is_none_or(|length| uncompressed.try_reserve_exact(length).is_err()) {
+
+    let uncompressed = decompress(object, frame)?;
+    decode_records(object, &uncompressed).map_err(|error| ArchiveError::corrupt(object, &error))
+}
+
+/// Returns the header followed by a zstd frame, with spare capacity for the checksum.
+fn compress(uncompressed: &[u8]) -> Result<Vec<u8>, ArchiveError> {
+    let mut contents = vec![0; FRAMING_BYTES + zstd_safe::compress_bound(uncompressed.len())];
+    let (format, frame) = contents.split_at_mut(FORMAT.len());
+    format.copy_from_slice(FORMAT);
+
+    let length = zstd_safe::compress(frame, uncompressed, LEVEL)
+        .map_err(|code| ArchiveError::local(zstd_safe::get_error_name(code)))?;
+    contents.truncate(FORMAT.len() + length);
+    Ok(contents)
+}
+
+fn decompress(object: &ArchiveObject, frame: &[u8]) -> Result<Bytes, ArchiveError> {
+    let Some(mut uncompressed) = allocate_for(frame) else {
         return Err(ArchiveError::corrupt(object, &"its uncompressed size is invalid"));
-    }
+    };
+
     zstd_safe::decompress(&mut uncompressed, frame)
         .map_err(|code| ArchiveError::corrupt(object, &zstd_safe::get_error_name(code)))?;
-    decode_records(object, &uncompressed.into())
-        .map_err(|error| ArchiveError::corrupt(object, &error))
+    Ok(uncompressed.into())
+}
+
+/// Allocates a buffer for the content of a zstd frame. Returns `None` if the frame does not state
+/// its size, or if that much memory cannot be allocated.
+fn allocate_for(frame: &[u8]) -> Option<Vec<u8>> {
+    let Ok(Some(length)) = zstd_safe::get_frame_content_size(frame) else { return None };
+    let mut buffer = Vec::new();
+    buffer.try_reserve_exact(usize::try_from(length).ok()?).ok()?;
+    Some(buffer)
 }
 
 fn decode_records(
@@ -97,16 +115,15 @@ fn decode_records(
     let mut rest = &uncompressed[..];
     let mut records = Vec::new();
     for number in object.first()..=object.last.number {
-        let position =
-            Some(Position { revision: Revision(rest.take_varint()?), stamp: rest.take_time()? });
-        let (header_bytes, values) = (
-            uncompressed.slice_ref(rest.take_bytes()?),
-            uncompressed.slice_ref(rest.take_bytes()?),
-        );
+        let revision = Revision(rest.take_varint()?);
+        let stamp = rest.take_time()?;
+        let headers = uncompressed.slice_ref(rest.take_bytes()?);
+        let values = uncompressed.slice_ref(rest.take_bytes()?);
+
         records.push(LogRecord {
             id: RecordId { number, ..object.last },
-            position,
-            headers: header_bytes,
+            position: Some(Position { revision, stamp }),
+            headers,
             values,
         });
     }

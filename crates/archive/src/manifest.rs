@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvstore_storage::RecordId;
 use kvstore_types::backup::is_plain;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     error::ArchiveError,
@@ -96,30 +96,41 @@ impl SnapshotManifest {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    pub(crate) fn encode(&self, object: &ArchiveObject) -> Vec<u8> {
-        // Serializing strings and numbers cannot fail.
-        seal(object, serde_json::to_vec_pretty(self).unwrap_or_default())
+    pub(crate) fn encode(&self, object: &ArchiveObject) -> Result<Vec<u8>, ArchiveError> {
+        let json = serde_json::to_vec_pretty(self).map_err(|error| {
+            ArchiveError::internal(&format!("cannot encode a manifest: {error}"))
+        })?;
+        Ok(seal(object, json))
     }
 
     pub(crate) fn decode(object: &ArchiveObject, sealed: &[u8]) -> Result<Self, ArchiveError> {
-        #[derive(Deserialize)]
-        struct FormatProbe {
-            format: u32,
-        }
         let json = unseal(object, sealed)?;
-        let corrupt = |error| ArchiveError::corrupt(object, &error);
-        if serde_json::from_slice::<FormatProbe>(json).map_err(corrupt)?.format > FORMAT {
+
+        let FormatProbe { format } = parse_json(object, json)?;
+        if format > FORMAT {
             return Err(ArchiveError::UnsupportedFormat(object.to_string()));
         }
-        let manifest: Self = serde_json::from_slice(json).map_err(corrupt)?;
-        match manifest.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3)) {
-            Some(file) => Err(ArchiveError::corrupt(
-                object,
-                &format!("{:?} is not a valid file name", file.label()),
-            )),
-            None => Ok(manifest),
+
+        let manifest: Self = parse_json(object, json)?;
+        let invalid =
+            manifest.files.iter().find(|file| !is_plain(&file.name) || !is_hash(&file.blake3));
+        if let Some(file) = invalid {
+            let reason = format!("{:?} is not a valid file name", file.label());
+            return Err(ArchiveError::corrupt(object, &reason));
         }
+
+        Ok(manifest)
     }
+}
+
+/// The version of a manifest. It is read first, because a newer format may have different fields.
+#[derive(Deserialize)]
+struct FormatProbe {
+    format: u32,
+}
+
+fn parse_json<T: DeserializeOwned>(object: &ArchiveObject, json: &[u8]) -> Result<T, ArchiveError> {
+    serde_json::from_slice(json).map_err(|error| ArchiveError::corrupt(object, &error))
 }
 
 #[cfg(test)]
@@ -144,11 +155,11 @@ mod tests {
             )
         };
         assert_eq!(
-            SnapshotManifest::decode(&object, &manifest("1.sst").encode(&object)).unwrap(),
+            SnapshotManifest::decode(&object, &manifest("1.sst").encode(&object).unwrap()).unwrap(),
             manifest("1.sst")
         );
         assert!(matches!(
-            SnapshotManifest::decode(&object, &manifest("../1.sst").encode(&object)),
+            SnapshotManifest::decode(&object, &manifest("../1.sst").encode(&object).unwrap()),
             Err(ArchiveError::Corrupt { .. })
         ));
         assert!(matches!(

@@ -19,16 +19,24 @@ pub(crate) fn push_merging(objects: &mut Vec<ArchiveObject>, next: ArchiveObject
         && follows(last, merged)
         && follows(&next, last)
     {
-        if let ObjectKind::Log { lowest, .. } = &mut merged.kind {
-            lowest.stamp = lowest.stamp.min(last.lowest().stamp);
-        }
-        (merged.last, merged.position, merged.written) =
-            (last.last, last.position, merged.written.max(last.written));
-        (merged.bytes, merged.count) = (merged.bytes + last.bytes, merged.count + 1);
+        absorb(merged, last);
         *last = next;
     } else {
         objects.push(next);
     }
+}
+
+/// Extends `merged` by the log object that directly follows it.
+fn absorb(merged: &mut ArchiveObject, later: &ArchiveObject) {
+    if let ObjectKind::Log { lowest, .. } = &mut merged.kind {
+        lowest.stamp = lowest.stamp.min(later.lowest().stamp);
+    }
+
+    merged.last = later.last;
+    merged.position = later.position;
+    merged.written = merged.written.max(later.written);
+    merged.bytes += later.bytes;
+    merged.count += 1;
 }
 
 fn follows(later: &ArchiveObject, earlier: &ArchiveObject) -> bool {

@@ -21,6 +21,8 @@ const GAPS: &str = "gaps";
 pub(crate) const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 const RECORD_NUMBER_DIGITS: usize = 20;
+const STORE_ID_DIGITS: usize = 32;
+const CLUSTER_ID_DIGITS: usize = 8;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ArchiveObject {
@@ -87,16 +89,20 @@ impl ArchiveObject {
     /// Parses a path relative to the prefix of a store.
     pub(crate) fn parse(store: &Arc<str>, path: &str) -> ParsedPath {
         let Some((subdir, name)) = path.split_once('/') else { return ParsedPath::Foreign };
-        match parse_fields(store, subdir, name) {
-            Some(object)
-                if object.to_string() == format!("{store}/{path}") && object.is_valid() =>
-            {
-                ParsedPath::Object(object)
-            }
-            _ if name.bytes().take_while(u8::is_ascii_digit).count() == RECORD_NUMBER_DIGITS => {
-                ParsedPath::Unparsable
-            }
-            _ => ParsedPath::Foreign,
+
+        // Formatting the object again rejects other spellings of its name, such as uppercase hex.
+        if let Some(object) = parse_fields(store, subdir, name)
+            && object.to_string() == format!("{store}/{path}")
+            && object.is_valid()
+        {
+            return ParsedPath::Object(object);
+        }
+
+        let leading_digits = name.bytes().take_while(u8::is_ascii_digit).count();
+        if leading_digits == RECORD_NUMBER_DIGITS {
+            ParsedPath::Unparsable
+        } else {
+            ParsedPath::Foreign
         }
     }
 
@@ -157,74 +163,24 @@ impl ArchiveObject {
 /// Formats the object's path relative to the archive location.
 impl fmt::Display for ArchiveObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (store, RecordId { number, incarnation: incarnation_id }) = (&self.store, self.last);
-        let micros = |time: Timestamp| time.as_micros().cast_unsigned();
-        let text =
-            |position: Position| format!("{}-{}", position.revision.0, micros(position.stamp));
-        let range = |before: RecordId| {
-            format!(
-                "{:020}-{number}-{incarnation_id:016x}-{:016x}-{}",
-                before.number + 1,
-                before.incarnation,
-                text(self.position)
-            )
-        };
+        let store = &self.store;
+        let position = format_position(self.position);
+
         match self.kind {
             ObjectKind::Log { before, lowest } => {
-                write!(f, "{store}/{LOG}/{}-{}", range(before), text(lowest))
+                let range = format_range(before, self.last);
+                write!(f, "{store}/{LOG}/{range}-{position}-{}", format_position(lowest))
             }
-            ObjectKind::Gap { before } => write!(f, "{store}/{GAPS}/{}", range(before)),
-            ObjectKind::Snapshot { taken } => write!(
-                f,
-                "{store}/{SNAPSHOTS}/{number:020}-{incarnation_id:016x}-{}-{}",
-                text(self.position),
-                micros(taken)
-            ),
+            ObjectKind::Gap { before } => {
+                write!(f, "{store}/{GAPS}/{}-{position}", format_range(before, self.last))
+            }
+            ObjectKind::Snapshot { taken } => {
+                let RecordId { number, incarnation } = self.last;
+                let taken = unsigned_micros(taken);
+                write!(f, "{store}/{SNAPSHOTS}/{number:020}-{incarnation:016x}-{position}-{taken}")
+            }
         }
     }
-}
-
-fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObject> {
-    let id = |number: &str, incarnation_id: &str| {
-        Some(RecordId {
-            number: number.parse().ok()?,
-            incarnation: u64::from_str_radix(incarnation_id, 16).ok()?,
-        })
-    };
-    let before = |first: &str, incarnation_id: &str| {
-        id(first, incarnation_id)
-            .and_then(|id| Some(RecordId { number: id.number.checked_sub(1)?, ..id }))
-    };
-    let time =
-        |micros: &str| Some(Timestamp::from_micros(micros.parse::<u64>().ok()?.cast_signed()));
-    let position = |revision: &str, stamp: &str| {
-        Some(Position { revision: Revision(revision.parse().ok()?), stamp: time(stamp)? })
-    };
-    let (kind, last, position) = match (subdir, &name.split('-').collect::<Vec<_>>()[..]) {
-        (
-            LOG,
-            [first, last, incarnation_id, previous_incarnation, revision, stamp, lowest, earliest],
-        ) => (
-            ObjectKind::Log {
-                before: before(first, previous_incarnation)?,
-                lowest: position(lowest, earliest)?,
-            },
-            id(last, incarnation_id)?,
-            position(revision, stamp)?,
-        ),
-        (GAPS, [first, last, incarnation_id, previous_incarnation, revision, stamp]) => (
-            ObjectKind::Gap { before: before(first, previous_incarnation)? },
-            id(last, incarnation_id)?,
-            position(revision, stamp)?,
-        ),
-        (SNAPSHOTS, [last, incarnation_id, revision, stamp, taken]) => (
-            ObjectKind::Snapshot { taken: time(taken)? },
-            id(last, incarnation_id)?,
-            position(revision, stamp)?,
-        ),
-        _ => return None,
-    };
-    Some(ArchiveObject::new(store, kind, last, position))
 }
 
 /// Returns a path that sorts directly before all log objects of a store that start at
@@ -236,8 +192,72 @@ pub(crate) fn log_offset(store: &str, first_record: u64) -> String {
 /// Returns whether a top-level prefix is the name of a store: 32 hex digits, or `cluster-` followed
 /// by 8 hex digits.
 pub(crate) fn is_store(name: &str) -> bool {
-    let (digits, length) = name.strip_prefix("cluster-").map_or((name, 32), |digits| (digits, 8));
+    let (digits, length) = match name.strip_prefix("cluster-") {
+        Some(digits) => (digits, CLUSTER_ID_DIGITS),
+        None => (name, STORE_ID_DIGITS),
+    };
     digits.len() == length && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Formats the range of the records after `before` and up to `last`.
+fn format_range(before: RecordId, last: RecordId) -> String {
+    let first = before.number + 1;
+    format!("{first:020}-{}-{:016x}-{:016x}", last.number, last.incarnation, before.incarnation)
+}
+
+fn format_position(position: Position) -> String {
+    format!("{}-{}", position.revision.0, unsigned_micros(position.stamp))
+}
+
+/// Returns a time as an unsigned number, because a minus sign would look like a field separator.
+const fn unsigned_micros(time: Timestamp) -> u64 {
+    time.as_micros().cast_unsigned()
+}
+
+fn parse_fields(store: &Arc<str>, subdir: &str, name: &str) -> Option<ArchiveObject> {
+    let fields: Vec<_> = name.split('-').collect();
+
+    match (subdir, fields.as_slice()) {
+        (LOG, [first, last, incarnation, previous, revision, stamp, lowest, earliest]) => {
+            let before = parse_record_before(first, previous)?;
+            let kind = ObjectKind::Log { before, lowest: parse_position(lowest, earliest)? };
+            let last = parse_record(last, incarnation)?;
+            Some(ArchiveObject::new(store, kind, last, parse_position(revision, stamp)?))
+        }
+        (GAPS, [first, last, incarnation, previous, revision, stamp]) => {
+            let kind = ObjectKind::Gap { before: parse_record_before(first, previous)? };
+            let last = parse_record(last, incarnation)?;
+            Some(ArchiveObject::new(store, kind, last, parse_position(revision, stamp)?))
+        }
+        (SNAPSHOTS, [last, incarnation, revision, stamp, taken]) => {
+            let kind = ObjectKind::Snapshot { taken: parse_time(taken)? };
+            let last = parse_record(last, incarnation)?;
+            Some(ArchiveObject::new(store, kind, last, parse_position(revision, stamp)?))
+        }
+        _ => None,
+    }
+}
+
+fn parse_record(number: &str, incarnation: &str) -> Option<RecordId> {
+    Some(RecordId {
+        number: number.parse().ok()?,
+        incarnation: u64::from_str_radix(incarnation, 16).ok()?,
+    })
+}
+
+/// Returns the ID of the record that precedes the record number `first`.
+fn parse_record_before(first: &str, previous_incarnation: &str) -> Option<RecordId> {
+    let RecordId { number, incarnation } = parse_record(first, previous_incarnation)?;
+    Some(RecordId { number: number.checked_sub(1)?, incarnation })
+}
+
+fn parse_position(revision: &str, stamp: &str) -> Option<Position> {
+    Some(Position { revision: Revision(revision.parse().ok()?), stamp: parse_time(stamp)? })
+}
+
+fn parse_time(micros: &str) -> Option<Timestamp> {
+    let micros: u64 = micros.parse().ok()?;
+    Some(Timestamp::from_micros(micros.cast_signed()))
 }
 
 #[cfg(test)]

@@ -48,15 +48,16 @@ pub async fn overview(archive: &ArchiveHandle) -> Result<Vec<HistoryOverview>, A
 
     let overviews = histories.iter().map(|history| {
         let restorable = scan.restorable(history);
+        let is_end_restorable = restorable
+            .last()
+            .is_some_and(|range| range.to.revision == history.end.position.revision);
         HistoryOverview {
             id: history.id(),
             store: history.end.store.to_string(),
             is_default: has_default && history.id() == newest.id(),
             last_upload: history.written,
             snapshots: history.snapshots().count(),
-            is_end_restorable: restorable
-                .last()
-                .is_some_and(|span| span.to.revision == history.end.position.revision),
+            is_end_restorable,
             restorable,
             loss: scan.loss(history),
         }

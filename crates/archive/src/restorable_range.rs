@@ -18,7 +18,8 @@ pub struct RestorableRange {
 impl fmt::Display for RestorableRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { history, from, to } = self;
-        let (begin, end) = (format_time(from.stamp), format_time(to.stamp));
+        let begin = format_time(from.stamp);
+        let end = format_time(to.stamp);
         write!(
             f,
             "history {history} from {begin} (revision {}) to {end} (revision {})",

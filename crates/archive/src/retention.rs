@@ -17,6 +17,10 @@ use crate::{
     object::ArchiveObject,
 };
 
+/// As the first record to keep, these values keep all of a history or none of it.
+const KEEP_ALL: u64 = 0;
+const KEEP_NONE: u64 = u64::MAX;
+
 /// The state of the server that runs retention.
 pub(crate) struct RetentionContext<'a> {
     /// The server's last archived record.
@@ -42,65 +46,108 @@ pub(crate) fn expired<'a>(
     let Some(own) = histories.iter().find(|history| history.contains(context.record)) else {
         return Vec::new();
     };
-    let is_old =
-        |written, time, age| written < minus(own.written, age) && time < minus(context.now, age);
-    // For each history, the first record to keep.
-    let mut kept_from: Vec<u64> = histories
-        .iter()
-        .map(|history| {
-            let is_ours = history.is_related_to(own)
-                || context.stores.iter().any(|store| **store == *history.end.store);
-            // The last upload does not show when a history stopped being used, because an idle
-            // server uploads nothing. Assume that the history was in use at least until this
-            // server's history diverged from it.
-            let served_until = history.written.max(own.diverged_at(history));
-            if !is_ours {
-                0
-            } else if !history.contains(context.record)
-                && is_old(served_until, history.last_activity, context.keep.max(DAY))
-            {
-                u64::MAX
-            } else {
-                let mut bases = history
-                    .snapshots()
-                    .rev()
-                    .filter(|snapshot| (context.is_intact)(snapshot))
-                    .skip(SNAPSHOTS_KEPT_MIN - 1);
-                bases
-                    .find(|base| is_old(base.written, base.position.stamp, context.keep))
-                    .map_or(0, |base| base.last.number)
-            }
-        })
-        .collect();
-    let kept = loop {
-        let kept = histories.iter().zip(&kept_from).flat_map(|(history, from)| {
-            history.objects().filter(|object| is_needed(history, object, *from))
-        });
-        let kept: HashSet<_> = kept.map(ptr::from_ref).collect();
-        // Histories can share a snapshot. If one history keeps a shared snapshot, the other
-        // unexpired histories must keep their log from that snapshot on, or they would appear to
-        // have lost records. Keeping more can affect further histories, so repeat until nothing
-        // changes.
-        let before = kept_from.clone();
-        for (history, from) in
-            histories.iter().zip(&mut kept_from).filter(|(_, from)| **from < u64::MAX)
-        {
-            let oldest =
-                history.snapshots().find(|snapshot| kept.contains(&ptr::from_ref(*snapshot)));
-            *from = oldest.map_or(*from, |oldest| oldest.last.number.min(*from));
-        }
-        if before == kept_from {
-            break kept;
-        }
-    };
+
+    let kept_from =
+        histories.iter().map(|history| first_kept_record(history, own, context)).collect();
+    let kept = kept_objects(histories, kept_from);
+
+    // Histories share objects, so remember each object to list it only once.
     let mut seen = kept;
-    let mut expired: Vec<_> = histories
-        .iter()
-        .flat_map(ArchivedHistory::objects)
-        .filter(|object| seen.insert(ptr::from_ref(*object)))
-        .collect();
+    let mut expired = Vec::new();
+    for object in histories.iter().flat_map(ArchivedHistory::objects) {
+        let is_new = seen.insert(ptr::from_ref(object));
+        if is_new {
+            expired.push(object);
+        }
+    }
+
     expired.sort_by_key(|object| (!object.is_snapshot(), object.last.number));
     expired
+}
+
+/// Returns the first record that `history` itself needs. `own` is the server's history.
+fn first_kept_record(
+    history: &ArchivedHistory<'_>,
+    own: &ArchivedHistory<'_>,
+    context: &RetentionContext<'_>,
+) -> u64 {
+    let is_ours = history.is_related_to(own)
+        || context.stores.iter().any(|store| **store == *history.end.store);
+    if !is_ours {
+        return KEEP_ALL;
+    }
+
+    // The last upload does not show when a history stopped being used, because an idle server
+    // uploads nothing. Assume that the history was in use at least until this server's history
+    // diverged from it.
+    let served_until = history.written.max(own.diverged_at(history));
+    let history_cutoff = Cutoff::new(own, context.now, context.keep.max(DAY));
+    if !history.contains(context.record)
+        && history_cutoff.is_after(served_until, history.last_activity)
+    {
+        return KEEP_NONE;
+    }
+
+    let cutoff = Cutoff::new(own, context.now, context.keep);
+    let intact = history.snapshots().rev().filter(|snapshot| (context.is_intact)(snapshot));
+    intact
+        .skip(SNAPSHOTS_KEPT_MIN - 1)
+        .find(|base| cutoff.is_after(base.written, base.position.stamp))
+        .map_or(KEEP_ALL, |base| base.last.number)
+}
+
+/// The time before which an object is old, on each of the two clocks.
+struct Cutoff {
+    object_store_time: Timestamp,
+    kvstore_time: Timestamp,
+}
+
+impl Cutoff {
+    /// On the object store's clock, the last upload to `own` stands for the present.
+    fn new(own: &ArchivedHistory<'_>, now: Timestamp, age: Duration) -> Self {
+        Self { object_store_time: minus(own.written, age), kvstore_time: minus(now, age) }
+    }
+
+    fn is_after(&self, object_store_time: Timestamp, kvstore_time: Timestamp) -> bool {
+        object_store_time < self.object_store_time && kvstore_time < self.kvstore_time
+    }
+}
+
+/// Returns the objects to keep. `kept_from` holds the first record that each history needs.
+///
+/// Histories can share a snapshot. If one history keeps a shared snapshot, the other unexpired
+/// histories must keep their log from that snapshot on, or they would appear to have lost records.
+/// Keeping more can affect further histories, so this repeats until nothing changes.
+fn kept_objects(
+    histories: &[ArchivedHistory<'_>],
+    mut kept_from: Vec<u64>,
+) -> HashSet<*const ArchiveObject> {
+    loop {
+        let needed = histories.iter().zip(&kept_from).flat_map(|(history, from)| {
+            history.objects().filter(|object| is_needed(history, object, *from))
+        });
+        let kept: HashSet<_> = needed.map(ptr::from_ref).collect();
+
+        let mut has_changed = false;
+        for (history, from) in histories.iter().zip(&mut kept_from) {
+            if *from == KEEP_NONE {
+                continue;
+            }
+
+            let oldest =
+                history.snapshots().find(|snapshot| kept.contains(&ptr::from_ref(*snapshot)));
+            if let Some(oldest) = oldest
+                && oldest.last.number < *from
+            {
+                *from = oldest.last.number;
+                has_changed = true;
+            }
+        }
+
+        if !has_changed {
+            return kept;
+        }
+    }
 }
 
 fn is_needed(history: &ArchivedHistory<'_>, object: &ArchiveObject, from: u64) -> bool {

@@ -39,7 +39,9 @@ impl ArchiveScan {
             };
             manifests.insert(snapshot.to_string(), manifest);
         }
-        Ok(Self { objects, manifests, files: archive.list_files().await? })
+
+        let files = archive.list_files().await?;
+        Ok(Self { objects, files, manifests })
     }
 
     pub(crate) fn manifest(&self, snapshot: &ArchiveObject) -> Option<&SnapshotManifest> {
@@ -49,12 +51,15 @@ impl ArchiveScan {
     /// Explains why a snapshot cannot be restored. Returns `None` for a usable snapshot and for any
     /// other kind of object.
     pub(crate) fn defect(&self, snapshot: &ArchiveObject) -> Option<String> {
-        match self.manifests.get(&snapshot.is_snapshot().then(|| snapshot.to_string())?)? {
-            Ok(manifest) => manifest
-                .files
-                .iter()
-                .find_map(|file| self.files.verify(file).err())
-                .map(|error| error.to_string()),
+        if !snapshot.is_snapshot() {
+            return None;
+        }
+
+        match self.manifests.get(&snapshot.to_string())? {
+            Ok(manifest) => {
+                let error = manifest.files.iter().find_map(|file| self.files.verify(file).err())?;
+                Some(error.to_string())
+            }
             Err(error) => Some(error.clone()),
         }
     }
@@ -92,44 +97,36 @@ impl ArchiveScan {
     ) -> Result<usize, ArchiveError> {
         let (snapshots, log): (Vec<&ArchiveObject>, Vec<&ArchiveObject>) =
             objects.iter().partition(|object| object.is_snapshot());
-        let deleted: HashSet<_> = snapshots.iter().map(ToString::to_string).collect();
-        let kept: Vec<_> = self
-            .manifests
-            .iter()
-            .filter(|(path, _)| !deleted.contains(*path))
-            .map(|(_, manifest)| manifest)
-            .collect();
-        let used: HashSet<_> = kept
-            .iter()
-            .copied()
-            .flatten()
-            .flat_map(|manifest| &manifest.files)
-            .map(|file| &file.blake3)
-            .collect();
-        let is_unused =
-            |hash: &String| !used.contains(hash) && self.files.by_hash.contains_key(hash);
+        let remaining = self.remaining_manifests(&snapshots);
         let released = snapshots
             .iter()
             .filter_map(|snapshot| self.manifest(snapshot))
-            .flat_map(|manifest| &manifest.files);
+            .flat_map(|manifest| &manifest.files)
+            .map(|file| file.blake3.clone());
         let mut unused_files: BTreeSet<_> =
-            released.map(|file| file.blake3.clone()).filter(is_unused).collect();
+            released.filter(|hash| self.is_unused(hash, &remaining)).collect();
+
         // List the unused files in a claim, so that they can still be found if this deletion is
         // interrupted. Continue even if the claim cannot be written, because a full object store
         // rejects writes until the deletions below have freed space.
-        let mut claims = Vec::from_iter(claim::write(archive, &unused_files).await.ok().flatten());
+        let mut claims = Vec::new();
+        if let Ok(Some(path)) = claim::write(archive, &unused_files).await {
+            claims.push(path);
+        }
+
         archive.delete_objects(&snapshots).await?;
         archive.delete_objects(&log).await?;
         let count = objects.iter().map(|object| object.count as usize).sum();
 
         // If a remaining manifest cannot be read, it may refer to any file, so delete no files.
-        if kept.iter().any(|manifest| manifest.is_err()) {
+        if remaining.has_unreadable {
             return Ok(count);
         }
 
         for (path, _) in self.files.claims.iter().filter(|(_, written)| *written < claimed_before) {
             if let Some(hashes) = claim::read(archive, path).await? {
-                unused_files.extend(hashes.into_iter().filter(is_unused));
+                unused_files
+                    .extend(hashes.into_iter().filter(|hash| self.is_unused(hash, &remaining)));
                 claims.push(path.clone());
             }
         }
@@ -138,4 +135,32 @@ impl ArchiveScan {
         archive.delete(claims).await?;
         Ok(count + unused_files.len())
     }
+
+    fn remaining_manifests(&self, deleted: &[&ArchiveObject]) -> RemainingManifests<'_> {
+        let deleted: HashSet<_> = deleted.iter().map(ToString::to_string).collect();
+
+        let mut remaining = RemainingManifests::default();
+        for (_, manifest) in self.manifests.iter().filter(|(path, _)| !deleted.contains(*path)) {
+            match manifest {
+                Ok(manifest) => remaining
+                    .used_hashes
+                    .extend(manifest.files.iter().map(|file| file.blake3.as_str())),
+                Err(_) => remaining.has_unreadable = true,
+            }
+        }
+        remaining
+    }
+
+    /// Returns whether a file exists although no readable remaining manifest lists it.
+    fn is_unused(&self, hash: &str, remaining: &RemainingManifests<'_>) -> bool {
+        !remaining.used_hashes.contains(hash) && self.files.by_hash.contains_key(hash)
+    }
+}
+
+/// A summary of the manifests that remain after a deletion.
+#[derive(Default)]
+struct RemainingManifests<'a> {
+    /// The files that the readable manifests list.
+    used_hashes: HashSet<&'a str>,
+    has_unreadable: bool,
 }

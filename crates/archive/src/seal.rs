@@ -26,12 +26,8 @@ pub(crate) fn unseal<'a>(
 }
 
 fn checksum_line(object: &ArchiveObject, contents: &[u8]) -> String {
-    format!(
-        "\n{}\n",
-        blake3::Hasher::new()
-            .update(object.to_string().as_bytes())
-            .update(contents)
-            .finalize()
-            .to_hex()
-    )
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(object.to_string().as_bytes());
+    hasher.update(contents);
+    format!("\n{}\n", hasher.finalize().to_hex())
 }

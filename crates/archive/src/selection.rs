@@ -12,11 +12,14 @@ use kvstore_storage::{Position, RecordId};
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
-    history::{ArchivedHistory, HistoryId, minus},
+    history::{ArchivedHistory, HistoryId, Hole, minus},
     limits::{DAY, REVISIONS_PER_SYNC_MAX},
     object::ArchiveObject,
     restorable_range::format_time,
 };
+
+/// The length of a second, a millisecond and a microsecond, in microseconds.
+const UNIX_TIME_UNITS: [i64; 3] = [1_000_000, 1_000, 1];
 
 /// A point in a history, given as a time or a revision. It selects the last record at or before
 /// that point.
@@ -27,6 +30,10 @@ pub enum PointInTime {
 }
 
 impl PointInTime {
+    const fn is_revision(self) -> bool {
+        matches!(self, Self::Revision(_))
+    }
+
     /// Returns how far a position is before this point. The result is negative for a later
     /// position.
     fn distance(self, position: Position) -> i128 {
@@ -42,10 +49,11 @@ impl PointInTime {
     /// within the last year.
     pub(crate) fn as_unix_time(self, now: Timestamp) -> Option<Timestamp> {
         let Self::Revision(Revision(number)) = self else { return None };
-        let times = [1_000_000, 1_000, 1]
+        let number = i64::try_from(number).ok()?;
+
+        UNIX_TIME_UNITS
             .into_iter()
-            .filter_map(|micros| i64::try_from(number).ok()?.checked_mul(micros));
-        times
+            .filter_map(|unit| number.checked_mul(unit))
             .map(Timestamp::from_micros)
             .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
     }
@@ -53,7 +61,7 @@ impl PointInTime {
     /// Returns whether this point is a revision that exceeds the revision of `position` by more
     /// than `REVISIONS_PER_SYNC_MAX`.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
-        matches!(self, Self::Revision(_)) && self.distance(position) > REVISIONS_PER_SYNC_MAX
+        self.is_revision() && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
 }
 
@@ -61,16 +69,15 @@ impl FromStr for PointInTime {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let time = || {
-            text.parse::<jiff::Timestamp>()
-                .map(|time| Self::Time(Timestamp::from_micros(time.as_microsecond())))
-        };
-        let point =
-            text.parse().map(|revision| Self::Revision(Revision(revision))).or_else(|_| time());
-        point.map_err(|_| {
+        if let Ok(revision) = text.parse() {
+            return Ok(Self::Revision(Revision(revision)));
+        }
+
+        let time: jiff::Timestamp = text.parse().map_err(|_| {
             "expected a revision, or a time with a time zone, such as 2026-12-21T12:00:00Z or \
              2026-12-21T13:00:00+01:00"
-        })
+        })?;
+        Ok(Self::Time(Timestamp::from_micros(time.as_microsecond())))
     }
 }
 
@@ -104,6 +111,13 @@ pub(crate) struct RestoreEndRecord<'a> {
     pub(crate) object: &'a ArchiveObject,
     pub(crate) record: RecordId,
     pub(crate) position: Position,
+}
+
+impl<'a> RestoreEndRecord<'a> {
+    /// Returns the last record of `object`.
+    const fn end_of(history: &'a ArchivedHistory<'a>, object: &'a ArchiveObject) -> Self {
+        Self { history, object, record: object.last, position: object.position }
+    }
 }
 
 /// The reason why no target could be selected.
@@ -147,19 +161,20 @@ pub(crate) fn select<'a>(
         if let Some(other) = others.iter().find(|other| newest.conflicts_with(other)) {
             return Err(SelectionError::AmbiguousNewestHistory(newest.id(), other.id()));
         }
-        return require_reachable(
-            RestoreEndRecord {
-                history: newest,
-                object: newest.end,
-                record: newest.end.last,
-                position: newest.end.position,
-            },
-            None,
-        );
+        return require_reachable(RestoreEndRecord::end_of(newest, newest.end), None);
     };
-    if matches!(at, PointInTime::Revision(_))
-        && histories.iter().all(|history| at.distance(history.end.position) > 0)
-    {
+
+    select_at(&histories, at, positions)
+}
+
+/// Selects the record at a point in time from the newest history that has one, unless another
+/// history makes that choice ambiguous.
+fn select_at<'a>(
+    histories: &[&'a ArchivedHistory<'a>],
+    at: PointInTime,
+    positions: &LogObjectPositions,
+) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
+    if at.is_revision() && histories.iter().all(|history| at.distance(history.end.position) > 0) {
         return Err(SelectionError::AfterLastRevision);
     }
 
@@ -168,24 +183,18 @@ pub(crate) fn select<'a>(
         .filter_map(|history| last_at(history, at, positions).transpose())
         .collect::<Result<_, _>>()?;
     let (target, others) = targets.split_first().ok_or(SelectionError::BeforeFirstSnapshot)?;
-    let has_other_writes = |other: &&RestoreEndRecord<'_>| {
-        !target.history.contains(other.record)
-            && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number)
-    };
-    for other in others.iter().filter(has_other_writes) {
-        let (target_distance, other_distance) =
-            (at.distance(target.position), at.distance(other.position));
-        let have_diverged = !other.history.contains(target.record);
-        if have_diverged && target.history.conflicts_with(other.history) {
-            return Err(SelectionError::AmbiguousNewestHistory(
-                target.history.id(),
-                other.history.id(),
-            ));
-        }
-        if other_distance < target_distance
-            || have_diverged
-                && other_distance == target_distance
-                && matches!(at, PointInTime::Revision(_))
+
+    for other in others {
+        require_unambiguous(target, other, at)?;
+    }
+    let target = require_reachable(*target, Some(at))?;
+
+    // Two histories that yield the same target record do not necessarily agree. If records are
+    // missing directly after the target in the older history, the requested point may be among
+    // them, so the request is ambiguous.
+    for other in others.iter().filter(|other| other.record == target.record) {
+        if let Err(SelectionError::InGap | SelectionError::Lost(..)) =
+            require_reachable(*other, Some(at))
         {
             return Err(SelectionError::AmbiguousPointInTime(
                 target.history.id(),
@@ -193,22 +202,40 @@ pub(crate) fn select<'a>(
             ));
         }
     }
-    let target = require_reachable(*target, Some(at))?;
-    // Two histories that yield the same target record do not necessarily agree. If records are
-    // missing directly after the target in the older history, the requested point may be among
-    // them, so the request is ambiguous.
-    let ends_at_hole = |other: &&RestoreEndRecord<'_>| {
-        matches!(
-            require_reachable(**other, Some(at)),
-            Err(SelectionError::InGap | SelectionError::Lost(..))
-        )
-    };
-    match others.iter().filter(|other| other.record == target.record).find(ends_at_hole) {
-        Some(other) => {
-            Err(SelectionError::AmbiguousPointInTime(target.history.id(), other.history.id()))
-        }
-        None => Ok(target),
+
+    Ok(target)
+}
+
+/// Fails if the user could mean `other`, the record that `at` selects in an older history, instead
+/// of `target`.
+fn require_unambiguous<'a>(
+    target: &RestoreEndRecord<'a>,
+    other: &RestoreEndRecord<'a>,
+    at: PointInTime,
+) -> Result<(), SelectionError<'a>> {
+    let has_other_writes = !target.history.contains(other.record)
+        && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number);
+    if !has_other_writes {
+        return Ok(());
     }
+
+    let have_diverged = !other.history.contains(target.record);
+    if have_diverged && target.history.conflicts_with(other.history) {
+        return Err(SelectionError::AmbiguousNewestHistory(
+            target.history.id(),
+            other.history.id(),
+        ));
+    }
+
+    let target_distance = at.distance(target.position);
+    let other_distance = at.distance(other.position);
+    let is_other_closer = other_distance < target_distance;
+    let is_revision_reused = have_diverged && at.is_revision() && other_distance == target_distance;
+    if is_other_closer || is_revision_reused {
+        return Err(SelectionError::AmbiguousPointInTime(target.history.id(), other.history.id()));
+    }
+
+    Ok(())
 }
 
 /// Returns the last record of a history at or before a point in time.
@@ -219,34 +246,43 @@ fn last_at<'a>(
 ) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
     let mut found: Option<RestoreEndRecord<'a>> = None;
     for object in history.objects().rev() {
-        let last = history.last_record_in(object);
-        if at.distance(object.lowest()) < 0
-            || found.is_some_and(|found| found.record.number >= last.number)
-        {
+        let starts_too_late = at.distance(object.lowest()) < 0;
+        let last = history.last_record_in(object).number;
+        if starts_too_late || found.is_some_and(|found| found.record.number >= last) {
             continue;
         }
-        let within = if last == object.last && at.distance(object.position) >= 0 {
-            Some((last.number, object.position))
-        } else {
-            let positions =
-                positions.get(&object.to_string()).ok_or(SelectionError::Unread(object))?;
-            (object.first()..=last.number)
-                .zip(positions.iter().copied())
-                .filter(|(_, position)| at.distance(*position) >= 0)
-                .last()
-        };
-        if let Some((number, position)) =
-            within.filter(|(number, _)| found.is_none_or(|found| found.record.number < *number))
+
+        if let Some(candidate) = last_in_object_at(history, object, at, positions)?
+            && found.is_none_or(|found| found.record.number < candidate.record.number)
         {
-            found = Some(RestoreEndRecord {
-                history,
-                object,
-                record: RecordId { number, ..last },
-                position,
-            });
+            found = Some(candidate);
         }
     }
     Ok(found)
+}
+
+/// Returns the last record of an object that belongs to `history` and is at or before `at`.
+fn last_in_object_at<'a>(
+    history: &'a ArchivedHistory<'a>,
+    object: &'a ArchiveObject,
+    at: PointInTime,
+    positions: &LogObjectPositions,
+) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
+    let last = history.last_record_in(object);
+    if last == object.last && at.distance(object.position) >= 0 {
+        return Ok(Some(RestoreEndRecord::end_of(history, object)));
+    }
+
+    let positions = positions.get(&object.to_string()).ok_or(SelectionError::Unread(object))?;
+    let records = (object.first()..=last.number).zip(positions.iter().copied());
+    let found = records.filter(|(_, position)| at.distance(*position) >= 0).last();
+
+    Ok(found.map(|(number, position)| RestoreEndRecord {
+        history,
+        object,
+        record: RecordId { number, ..last },
+        position,
+    }))
 }
 
 /// Rejects a target that cannot be reached from a snapshot. Also fails if records are missing
@@ -255,31 +291,35 @@ fn require_reachable<'a>(
     target: RestoreEndRecord<'a>,
     at: Option<PointInTime>,
 ) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
-    let (history, number) = (target.history, target.record.number);
+    let history = target.history;
+    let number = target.record.number;
     let holes = history.holes();
-    let hole = if history.base_snapshots_for(number).next().is_some() {
-        holes.iter().find(|(records, _)| {
-            *records.start() == number + 1 && at.is_some_and(|at| at.distance(target.position) > 0)
-        })
-    } else if let Some(object) = equivalent_before_gap(&target, at) {
-        return Ok(RestoreEndRecord {
-            history,
-            object,
-            record: object.last,
-            position: object.position,
-        });
-    } else {
-        let before_first = if history.snapshots().next().is_some() {
-            SelectionError::BeforeFirstSnapshot
-        } else {
-            SelectionError::NoSnapshot
+
+    let has_base_snapshot = history.base_snapshots_for(number).next().is_some();
+    if has_base_snapshot {
+        let is_point_after_target = at.is_some_and(|at| at.distance(target.position) > 0);
+        return match holes.iter().find(|hole| *hole.records.start() == number + 1) {
+            Some(hole) if is_point_after_target => Err(hole_error(hole)),
+            _ => Ok(target),
         };
-        Some(holes.iter().rfind(|(records, _)| *records.end() <= number).ok_or(before_first)?)
-    };
-    match hole {
-        None => Ok(target),
-        Some((_, true)) => Err(SelectionError::InGap),
-        Some((records, false)) => Err(SelectionError::Lost(*records.start(), *records.end())),
+    }
+
+    if let Some(object) = equivalent_before_gap(&target, at) {
+        return Ok(RestoreEndRecord::end_of(history, object));
+    }
+
+    match holes.iter().rfind(|hole| *hole.records.end() <= number) {
+        Some(hole) => Err(hole_error(hole)),
+        None if history.snapshots().next().is_some() => Err(SelectionError::BeforeFirstSnapshot),
+        None => Err(SelectionError::NoSnapshot),
+    }
+}
+
+fn hole_error(hole: &Hole) -> SelectionError<'static> {
+    if hole.is_marked {
+        SelectionError::InGap
+    } else {
+        SelectionError::Lost(*hole.records.start(), *hole.records.end())
     }
 }
 
@@ -291,17 +331,16 @@ fn equivalent_before_gap<'a>(
     at: Option<PointInTime>,
 ) -> Option<&'a ArchiveObject> {
     let history = target.history;
-    let is_same = |position| {
-        at.map_or(position == target.position, |at| {
-            at.distance(position) == at.distance(target.position)
-        })
-    };
     let earlier = history.objects().filter(|object| {
         object.last.number < target.record.number && history.contains(object.last)
     });
 
     let same = earlier.filter(|object| {
-        is_same(object.position) && history.base_snapshots_for(object.last.number).next().is_some()
+        let has_same_state = match at {
+            Some(at) => at.distance(object.position) == at.distance(target.position),
+            None => object.position == target.position,
+        };
+        has_same_state && history.base_snapshots_for(object.last.number).next().is_some()
     });
 
     same.max_by_key(|object| object.last.number)
@@ -320,22 +359,39 @@ pub(crate) fn plan_restore<'a>(
     target: &RestoreEndRecord<'a>,
     avoided: &HashSet<String>,
 ) -> Option<RestorePlan<'a>> {
-    let (history, goal) = (target.history, target.record);
-    let is_usable =
-        |object: &&ArchiveObject| avoided.is_empty() || !avoided.contains(&object.to_string());
-    let objects = &history.range_of(goal.number)?.objects;
-    history.base_snapshots_for(goal.number).rev().filter(is_usable).find_map(|snapshot| {
-        let (mut reached, mut log) = (snapshot.last, Vec::new());
-        for object in objects.iter().copied().filter(|object| object.is_log()).filter(is_usable) {
-            let last = history.last_record_in(object).number.min(goal.number);
-            // Compare record IDs instead of numbers, so that records are never applied to the state
-            // of another branch.
-            if last > reached.number && (object.before() == Some(reached) || object.covers(reached))
-            {
-                reached = RecordId { number: last, ..object.last };
-                log.push((object, last));
-            }
+    let snapshots = target.history.base_snapshots_for(target.record.number);
+    snapshots
+        .rev()
+        .filter(|snapshot| !is_avoided(snapshot, avoided))
+        .find_map(|snapshot| plan_from(snapshot, target, avoided))
+}
+
+/// Returns the plan that starts at `snapshot`, or `None` if the log does not reach the target.
+fn plan_from<'a>(
+    snapshot: &'a ArchiveObject,
+    target: &RestoreEndRecord<'a>,
+    avoided: &HashSet<String>,
+) -> Option<RestorePlan<'a>> {
+    let RestoreEndRecord { history, record: goal, .. } = *target;
+    let objects = history.range_of(goal.number)?.objects.iter().copied();
+
+    let mut reached = snapshot.last;
+    let mut log = Vec::new();
+    for object in objects.filter(|object| object.is_log() && !is_avoided(object, avoided)) {
+        let last = history.last_record_in(object).number.min(goal.number);
+        // Compare record IDs instead of numbers, so that records are never applied to the state of
+        // another branch.
+        let continues = object.before() == Some(reached) || object.covers(reached);
+        if continues && last > reached.number {
+            reached = RecordId { number: last, ..object.last };
+            log.push((object, last));
         }
-        (reached == goal).then_some(RestorePlan { snapshot, log })
-    })
+    }
+
+    (reached == goal).then_some(RestorePlan { snapshot, log })
+}
+
+fn is_avoided(object: &ArchiveObject, avoided: &HashSet<String>) -> bool {
+    // The first test saves formatting the path of every object in the usual case.
+    !avoided.is_empty() && avoided.contains(&object.to_string())
 }

@@ -1,13 +1,13 @@
 //! Scans the entire archive to update the health status, and optionally deletes expired objects.
 
-use std::{collections::HashSet, ptr, sync::Arc};
+use std::{collections::HashSet, ptr, sync::Arc, time::Duration};
 
 use kvstore_storage::{RecordId, job_health};
 use kvstore_types::Timestamp;
 
 use super::{
     context::ArchiverContext,
-    expected::ExpectedObjects,
+    expected::{ExpectedObjects, RestoreBase},
     jobs,
     status::{ArchiverStatus, BaseSnapshots},
 };
@@ -44,8 +44,9 @@ pub(super) async fn rescan(
         (status.archived, status.gaps)
     };
     let Some(record) = archived else { return Ok(()) };
-    let mut scan =
-        ArchiveScan::read(&context.archive, context.archive.list_merged().await?).await?;
+
+    let objects = context.archive.list_merged().await?;
+    let mut scan = ArchiveScan::read(&context.archive, objects).await?;
     let comparison = HistoryComparison::compare(context, &scan, record).await?;
     job_health::clear(jobs::SCAN);
 
@@ -55,16 +56,11 @@ pub(super) async fn rescan(
         } else {
             Ok(())
         };
-        job_health::record(jobs::RETENTION, &deleted);
-        if let Err(error) = &deleted {
-            tracing::error!(%error, "failed to delete expired objects from the archive");
-        }
-        context.status.lock().retention_problem =
-            deleted.err().map(|error| format!("cannot delete expired objects: {error}"));
+        report_retention(context, deleted);
     }
 
     let mut status = context.status.lock();
-    if status.gaps == gaps && !status.has_open_gap {
+    if !status.has_gap_since(gaps) {
         *expected = comparison.update_status(context, store, &scan, record, &mut status);
     }
     Ok(())
@@ -95,18 +91,16 @@ impl HistoryComparison {
             .collect();
 
         let own = histories.iter().find(|history| history.contains(record));
-        let (ancestry, mut missing) =
-            (Ancestry { history: own, record: record.number, abandoned: &abandoned }, Vec::new());
-        for other in histories
-            .iter()
-            .filter(|history| history.end.last != record && !context.is_local(history.end.last))
-        {
-            missing.extend(
-                ancestry
-                    .missing_writes(&context.archive, other)
-                    .await?
-                    .map(|writes| (writes, other.end.clone())),
-            );
+        let ancestry = Ancestry { history: own, record: record.number, abandoned: &abandoned };
+
+        let mut missing = Vec::new();
+        for other in &histories {
+            if other.end.last == record || context.is_local(other.end.last) {
+                continue;
+            }
+            if let Some(writes) = ancestry.missing_writes(&context.archive, other).await? {
+                missing.push((writes, other.end.clone()));
+            }
         }
 
         Ok(Self { missing, abandoned })
@@ -129,75 +123,126 @@ impl HistoryComparison {
             .flat_map(|own| own.base_snapshots_for(record.number))
             .filter(|base| scan.defect(base).is_none())
             .collect();
-        let manifest = bases.last().and_then(|newest| scan.manifest(newest));
-        let base =
-            bases.first().zip(bases.last()).zip(manifest).map(|((oldest, newest), manifest)| {
-                BaseSnapshots {
-                    newest: (*newest).clone(),
-                    bytes: manifest.bytes(),
-                    since: oldest.position.stamp,
-                }
-            });
+
+        let base = summarize_bases(scan, &bases);
         if base.is_none() && status.base.is_some() {
             status.report_deletion();
         }
-        let newest_snapshot_record = base.as_ref().map_or(u64::MAX, |base| base.newest.last.number);
-        let is_after_newest_snapshot = |object: &&ArchiveObject| {
-            object.last.number > newest_snapshot_record && object.first() <= record.number
-        };
-        // A listing only shows the compressed sizes of log objects, so this sum underestimates the
-        // size of the log. After a restart, the first snapshot that is triggered by the size of the
-        // log may therefore be late.
-        let log_bytes = own
-            .iter()
-            .flat_map(|own| own.objects())
-            .filter(is_after_newest_snapshot)
-            .map(|object| object.bytes)
-            .sum();
-        status.log_bytes = status.log_bytes.max(log_bytes);
-        status.set_base(base);
-        status.recorded_retention_period = own
-            .and_then(|own| {
-                own.snapshots()
-                    .rev()
-                    .find_map(|snapshot| scan.manifest(snapshot)?.retention_period())
-            })
-            .or(status.recorded_retention_period);
-        status.abandoned = self.abandoned;
-        status.loss = own.and_then(|own| scan.loss(own)).map(|loss| {
-            tracing::error!(
-                loss,
-                "archive objects are missing; remove any bucket lifecycle rule that deletes \
-                 objects by age, and run `kvstore check` to see what can still be restored"
-            );
-            format!(
-                "some earlier points in time cannot be restored: {loss}; remove any bucket \
-                 lifecycle rule that deletes objects by age"
-            )
-        });
-        let descriptions: Vec<_> =
-            self.missing.iter().map(|(writes, _)| describe(context, writes)).collect();
-        let problem = Some(descriptions.join("; ")).filter(|problem| !problem.is_empty());
-        if let Some(problem) = problem.as_ref().filter(|_| problem != status.missing_writes) {
-            tracing::error!(
-                problem,
-                "the archive contains acknowledged writes that this server does not have"
-            );
+        if let (Some(own), Some(base)) = (own, &base) {
+            let log_bytes = log_bytes_between(own, &base.newest, record);
+            status.log_bytes = status.log_bytes.max(log_bytes);
         }
-        status.missing_writes = problem;
+        status.set_base(base);
+
+        if let Some(period) = own.and_then(|own| recorded_retention_period(scan, own)) {
+            status.recorded_retention_period = Some(period);
+        }
+        status.abandoned = self.abandoned;
+        update_loss(status, own.and_then(|own| scan.loss(own)));
+        update_missing_writes(context, status, &self.missing);
+
+        let restore_base = match (own, bases.last()) {
+            (Some(history), Some(snapshot)) => Some(RestoreBase { history, snapshot }),
+            _ => None,
+        };
         let diverged = self.missing.iter().map(|(_, end)| end.to_string()).collect();
-        ExpectedObjects::from_scan(
-            scan,
-            store,
-            own.map(|own| (own, bases.last().copied())),
-            record,
-            diverged,
-        )
+        ExpectedObjects::from_scan(scan, store, restore_base, record, diverged)
     }
 }
 
+fn report_retention(context: &ArchiverContext, deleted: Result<(), ArchiveError>) {
+    job_health::record(jobs::RETENTION, &deleted);
+    if let Err(error) = &deleted {
+        tracing::error!(%error, "failed to delete expired objects from the archive");
+    }
+
+    context.status.lock().retention_problem =
+        deleted.err().map(|error| format!("cannot delete expired objects: {error}"));
+}
+
+/// Summarizes the usable base snapshots, which must be ordered oldest first.
+fn summarize_bases(scan: &ArchiveScan, bases: &[&ArchiveObject]) -> Option<BaseSnapshots> {
+    let oldest = *bases.first()?;
+    let newest = *bases.last()?;
+    let manifest = scan.manifest(newest)?;
+    Some(BaseSnapshots {
+        newest: newest.clone(),
+        bytes: manifest.bytes(),
+        since: oldest.position.stamp,
+    })
+}
+
+/// Returns the size of the archived log after `snapshot` and up to `record`.
+///
+/// A listing only shows the compressed sizes of log objects, so this sum underestimates the size of
+/// the log. After a restart, the first snapshot that is triggered by the size of the log may
+/// therefore be late.
+fn log_bytes_between(
+    history: &ArchivedHistory<'_>,
+    snapshot: &ArchiveObject,
+    record: RecordId,
+) -> u64 {
+    history
+        .objects()
+        .filter(|object| {
+            object.last.number > snapshot.last.number && object.first() <= record.number
+        })
+        .map(|object| object.bytes)
+        .sum()
+}
+
+/// Returns the retention period in the newest manifest that records one.
+fn recorded_retention_period(
+    scan: &ArchiveScan,
+    history: &ArchivedHistory<'_>,
+) -> Option<Duration> {
+    history.snapshots().rev().find_map(|snapshot| scan.manifest(snapshot)?.retention_period())
+}
+
+fn update_loss(status: &mut ArchiverStatus, loss: Option<String>) {
+    let Some(loss) = loss else {
+        status.loss = None;
+        return;
+    };
+
+    tracing::error!(
+        loss,
+        "archive objects are missing; remove any bucket lifecycle rule that deletes objects by \
+         age, and run `kvstore check` to see what can still be restored"
+    );
+    status.loss = Some(format!(
+        "some earlier points in time cannot be restored: {loss}; remove any bucket lifecycle rule \
+         that deletes objects by age"
+    ));
+}
+
+/// Records the archived writes that this store lacks, and logs them if they have changed.
+fn update_missing_writes(
+    context: &ArchiverContext,
+    status: &mut ArchiverStatus,
+    missing: &[(MissingWrites, ArchiveObject)],
+) {
+    if missing.is_empty() {
+        status.missing_writes = None;
+        return;
+    }
+
+    let descriptions: Vec<_> =
+        missing.iter().map(|(writes, _)| describe(context, writes)).collect();
+    let problem = descriptions.join("; ");
+    if status.missing_writes.as_ref() != Some(&problem) {
+        tracing::error!(
+            problem,
+            "the archive contains acknowledged writes that this server does not have"
+        );
+    }
+    status.missing_writes = Some(problem);
+}
+
 fn describe(context: &ArchiverContext, writes: &MissingWrites) -> String {
-    let (location, history) = (shell_quote(context.archive.location()), writes.history);
+    let location = shell_quote(context.archive.location());
+    let history = writes.history;
+
     format!(
         "the archive contains writes that this server does not have: {writes}. This data \
          directory is stale, or a second server has used the same location. If another server \
@@ -221,38 +266,44 @@ async fn delete_expired(
         return Ok(());
     };
     let Some(now) = trusted_now(context, own) else { return Ok(()) };
+
+    let stores = own_stores(context, store, scan);
+    let retention = RetentionContext {
+        record,
+        stores: &stores,
+        now,
+        keep: context.retention_period(),
+        is_intact: &|snapshot| scan.defect(snapshot).is_none(),
+    };
+    let expired = expired(&histories, &retention);
+
+    let claimed_before = minus(own.written.min(now), DAY);
+    let deleted = scan.delete(&context.archive, &expired, claimed_before).await;
+    scan.objects = without(&scan.objects, &expired);
+
+    let objects = deleted?;
+    if objects > 0 {
+        tracing::info!(objects, "deleted expired objects from the archive");
+    }
+    Ok(())
+}
+
+/// Returns the name of this store and of its origins, including those that only its manifests name.
+fn own_stores(context: &ArchiverContext, store: &str, scan: &ArchiveScan) -> Vec<String> {
     let own_manifests = scan
         .objects
         .iter()
         .filter(|object| object.is_snapshot() && *object.store == *store)
         .filter_map(|object| scan.manifest(object));
-    let origins =
-        own_manifests.flat_map(|manifest| manifest.origins.clone()).chain(context.source.origins());
-    let stores: Vec<_> = origins.chain([store.to_owned()]).collect();
-    let is_intact = |snapshot: &ArchiveObject| scan.defect(snapshot).is_none();
-    let expired = expired(
-        &histories,
-        &RetentionContext {
-            record,
-            stores: &stores,
-            now,
-            keep: context.retention_period(),
-            is_intact: &is_intact,
-        },
-    );
-    let deleted = scan.delete(&context.archive, &expired, minus(own.written.min(now), DAY)).await;
-    let expired: HashSet<_> =
-        expired.into_iter().map(|object| ptr::from_ref(object).addr()).collect();
-    scan.objects = scan
-        .objects
-        .iter()
-        .filter(|object| !expired.contains(&ptr::from_ref(*object).addr()))
-        .cloned()
-        .collect();
-    if let objects @ 1.. = deleted? {
-        tracing::info!(objects, "deleted expired objects from the archive");
-    }
-    Ok(())
+
+    let recorded_origins = own_manifests.flat_map(|manifest| manifest.origins.clone());
+    recorded_origins.chain(context.source.origins()).chain([store.to_owned()]).collect()
+}
+
+/// Returns a copy of `objects` without `removed`, whose references must point into `objects`.
+fn without(objects: &[ArchiveObject], removed: &[&ArchiveObject]) -> Vec<ArchiveObject> {
+    let removed: HashSet<_> = removed.iter().copied().map(ptr::from_ref).collect();
+    objects.iter().filter(|object| !removed.contains(&ptr::from_ref(*object))).cloned().collect()
 }
 
 /// Returns the time that retention treats as the present, or `None` if no time can be trusted yet.
@@ -268,7 +319,7 @@ async fn delete_expired(
 fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());
-    if minus(clock.now(), CLOCK_TRUST_DELAY) >= context.started {
+    if context.is_clock_trusted_at(clock.now()) {
         return Some(now);
     }
 

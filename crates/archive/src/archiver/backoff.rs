@@ -7,6 +7,8 @@ use crate::limits::{RETRY_WAIT_MAX, RETRY_WAIT_MIN, STOP_RETRY_WAIT};
 
 /// The maximum delay, as a multiple of the upload interval.
 const WAIT_MAX_FACTOR: u32 = 6;
+/// Limits the exponent of the backoff, so that the shift cannot overflow.
+const DOUBLINGS_MAX: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct ArchiverBackoff {
@@ -20,11 +22,14 @@ impl ArchiverBackoff {
     /// `minimum`. Returns `None` during shutdown, because the shutdown code logs the last failure.
     pub(super) fn fail(&mut self, context: &ArchiverContext, minimum: Duration) -> Option<u64> {
         let interval = context.options.every;
-        let doubled = RETRY_WAIT_MIN.min(interval).saturating_mul(1 << self.failures.min(16));
-        let wait =
-            doubled.min(RETRY_WAIT_MAX).min(interval.saturating_mul(WAIT_MAX_FACTOR)).max(minimum);
-        (self.failures, self.wait) =
-            (self.failures.saturating_add(1), Some((Instant::now(), wait)));
+        let factor = 1 << self.failures.min(DOUBLINGS_MAX);
+        let doubled = RETRY_WAIT_MIN.min(interval).saturating_mul(factor);
+        let maximum = RETRY_WAIT_MAX.min(interval.saturating_mul(WAIT_MAX_FACTOR));
+        let wait = doubled.min(maximum).max(minimum);
+
+        self.failures = self.failures.saturating_add(1);
+        self.wait = Some((Instant::now(), wait));
+
         (!context.finish.is_cancelled()).then_some(wait.as_secs())
     }
 

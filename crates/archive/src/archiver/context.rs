@@ -12,8 +12,12 @@ use tokio_util::sync::CancellationToken;
 use super::{expected::ExpectedObjects, status::ArchiverStatus};
 use crate::{
     archive::ArchiveHandle,
-    limits::{STOP_TICK, TICK_MAX},
+    history::minus,
+    limits::{CLOCK_TRUST_DELAY, STOP_TICK, TICK_MAX},
 };
+
+/// The minimum number of polls during one upload interval.
+const TICKS_PER_UPLOAD: u32 = 10;
 
 /// The configuration of the archiver.
 #[derive(Clone)]
@@ -59,16 +63,16 @@ impl ArchiverContext {
         } else {
             ArchiverStatus::default()
         };
-        let (expected, finish, abort) = Default::default();
+
         Self {
             archive,
             source,
             started: options.clock.now(),
             options,
             status: Mutex::new(status),
-            expected,
-            finish,
-            abort,
+            expected: tokio::sync::Mutex::default(),
+            finish: CancellationToken::new(),
+            abort: CancellationToken::new(),
         }
     }
 
@@ -89,14 +93,20 @@ impl ArchiverContext {
             || self.source.read_after(record, 0).is_ok()
     }
 
+    /// Returns whether the archiver has run for `CLOCK_TRUST_DELAY` at this time.
+    pub(super) fn is_clock_trusted_at(&self, time: Timestamp) -> bool {
+        minus(time, CLOCK_TRUST_DELAY) >= self.started
+    }
+
     pub(super) fn tick_interval(&self) -> Duration {
-        (self.options.every / 10).min(TICK_MAX)
+        (self.options.every / TICKS_PER_UPLOAD).min(TICK_MAX)
     }
 
     /// Sleeps until the next poll. The interval is much shorter during shutdown.
     pub(super) async fn tick(&self) {
-        if self.finish.run_until_cancelled(tokio::time::sleep(self.tick_interval())).await.is_none()
-        {
+        let sleep = tokio::time::sleep(self.tick_interval());
+        let is_finishing = self.finish.run_until_cancelled(sleep).await.is_none();
+        if is_finishing {
             tokio::time::sleep(STOP_TICK).await;
         }
     }
@@ -107,7 +117,8 @@ impl ArchiverContext {
     }
 
     pub(super) fn publish_metrics(&self) {
-        let (health, written_bytes) = (self.health(), self.source.written_bytes());
+        let health = self.health();
+        let written_bytes = self.source.written_bytes();
         self.status.lock().publish_metrics(health.as_ref(), written_bytes);
     }
 }

@@ -31,36 +31,24 @@ pub(super) struct ExpectedObjects {
     incarnation_ends: HashMap<u64, u64>,
 }
 
+/// The newest usable snapshot from which this store's last archived record can be restored, and the
+/// history that contains that record.
+pub(super) struct RestoreBase<'a> {
+    pub(super) history: &'a ArchivedHistory<'a>,
+    pub(super) snapshot: &'a ArchiveObject,
+}
+
 impl ExpectedObjects {
-    /// Builds the summary from a scan. `record` is this store's last archived record. `own` holds
-    /// the history that contains `record`, and the newest usable snapshot from which `record` can
-    /// be restored.
+    /// Builds the summary from a scan. `record` is this store's last archived record.
     pub(super) fn from_scan(
         scan: &ArchiveScan,
         store: &Arc<str>,
-        own: Option<(&ArchivedHistory<'_>, Option<&ArchiveObject>)>,
+        base: Option<RestoreBase<'_>>,
         record: RecordId,
         diverged: Vec<String>,
     ) -> Self {
-        let mut required = Vec::new();
-        if let Some((history, Some(snapshot))) = own {
-            let files = scan.manifest(snapshot).into_iter().flat_map(|manifest| &manifest.files);
-            let oldest_file = files.min_by_key(|file| {
-                scan.files.by_hash.get(&file.blake3).map(|stored| stored.written)
-            });
-            let first_log = history.objects().find(|object| {
-                object.is_log() && object.count == 1 && object.last.number > snapshot.last.number
-            });
-            required.extend(
-                [
-                    Some(snapshot.to_string()),
-                    oldest_file.map(|file| file.path()),
-                    first_log.map(ArchiveObject::to_string),
-                ]
-                .into_iter()
-                .flatten(),
-            );
-        }
+        let stores = scan.objects.iter().map(|object| &object.store).chain([store]);
+
         let mut incarnation_ends = HashMap::new();
         for object in &scan.objects {
             let end = incarnation_ends.entry(object.last.incarnation).or_default();
@@ -78,15 +66,9 @@ impl ExpectedObjects {
             .max_by_key(|object| (object.written, object.last.number));
 
         Self {
-            required,
+            required: base.map_or_else(Vec::new, |base| base.required_paths(scan)),
             diverged,
-            stores: scan
-                .objects
-                .iter()
-                .map(|object| &object.store)
-                .chain([store])
-                .cloned()
-                .collect(),
+            stores: stores.cloned().collect(),
             log_from: last_log.map_or(record.number + 1, ArchiveObject::first),
             other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
             incarnation_ends,
@@ -98,5 +80,29 @@ impl ExpectedObjects {
         self.incarnation_ends
             .get(&object.last.incarnation)
             .is_none_or(|end| object.last.number > *end)
+    }
+}
+
+impl RestoreBase<'_> {
+    /// Returns the paths for [`ExpectedObjects::required`].
+    fn required_paths(&self, scan: &ArchiveScan) -> Vec<String> {
+        let Self { history, snapshot } = self;
+        let mut paths = vec![snapshot.to_string()];
+
+        let files = scan.manifest(snapshot).into_iter().flat_map(|manifest| &manifest.files);
+        let oldest_file = files
+            .min_by_key(|file| scan.files.by_hash.get(&file.blake3).map(|stored| stored.written));
+        if let Some(file) = oldest_file {
+            paths.push(file.path());
+        }
+
+        let first_log = history.objects().find(|object| {
+            object.is_log() && object.count == 1 && object.last.number > snapshot.last.number
+        });
+        if let Some(object) = first_log {
+            paths.push(object.to_string());
+        }
+
+        paths
     }
 }

@@ -10,5 +10,7 @@ pub(super) const RETENTION: &str = "delete expired objects from the archive";
 
 /// Forgets all failures, because a node that is no longer the leader does not retry the work.
 pub(super) fn clear_all() {
-    [UPLOAD, SNAPSHOT, VERIFICATION, SCAN, RETENTION].into_iter().for_each(job_health::clear);
+    for job in [UPLOAD, SNAPSHOT, VERIFICATION, SCAN, RETENTION] {
+        job_health::clear(job);
+    }
 }

@@ -7,13 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{EngineError, Reservation, job_health};
+use kvstore_storage::{EngineError, LogRecord, Reservation, job_health};
 
 use super::{
     backoff::ArchiverBackoff,
     context::{ArchiverContext, report_progress_file_error},
     jobs,
     resume::ArchiveCursor,
+    status::ArchiverStatus,
 };
 use crate::{
     error::ArchiveError,
@@ -26,6 +27,8 @@ use crate::{
 /// interval. An upload starts early by a quarter of the interval or by this duration, whichever is
 /// less.
 const UPLOAD_LEAD_TIME_MAX: Duration = Duration::from_millis(1_500);
+/// The records of one log object are limited to the memory budget divided by this number.
+const BUDGET_DIVISOR: u64 = 8;
 
 struct LogUploader<'a> {
     context: &'a ArchiverContext,
@@ -39,61 +42,60 @@ struct LogUploader<'a> {
     memory: Option<Reservation>,
 }
 
+/// Decides when the next upload starts.
+struct UploadSchedule {
+    /// The usual time between the starts of two uploads.
+    period: Duration,
+    started: Instant,
+    last_upload: Option<Instant>,
+    backoff: ArchiverBackoff,
+}
+
 /// Uploads the log continuously. Returns once the server is shutting down and all writes can be
 /// restored.
 pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, cursor: ArchiveCursor) {
-    let period = context.options.every - (context.options.every / 4).min(UPLOAD_LEAD_TIME_MAX);
     let mut uploader = LogUploader { context, store, cursor, save_failed: false, memory: None };
-    let (started, mut last_upload, mut backoff) =
-        (Instant::now(), None::<Instant>, ArchiverBackoff::default());
+    let mut schedule = UploadSchedule::new(context.options.every);
+
     loop {
         // Read `checked_at` and `written_bytes` before `end`. Once the log is archived up to `end`,
         // the status reports that everything up to that time and that byte count is archived. If
         // the two values were read after `end`, they could include a later write that has not been
         // uploaded.
-        let (is_finishing, checked_at, written_bytes) =
-            (context.finish.is_cancelled(), Instant::now(), context.source.written_bytes());
-        let (end, archived) = (context.source.last_applied().0.number, uploader.cursor.0.number);
+        let is_finishing = context.finish.is_cancelled();
+        let checked_at = Instant::now();
+        let written_bytes = context.source.written_bytes();
+        let (end, _) = context.source.last_applied();
+        let archived = uploader.cursor.record.number;
+        let has_backlog = end.number > archived;
+
         let is_due = {
             let mut status = context.status.lock();
-            if end <= archived {
-                (status.caught_up_at, status.archived_bytes) = (Some(checked_at), written_bytes);
+            if !has_backlog {
+                status.caught_up_at = Some(checked_at);
+                status.archived_bytes = written_bytes;
                 if is_finishing && status.base.is_some() {
                     return;
                 }
             }
-            // If there is no snapshot yet, delay the first log upload by the usual time between
-            // uploads, which gives a small store time to upload its snapshot first. Otherwise, a
-            // crash could leave a location that contains only log objects. Such a location looks
-            // used, but nothing can be restored from it.
-            let last = last_upload.or(status.base.is_none().then_some(started));
-            let has_full_object =
-                written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
-            is_finishing
-                || has_full_object
-                || status.awaited_record > archived
-                || backoff.failures() > 0
-                || last.is_none_or(|last| last.elapsed() >= period)
+            is_finishing || schedule.is_due(&status, archived, written_bytes)
         };
-        if end > archived && is_due && backoff.has_elapsed(context) {
-            match uploader.upload_until(end).await {
+
+        if has_backlog && is_due && schedule.backoff.has_elapsed(context) {
+            match uploader.upload_until(end.number).await {
                 Ok(()) => {
                     let mut status = context.status.lock();
-                    (status.caught_up_at, status.archived_bytes) =
-                        (Some(checked_at), status.archived_bytes.max(written_bytes));
-                    (last_upload, backoff) = (Some(checked_at), ArchiverBackoff::default());
+                    status.caught_up_at = Some(checked_at);
+                    status.archived_bytes = status.archived_bytes.max(written_bytes);
+                    schedule.record_upload(checked_at);
                     continue;
                 }
                 Err(error) => {
-                    if uploader.cursor.0.number > archived {
-                        backoff = ArchiverBackoff::default();
+                    let has_progressed = uploader.cursor.record.number > archived;
+                    if has_progressed {
+                        schedule.backoff = ArchiverBackoff::default();
                     }
-                    if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
-                        tracing::error!(%error, next_try_in_seconds, "failed to archive the log; \
-                            retaining it until the upload succeeds");
-                    }
-                    job_health::record_failure(jobs::UPLOAD, &error);
-                    context.status.lock().log_problem = Some(error.to_string());
+                    report_failure(context, &mut schedule.backoff, &error);
                 }
             }
         }
@@ -103,9 +105,56 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
     }
 }
 
+fn report_failure(context: &ArchiverContext, backoff: &mut ArchiverBackoff, error: &ArchiveError) {
+    if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
+        tracing::error!(%error, next_try_in_seconds, "failed to archive the log; retaining it \
+            until the upload succeeds");
+    }
+
+    job_health::record_failure(jobs::UPLOAD, error);
+    context.status.lock().log_problem = Some(error.to_string());
+}
+
+impl UploadSchedule {
+    fn new(interval: Duration) -> Self {
+        let lead_time = (interval / 4).min(UPLOAD_LEAD_TIME_MAX);
+        Self {
+            period: interval - lead_time,
+            started: Instant::now(),
+            last_upload: None,
+            backoff: ArchiverBackoff::default(),
+        }
+    }
+
+    /// Returns whether the log after the record `archived` should be uploaded now.
+    fn is_due(&self, status: &ArchiverStatus, archived: u64, written_bytes: u64) -> bool {
+        // If there is no snapshot yet, delay the first log upload by the usual time between
+        // uploads, which gives a small store time to upload its snapshot first. Otherwise, a
+        // crash could leave a location that contains only log objects. Such a location looks
+        // used, but nothing can be restored from it.
+        let waiting_since = match self.last_upload {
+            None if status.base.is_none() => Some(self.started),
+            last_upload => last_upload,
+        };
+
+        let has_full_object =
+            written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
+        let is_snapshot_waiting = status.awaited_record > archived;
+        has_full_object
+            || is_snapshot_waiting
+            || self.backoff.failures() > 0
+            || waiting_since.is_none_or(|since| since.elapsed() >= self.period)
+    }
+
+    fn record_upload(&mut self, started: Instant) {
+        self.last_upload = Some(started);
+        self.backoff = ArchiverBackoff::default();
+    }
+}
+
 impl LogUploader<'_> {
     async fn upload_until(&mut self, end: u64) -> Result<(), ArchiveError> {
-        while self.cursor.0.number < end {
+        while self.cursor.record.number < end {
             self.upload_next().await?;
             // Yield so that health updates, snapshots and shutdown can proceed even if the object
             // store never blocks.
@@ -116,14 +165,9 @@ impl LogUploader<'_> {
 
     async fn upload_next(&mut self) -> Result<(), ArchiveError> {
         let ArchiverContext { archive, source, options, .. } = self.context;
-        // Reserve twice the size, because the records and the compressed object are in memory at
-        // the same time.
-        let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / 8);
-        self.memory = self.memory.take().or_else(|| options.budget.reserve(2 * bytes_max));
-        let records = match source.read_after(
-            self.cursor.0,
-            if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN },
-        ) {
+        let bytes_max = LOG_OBJECT_BYTES.min(options.budget.limit() / BUDGET_DIVISOR);
+
+        let records = match self.read_records(bytes_max) {
             Ok(records) => records,
             Err(error @ (EngineError::Purged | EngineError::Corrupt(_))) => {
                 return self.mark_gap(&error).await;
@@ -132,19 +176,24 @@ impl LogUploader<'_> {
         };
         let bytes: u64 =
             records.iter().map(|record| (record.headers.len() + record.values.len()) as u64).sum();
-        let Some((object, mut contents)) = log_object::encode(self.store, self.cursor, records)?
-        else {
+        let has_backlog = bytes >= bytes_max;
+
+        let before = (self.cursor.record, self.cursor.position);
+        let Some((object, mut contents)) = log_object::encode(self.store, before, records)? else {
             return Ok(());
         };
         contents.shrink_to_fit();
-        if let Some(memory) = self.memory.as_mut().filter(|_| bytes < bytes_max) {
+        if !has_backlog && let Some(memory) = &mut self.memory {
             // There is no backlog, so only the compressed object needs memory until it has been
             // sent.
             let _ = memory.resize(memory.bytes().min(contents.len() as u64));
         }
 
         archive.put(object.to_string(), contents.into()).await?;
-        self.memory.take_if(|_| bytes < bytes_max);
+        if !has_backlog {
+            self.memory = None;
+        }
+
         self.advance(&object);
         let mut status = self.context.status.lock();
         status.archived_bytes = (status.archived_bytes + bytes).min(source.written_bytes());
@@ -152,10 +201,25 @@ impl LogUploader<'_> {
         Ok(())
     }
 
+    /// Reads up to `bytes_max` of the log after the cursor if the budget has enough memory, and a
+    /// small amount otherwise.
+    fn read_records(&mut self, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError> {
+        if self.memory.is_none() {
+            // Reserve twice the size, because the records and the compressed object are in memory
+            // at the same time.
+            self.memory = self.context.options.budget.reserve(2 * bytes_max);
+        }
+
+        let bytes = if self.memory.is_some() { bytes_max } else { LOG_OBJECT_BYTES_MIN };
+        self.context.source.read_after(self.cursor.record, bytes)
+    }
+
     /// Writes a gap marker and then continues from the end of the log.
     async fn mark_gap(&mut self, cause: &EngineError) -> Result<(), ArchiveError> {
-        let (source, (before, position)) = (&self.context.source, self.cursor);
-        let (written_bytes, (end, end_position)) = (source.written_bytes(), source.last_applied());
+        let source = &self.context.source;
+        let ArchiveCursor { record: before, position } = self.cursor;
+        let written_bytes = source.written_bytes();
+        let (end, end_position) = source.last_applied();
         source.retain_after(end.number);
 
         let is_new = {
@@ -178,8 +242,9 @@ impl LogUploader<'_> {
 
         {
             let mut status = self.context.status.lock();
-            (status.has_open_gap, status.gaps, status.archived_bytes) =
-                (false, status.gaps + 1, written_bytes);
+            status.has_open_gap = false;
+            status.gaps += 1;
+            status.archived_bytes = written_bytes;
         }
         self.advance(&marker);
         Ok(())
@@ -187,9 +252,12 @@ impl LogUploader<'_> {
 
     fn advance(&mut self, stored: &ArchiveObject) {
         let ArchiverContext { archive, source, status, .. } = self.context;
-        self.cursor = (stored.last, stored.position);
+        self.cursor = ArchiveCursor::after(stored);
+
         let saved = source.save_progress(archive.location(), Some(stored.last));
-        if let Some(error) = saved.as_ref().err().filter(|_| !self.save_failed) {
+        if !self.save_failed
+            && let Err(error) = &saved
+        {
             report_progress_file_error(error);
         }
         self.save_failed = saved.is_err();
@@ -197,7 +265,8 @@ impl LogUploader<'_> {
 
         let mut status = status.lock();
         status.archived = Some(stored.last);
-        if status.log_problem.take().is_some() {
+        if status.log_problem.is_some() {
+            status.log_problem = None;
             job_health::clear(jobs::UPLOAD);
             tracing::info!("log archiving has resumed");
         }

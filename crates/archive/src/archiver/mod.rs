@@ -28,7 +28,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvstore_storage::{ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource};
 use tokio::{runtime::Handle, sync::oneshot, time::timeout};
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::context::ArchiverOptions;
 use self::{
@@ -73,21 +73,19 @@ impl Archiver {
         }
 
         status::describe_metrics();
-        let (context, runtime, (exit_sender, exited)) = (
-            Arc::new(ArchiverContext::new(archive, source, options)),
-            Handle::current(),
-            oneshot::channel(),
-        );
-        let thread_context = Arc::clone(&context);
+        let context = Arc::new(ArchiverContext::new(archive, source, options));
+
         // Use a dedicated thread, because reading the log, compressing it and signing uploads would
         // block an async worker that also serves client requests.
-        let work = move || {
-            runtime.block_on(run(thread_context));
-            let _ = exit_sender.send(());
-        };
+        let runtime = Handle::current();
+        let (exit_sender, exited) = oneshot::channel();
+        let thread_context = Arc::clone(&context);
         std::thread::Builder::new()
             .name("archive".into())
-            .spawn(work)
+            .spawn(move || {
+                runtime.block_on(run(thread_context));
+                let _ = exit_sender.send(());
+            })
             .map_err(ArchiveError::local)?;
 
         Ok(Self { _abort: context.abort.clone().drop_guard(), context, exited })
@@ -132,8 +130,12 @@ impl ArchiveControl for ArchiverController {
     }
 
     fn request_snapshot(&self) -> bool {
-        let context = self.0.upgrade().filter(|context| context.health().is_some());
-        context.map(|context| context.status.lock().snapshot_requests += 1).is_some()
+        let Some(context) = self.0.upgrade() else { return false };
+        let is_archiving = context.health().is_some();
+        if is_archiving {
+            context.status.lock().snapshot_requests += 1;
+        }
+        is_archiving
     }
 }
 
@@ -176,11 +178,8 @@ async fn initialize_location(
     // A node that has not joined its cluster yet has no store name to compare with the archive.
     // Such a node checks for a different store later, when it first becomes the leader.
     if let Some(store) = source.name() {
-        resume::reject_other_store(
-            archive,
-            &objects,
-            &resume::store_and_origin_names(&store, source),
-        )?;
+        let names = resume::store_and_origin_names(&store, source);
+        resume::reject_other_store(archive, &objects, &names)?;
     }
 
     archive.put(PROBE.into(), Bytes::new()).await?;
@@ -202,10 +201,11 @@ async fn initialize_location(
 /// checks the archive at every startup. This prevents the node from bootstrapping a new cluster at
 /// a location that holds the archive of a lost cluster.
 fn save_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
-    if archive.is_new_to(source)
-        && source.name().is_some()
-        && let Err(error) = source.save_progress(archive.location(), None)
-    {
+    if !archive.is_new_to(source) || source.name().is_none() {
+        return;
+    }
+
+    if let Err(error) = source.save_progress(archive.location(), None) {
         context::report_progress_file_error(&error);
     }
 }
@@ -241,40 +241,52 @@ enum SessionEnd {
 async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd {
     *context.status.lock() = ArchiverStatus::for_new_session();
     let cancel = context.abort.child_token();
-    let work = async {
-        let scanned_at = context.options.clock.now();
-        let cursor = cancel.run_until_cancelled(resume(context, &store)).await?;
-        let log = async {
-            let finished = cancel
-                .run_until_cancelled(
-                    upload_log(context, &store, cursor)
-                        .then(|()| verify_before_exit(context, &store)),
-                )
-                .await;
-            cancel.cancel();
-            finished
-        };
-        // Wait for a snapshot in progress instead of dropping it, because it holds a checkpoint and
-        // a reference to the store.
-        tokio::join!(
-            log,
-            run_snapshot_schedule(context, &store, scanned_at, &cancel),
-            cancel.run_until_cancelled(verify_periodically(context, &store))
-        )
-        .0
-    };
-    let watch = async {
-        while !cancel.is_cancelled() && context.source.role() != ArchiveRole::Follower {
-            context.publish_metrics();
-            cancel.run_until_cancelled(tokio::time::sleep(context.tick_interval())).await;
-        }
-        cancel.cancel();
-    };
-    let (finished, ()) = tokio::join!(work, watch);
+
+    let (end, ()) = tokio::join!(run_tasks(context, &store, &cancel), watch_role(context, &cancel));
+
     jobs::clear_all();
     if !context.abort.is_cancelled() {
         *context.status.lock() = ArchiverStatus::default();
         context.publish_metrics();
     }
-    finished.map_or(SessionEnd::Interrupted, |()| SessionEnd::Finished)
+    end
+}
+
+/// Scans the archive, and then runs the three tasks of a session until the log upload finishes or
+/// the session is canceled.
+async fn run_tasks(
+    context: &Arc<ArchiverContext>,
+    store: &Arc<str>,
+    cancel: &CancellationToken,
+) -> SessionEnd {
+    let scanned_at = context.options.clock.now();
+    let Some(cursor) = cancel.run_until_cancelled(resume(context, store)).await else {
+        return SessionEnd::Interrupted;
+    };
+
+    let log = async {
+        let upload =
+            upload_log(context, store, cursor).then(|()| verify_before_exit(context, store));
+        let is_finished = cancel.run_until_cancelled(upload).await.is_some();
+        cancel.cancel();
+        if is_finished { SessionEnd::Finished } else { SessionEnd::Interrupted }
+    };
+
+    // Wait for a snapshot in progress instead of dropping it, because it holds a checkpoint and a
+    // reference to the store.
+    let (end, (), _) = tokio::join!(
+        log,
+        run_snapshot_schedule(context, store, scanned_at, cancel),
+        cancel.run_until_cancelled(verify_periodically(context, store))
+    );
+    end
+}
+
+/// Publishes the metrics during a session, and cancels the session if the node becomes a follower.
+async fn watch_role(context: &ArchiverContext, cancel: &CancellationToken) {
+    while !cancel.is_cancelled() && context.source.role() != ArchiveRole::Follower {
+        context.publish_metrics();
+        cancel.run_until_cancelled(tokio::time::sleep(context.tick_interval())).await;
+    }
+    cancel.cancel();
 }

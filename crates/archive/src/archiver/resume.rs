@@ -30,7 +30,17 @@ use crate::{
 };
 
 /// The last archived record and the store position after it.
-pub(super) type ArchiveCursor = (RecordId, Position);
+#[derive(Clone, Copy)]
+pub(super) struct ArchiveCursor {
+    pub(super) record: RecordId,
+    pub(super) position: Position,
+}
+
+impl ArchiveCursor {
+    pub(super) const fn after(object: &ArchiveObject) -> Self {
+        Self { record: object.last, position: object.position }
+    }
+}
 
 /// The amount of log to read when looking for the timestamp of the first unarchived write.
 const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
@@ -39,8 +49,11 @@ const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> ArchiveCursor {
     // Until the object store responds, rely on the upload progress saved in the data directory.
     let points = context.source.resume_points();
-    context.source.retain_after(points.iter().map(|point| point.number).min().unwrap_or_default());
-    if let Some(time) = points.first().and_then(|saved| first_write_after(context, *saved).ok()?) {
+    let oldest_point = points.iter().map(|point| point.number).min();
+    context.source.retain_after(oldest_point.unwrap_or_default());
+    if let Some(saved) = points.first()
+        && let Ok(Some(time)) = first_write_after(context, *saved)
+    {
         context.status.lock().caught_up_at = Some(instant_of(context, time));
     }
 
@@ -66,7 +79,51 @@ async fn try_resume(
     context: &ArchiverContext,
     store: &Arc<str>,
 ) -> Result<ArchiveCursor, ArchiveError> {
-    let (archive, source) = (&context.archive, &*context.source);
+    let objects = list_own_location(context, store).await?;
+    let scan = ArchiveScan::read(&context.archive, objects).await?;
+
+    let cursor = find_cursor(&scan.objects, store, &*context.source)?;
+    context.source.retain_after(cursor.record.number);
+
+    let comparison = HistoryComparison::compare(context, &scan, cursor.record).await?;
+    let mut expected = context.expected.lock().await;
+
+    // Measure the lag from the first unarchived write. If it were measured from startup, a server
+    // that restarts often would never report enough lag to trigger an alert.
+    let unarchived_since =
+        first_write_after(context, cursor.record).unwrap_or(Some(cursor.position.stamp));
+    let mut status = context.status.lock();
+    status.caught_up_at =
+        Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
+
+    job_health::clear(jobs::UPLOAD);
+    status.archived = Some(cursor.record);
+    status.log_problem = None;
+    *expected = comparison.update_status(context, store, &scan, cursor.record, &mut status);
+    if status.base.is_none()
+        && let Some(time) = restorable_until(&scan, cursor.record)
+    {
+        status.no_base_since = Some(instant_of(context, time));
+    }
+
+    let location = context.archive.location();
+    let store = &**store;
+    let record = cursor.record.number;
+    if scan.objects.is_empty() {
+        tracing::info!(location, store, record, "starting a new archive");
+    } else {
+        tracing::info!(location, store, record, "resuming the archive");
+    }
+    Ok(cursor)
+}
+
+/// Lists the location and checks that this store may archive to it. If a bucket has been emptied,
+/// this writes the marker again and reports the deletion.
+async fn list_own_location(
+    context: &ArchiverContext,
+    store: &str,
+) -> Result<Vec<ArchiveObject>, ArchiveError> {
+    let archive = &context.archive;
     let objects = archive.list_merged().await?;
     let is_emptied = objects.is_empty() && !archive.exists(MARKER).await?;
 
@@ -78,45 +135,13 @@ async fn try_resume(
             archive.location()
         )));
     }
-    reject_other_store(archive, &objects, &store_and_origin_names(store, source))?;
+    reject_other_store(archive, &objects, &store_and_origin_names(store, &*context.source))?;
+
     if is_emptied {
         archive.put(MARKER.into(), Bytes::new()).await?;
         context.status.lock().report_deletion();
     }
-    let scan = ArchiveScan::read(archive, objects).await?;
-    let cursor = find_cursor(&scan.objects, store, source)?;
-    source.retain_after(cursor.0.number);
-    let comparison = HistoryComparison::compare(context, &scan, cursor.0).await?;
-    let mut expected = context.expected.lock().await;
-    // Measure the lag from the first unarchived write. If it were measured from startup, a server
-    // that restarts often would never report enough lag to trigger an alert.
-    let unarchived_since = first_write_after(context, cursor.0).unwrap_or(Some(cursor.1.stamp));
-    let mut status = context.status.lock();
-    status.caught_up_at =
-        Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
-    job_health::clear(jobs::UPLOAD);
-    (status.archived, status.log_problem) = (Some(cursor.0), None);
-    *expected = comparison.update_status(context, store, &scan, cursor.0, &mut status);
-    if let Some(time) = restorable_until(&scan, cursor.0).filter(|_| status.base.is_none()) {
-        status.no_base_since = Some(instant_of(context, time));
-    }
-    let store = &**store;
-    if scan.objects.is_empty() {
-        tracing::info!(
-            location = archive.location(),
-            store,
-            record = cursor.0.number,
-            "starting a new archive"
-        );
-    } else {
-        tracing::info!(
-            location = archive.location(),
-            store,
-            record = cursor.0.number,
-            "resuming the archive"
-        );
-    }
-    Ok(cursor)
+    Ok(objects)
 }
 
 /// Finds the history that contains `record`, and returns the latest time to which that history can
@@ -124,8 +149,11 @@ async fn try_resume(
 fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
     let histories = histories(&scan.objects);
     let own = histories.iter().find(|history| history.contains(record))?;
-    let last = scan.restorable(own).pop().map(|span| span.to);
-    Some(last.or_else(|| own.objects().next().map(ArchiveObject::lowest))?.stamp)
+
+    match scan.restorable(own).last() {
+        Some(range) => Some(range.to.stamp),
+        None => own.objects().next().map(|first| first.lowest().stamp),
+    }
 }
 
 fn first_write_after(
@@ -141,11 +169,11 @@ fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
     let micros = context.options.clock.now().as_micros().saturating_sub(time.as_micros());
 
     // A store that has never been written has the timestamp zero.
-    let age = Duration::from_micros(if time == Timestamp::ZERO {
-        0
+    let age = if time == Timestamp::ZERO {
+        Duration::ZERO
     } else {
-        micros.try_into().unwrap_or_default()
-    });
+        Duration::from_micros(micros.max(0).cast_unsigned())
+    };
     Instant::now().checked_sub(age).unwrap_or_else(Instant::now)
 }
 
@@ -188,58 +216,82 @@ fn find_cursor(
     store: &str,
     source: &dyn ArchiveSource,
 ) -> Result<ArchiveCursor, ArchiveError> {
-    let (end, names) = (source.last_applied(), store_and_origin_names(store, source));
-    let mut incarnation_ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
-    for object in objects.iter().filter(|object| belongs_to(object, &names)) {
-        let latest = incarnation_ends.entry(object.last.incarnation).or_insert(object);
-        if object.last.number > latest.last.number {
-            *latest = object;
-        }
-    }
-    // The store's resume points are candidates too. A resume point is only a record ID, but a
-    // cursor also needs a position. Use the position in the name of the object that contains the
-    // resume point.
-    //
-    // That position belongs to the object's last record, so it is approximate for a resume point in
-    // the middle of the object. In a cluster, such a record may have no position at all, but a
-    // cluster's resume point is always the last record of an object.
-    let object_containing = |point: RecordId| {
-        objects.iter().filter(|object| object.covers(point)).min_by_key(|object| object.last.number)
-    };
-    let points: Vec<_> = source
-        .resume_points()
-        .into_iter()
-        .filter_map(|point| Some((point, object_containing(point)?.position)))
-        .collect();
-    let mut cursors: Vec<ArchiveCursor> = incarnation_ends
-        .values()
-        .map(|object| (object.last, object.position))
-        .chain(points)
-        .collect();
-    cursors.sort_by_key(|(record, _)| Reverse(record.number));
-    for cursor in &cursors {
-        match source.read_after(cursor.0, 0) {
-            Ok(_) => return Ok(*cursor),
+    let (record, position) = source.last_applied();
+    let log_end = ArchiveCursor { record, position };
+    let incarnation_ends = incarnation_ends(objects, &store_and_origin_names(store, source));
+
+    let mut candidates: Vec<_> =
+        incarnation_ends.iter().copied().map(ArchiveCursor::after).collect();
+    candidates.extend(resume_point_cursors(objects, source));
+    candidates.sort_by_key(|cursor| Reverse(cursor.record.number));
+
+    for cursor in candidates {
+        match source.read_after(cursor.record, 0) {
+            Ok(_) => return Ok(cursor),
             Err(EngineError::Purged | EngineError::Corrupt(_)) => {}
             Err(error) => return Err(ArchiveError::local(error)),
         }
     }
 
     // The local log continues from none of the candidates, so choose the record after which the gap
-    // starts. Objects of an origin store only qualify up to the restore point. For example, if this
-    // store was restored at record 100 and its origin wrote on until record 120, a gap marker after
-    // record 120 would wrongly imply that this store contains records 101 to 120.
-    let is_inherited = |object: &&ArchiveObject| {
-        source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
-    };
-    let other_ends = incarnation_ends
-        .values()
+    // starts.
+    let before_gap = last_object_before_gap(objects, &incarnation_ends, source, log_end.record);
+    Ok(before_gap.map_or(log_end, ArchiveCursor::after))
+}
+
+/// Returns the last object of each incarnation of the stores in `names`.
+fn incarnation_ends<'a>(objects: &'a [ArchiveObject], names: &[String]) -> Vec<&'a ArchiveObject> {
+    let mut ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
+    for object in objects.iter().filter(|object| belongs_to(object, names)) {
+        let latest = ends.entry(object.last.incarnation).or_insert(object);
+        if object.last.number > latest.last.number {
+            *latest = object;
+        }
+    }
+
+    ends.into_values().collect()
+}
+
+/// Returns a cursor for each of the store's resume points that the archive contains. A resume point
+/// is only a record ID, but a cursor also needs a position. This uses the position in the name of
+/// the object that contains the resume point.
+///
+/// That position belongs to the object's last record, so it is approximate for a resume point in
+/// the middle of the object. In a cluster, such a record may have no position at all, but a
+/// cluster's resume point is always the last record of an object.
+fn resume_point_cursors(
+    objects: &[ArchiveObject],
+    source: &dyn ArchiveSource,
+) -> impl Iterator<Item = ArchiveCursor> {
+    source.resume_points().into_iter().filter_map(move |record| {
+        let covering = objects.iter().filter(|object| object.covers(record));
+        let object = covering.min_by_key(|object| object.last.number)?;
+        Some(ArchiveCursor { record, position: object.position })
+    })
+}
+
+/// Returns the most recently uploaded object that this store contains and that ends before
+/// `log_end`.
+///
+/// Objects of an origin store only qualify up to the restore point. For example, if this store was
+/// restored at record 100 and its origin wrote on until record 120, a gap marker after record 120
+/// would wrongly imply that this store contains records 101 to 120.
+fn last_object_before_gap<'a>(
+    objects: &'a [ArchiveObject],
+    incarnation_ends: &[&'a ArchiveObject],
+    source: &dyn ArchiveSource,
+    log_end: RecordId,
+) -> Option<&'a ArchiveObject> {
+    let own_ends = incarnation_ends
+        .iter()
         .copied()
         .filter(|object| source.inherited_until(&object.store).is_none());
-    let before_end = other_ends
-        .chain(objects.iter().filter(is_inherited))
-        .filter(|object| object.last.number < end.0.number);
-    Ok(before_end
+    let inherited = objects.iter().filter(|object| {
+        source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
+    });
+
+    own_ends
+        .chain(inherited)
+        .filter(|object| object.last.number < log_end.number)
         .max_by_key(|object| (object.written, object.last.number))
-        .map_or(end, |object| (object.last, object.position)))
 }

@@ -29,9 +29,8 @@ use crate::{
     error::ArchiveError,
     history::minus,
     limits::{
-        CLOCK_TRUST_DELAY, DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN,
-        SNAPSHOT_LOG_BYTES_MAX, SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR,
-        SNAPSHOT_RETRY_WAIT_MAX,
+        DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN, SNAPSHOT_LOG_BYTES_MAX,
+        SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR, SNAPSHOT_RETRY_WAIT_MAX,
     },
 };
 
@@ -49,68 +48,130 @@ pub(super) async fn run_snapshot_schedule(
     scanned_at: Timestamp,
     cancel: &CancellationToken,
 ) {
-    let (mut backoff, mut seen_counters, mut is_confirmed) =
-        (ArchiverBackoff::default(), (0, 0), true);
-    let mut scans =
-        PeriodicScans { last: scanned_at, retry_wait: SCAN_RETRY_WAIT_MIN, has_failed: false };
-    let mut size_triggered_at = Timestamp::ZERO;
+    let mut schedule = SnapshotSchedule::new(context, store, scanned_at, cancel);
+
     while !cancel.is_cancelled() {
-        let latest_counters = {
-            let status = context.status.lock();
-            (status.gaps, status.snapshot_requests)
-        };
-        // Reset the backoff after a new gap marker or snapshot request. A written marker proves
-        // that the object store works again, and an operator's request should not wait.
-        if std::mem::replace(&mut seen_counters, latest_counters) != latest_counters {
-            backoff = ArchiverBackoff::default();
+        schedule.reset_backoff_after_gap_or_request();
+        let snapshots_fail = schedule.backoff.failures() > 0;
+        cancel.run_until_cancelled(schedule.scans.run_if_due(context, store, snapshots_fail)).await;
+
+        let started = Instant::now();
+        match schedule.run_due_step().await {
+            _ if cancel.is_cancelled() => {}
+            None => {
+                cancel.run_until_cancelled(context.tick()).await;
+            }
+            Some(Ok(())) => context.status.lock().snapshot_problem = None,
+            Some(Err(error)) => schedule.report_failure(&error, started),
         }
-        cancel.run_until_cancelled(scans.run_if_due(context, store, backoff.failures() > 0)).await;
-        let (started, now) = (Instant::now(), context.options.clock.now());
-        let step = if !backoff.has_elapsed(context) {
-            None
-        } else if let Some(trigger) =
-            snapshot_trigger(context, store, minus(now, SNAPSHOT_INTERVAL_MIN) >= size_triggered_at)
-        {
+    }
+}
+
+struct SnapshotSchedule<'a> {
+    context: &'a Arc<ArchiverContext>,
+    store: &'a Arc<str>,
+    cancel: &'a CancellationToken,
+    scans: PeriodicScans,
+    backoff: ArchiverBackoff,
+    /// The number of gap markers when the status was last read.
+    seen_gaps: u64,
+    /// The number of snapshot requests when the status was last read.
+    seen_requests: u64,
+    /// Whether a scan has found the snapshot that was taken last.
+    is_confirmed: bool,
+    /// When the size of the log last triggered a successful snapshot.
+    size_triggered_at: Timestamp,
+}
+
+impl<'a> SnapshotSchedule<'a> {
+    fn new(
+        context: &'a Arc<ArchiverContext>,
+        store: &'a Arc<str>,
+        scanned_at: Timestamp,
+        cancel: &'a CancellationToken,
+    ) -> Self {
+        Self {
+            context,
+            store,
+            cancel,
+            scans: PeriodicScans {
+                last: scanned_at,
+                retry_wait: SCAN_RETRY_WAIT_MIN,
+                has_failed: false,
+            },
+            backoff: ArchiverBackoff::default(),
+            seen_gaps: 0,
+            seen_requests: 0,
+            is_confirmed: true,
+            size_triggered_at: Timestamp::ZERO,
+        }
+    }
+
+    /// Resets the backoff after a new gap marker or snapshot request. A written marker proves that
+    /// the object store works again, and an operator's request should not wait.
+    fn reset_backoff_after_gap_or_request(&mut self) {
+        let status = self.context.status.lock();
+        if status.gaps != self.seen_gaps || status.snapshot_requests != self.seen_requests {
+            self.seen_gaps = status.gaps;
+            self.seen_requests = status.snapshot_requests;
+            self.backoff = ArchiverBackoff::default();
+        }
+    }
+
+    /// Takes a snapshot or confirms the previous one. Returns `None` if neither is due, or if the
+    /// confirmation was canceled.
+    async fn run_due_step(&mut self) -> Option<Result<(), ArchiveError>> {
+        let Self { context, store, cancel, .. } = *self;
+        let now = context.options.clock.now();
+        if !self.backoff.has_elapsed(context) {
+            return None;
+        }
+
+        let allows_size_trigger = minus(now, SNAPSHOT_INTERVAL_MIN) >= self.size_triggered_at;
+        if let Some(trigger) = snapshot_trigger(context, store, allows_size_trigger) {
             let taken = take_snapshot(context, store, cancel).await;
             if taken.is_ok() {
-                is_confirmed = false;
-                size_triggered_at =
-                    if trigger == SnapshotTrigger::LogSize { now } else { size_triggered_at };
-            }
-            Some(taken)
-        } else if !is_confirmed && !context.finish.is_cancelled() {
-            let confirmed = cancel.run_until_cancelled(confirm_snapshot(context, store)).await;
-            // Reset the backoff only after a scan has found the new snapshot. If the object store
-            // accepts uploads but loses them, the archiver would otherwise take snapshots in a
-            // tight loop.
-            if matches!(confirmed, Some(Ok(()))) {
-                job_health::clear(jobs::SNAPSHOT);
-                (is_confirmed, backoff, scans.last) = (true, ArchiverBackoff::default(), now);
-            }
-            confirmed
-        } else {
-            None
-        };
-        match step {
-            _ if cancel.is_cancelled() => {}
-            None => drop(cancel.run_until_cancelled(context.tick()).await),
-            Some(Ok(())) => context.status.lock().snapshot_problem = None,
-            Some(Err(error)) => {
-                // Wait at least as long as the attempt took, because repeatedly reading all SST
-                // files would starve requests of disk bandwidth.
-                let minimum = if backoff.failures() == 0 {
-                    Duration::ZERO
-                } else {
-                    started.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
-                };
-                if let Some(next_try_in_seconds) = backoff.fail(context, minimum) {
-                    tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the \
-                        earlier snapshots are unchanged");
+                self.is_confirmed = false;
+                if trigger == SnapshotTrigger::LogSize {
+                    self.size_triggered_at = now;
                 }
-                job_health::record_failure(jobs::SNAPSHOT, &error);
-                context.status.lock().snapshot_problem = Some(error.to_string());
             }
+            return Some(taken);
         }
+
+        if self.is_confirmed || context.finish.is_cancelled() {
+            return None;
+        }
+
+        // Reset the backoff only after a scan has found the new snapshot. If the object store
+        // accepts uploads but loses them, the archiver would otherwise take snapshots in a tight
+        // loop.
+        let confirmed = cancel.run_until_cancelled(confirm_snapshot(context, store)).await?;
+        if confirmed.is_ok() {
+            job_health::clear(jobs::SNAPSHOT);
+            self.is_confirmed = true;
+            self.backoff = ArchiverBackoff::default();
+            self.scans.last = now;
+        }
+        Some(confirmed)
+    }
+
+    /// Reports that the attempt that began at `started` has failed, and delays the next one.
+    fn report_failure(&mut self, error: &ArchiveError, started: Instant) {
+        // Wait at least as long as the attempt took, because repeatedly reading all SST files would
+        // starve requests of disk bandwidth.
+        let minimum = if self.backoff.failures() == 0 {
+            Duration::ZERO
+        } else {
+            started.elapsed().min(SNAPSHOT_RETRY_WAIT_MAX)
+        };
+        if let Some(next_try_in_seconds) = self.backoff.fail(self.context, minimum) {
+            tracing::error!(%error, next_try_in_seconds, "an archive snapshot failed; the earlier \
+                snapshots are unchanged");
+        }
+
+        job_health::record_failure(jobs::SNAPSHOT, error);
+        self.context.status.lock().snapshot_problem = Some(error.to_string());
     }
 }
 
@@ -136,12 +197,12 @@ impl PeriodicScans {
                 || status.log_problem.is_some()
                 || status.retention_problem.is_some()
         };
-        let is_clock_trusted_at = |time| minus(time, CLOCK_TRUST_DELAY) >= context.started;
-        let is_due =
-            minus(now, if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX }) >= self.last;
-        if context.finish.is_cancelled()
-            || !(is_due || is_clock_trusted_at(now) && !is_clock_trusted_at(self.last))
-        {
+
+        let interval = if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX };
+        let is_due = minus(now, interval) >= self.last;
+        let has_clock_become_trusted =
+            context.is_clock_trusted_at(now) && !context.is_clock_trusted_at(self.last);
+        if context.finish.is_cancelled() || !(is_due || has_clock_become_trusted) {
             return;
         }
 
@@ -200,12 +261,15 @@ fn snapshot_trigger(
         .is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
     // Only a snapshot records the system clock, so one is needed for a restore to warn about it.
     let has_new_setback = is_set_back(now, position.stamp) && !shows_setback(&base.newest);
-    let is_outdated = end.number > base.newest.last.number && (is_old || has_new_setback)
+    let has_new_records = end.number > base.newest.last.number;
+    let is_outdated = (has_new_records && (is_old || has_new_setback))
         || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
     if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
         return Some(SnapshotTrigger::Other);
     }
-    let is_large = status.log_bytes
-        >= base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
+
+    let large_log_bytes =
+        base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
+    let is_large = status.log_bytes >= large_log_bytes;
     (is_large && allows_size_trigger).then_some(SnapshotTrigger::LogSize)
 }

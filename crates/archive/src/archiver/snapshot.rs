@@ -5,7 +5,7 @@
 //! Files are named after their content hash, and every file is hashed again for every snapshot. An
 //! SST file that has changed on disk is therefore stored under a new name.
 
-use std::{pin::pin, sync::Arc};
+use std::{path::Path, pin::pin, sync::Arc};
 
 use kvstore_storage::{
     CheckFinding,
@@ -25,11 +25,9 @@ use crate::{
     claim,
     error::ArchiveError,
     limits::{READ_BYTES_PER_SECOND, UPLOAD_BYTES_PER_SECOND},
-    manifest::SnapshotManifest,
+    manifest::{ManifestFile, SnapshotManifest},
     object::{ArchiveObject, ObjectKind},
 };
-
-const CANCELED: &str = "the snapshot was canceled";
 
 /// A snapshot whose files have been uploaded, but whose manifest has not.
 struct UploadedSnapshot {
@@ -39,34 +37,42 @@ struct UploadedSnapshot {
     claim: Option<String>,
 }
 
+/// The counters of the status before a checkpoint was created.
+struct CountersAtStart {
+    gaps: u64,
+    log_bytes: u64,
+    requests: u64,
+}
+
 pub(super) async fn take_snapshot(
     context: &Arc<ArchiverContext>,
     store: &Arc<str>,
     cancel: &CancellationToken,
 ) -> Result<(), ArchiveError> {
-    let canceled = || ArchiveError::local(CANCELED);
     // List the files first, because that fails fastest if the object store is unavailable.
     let stored =
         cancel.run_until_cancelled(context.archive.list_files()).await.ok_or_else(canceled)??;
-    let (gaps, log_bytes, requests) = {
+    let at_start = {
         let status = context.status.lock();
-        (status.gaps, status.log_bytes, status.snapshot_requests)
+        CountersAtStart {
+            gaps: status.gaps,
+            log_bytes: status.log_bytes,
+            requests: status.snapshot_requests,
+        }
     };
 
     let UploadedSnapshot { snapshot, manifest, claim } =
         upload_files_unless_disk_is_low(context, store, stored, cancel).await?;
-    cancel
-        .run_until_cancelled(wait_for_log(context, &snapshot, gaps))
-        .await
-        .ok_or_else(canceled)??;
+    let log_archived = wait_for_log(context, &snapshot, at_start.gaps);
+    cancel.run_until_cancelled(log_archived).await.ok_or_else(canceled)??;
+
     // Block scans while publishing, because a scan that began before the manifest existed would
     // report an older snapshot as the newest one.
     let _no_scan =
         cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(canceled)?;
-    cancel
-        .run_until_cancelled(publish(context, &snapshot, &manifest, claim))
-        .await
-        .ok_or_else(canceled)??;
+    let published = publish(context, &snapshot, &manifest, claim);
+    cancel.run_until_cancelled(published).await.ok_or_else(canceled)??;
+
     let bytes = manifest.bytes();
     tracing::info!(
         revision = snapshot.position.revision.0,
@@ -76,11 +82,11 @@ pub(super) async fn take_snapshot(
     );
 
     let mut status = context.status.lock();
-    if status.gaps == gaps && !status.has_open_gap {
+    if !status.has_gap_since(at_start.gaps) {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
         status.set_base(Some(BaseSnapshots { newest: snapshot, bytes, since }));
-        status.satisfied_requests = requests;
-        status.log_bytes = status.log_bytes.saturating_sub(log_bytes);
+        status.satisfied_requests = at_start.requests;
+        status.log_bytes = status.log_bytes.saturating_sub(at_start.log_bytes);
     }
     Ok(())
 }
@@ -95,8 +101,9 @@ async fn upload_files_unless_disk_is_low(
     cancel: &CancellationToken,
 ) -> Result<UploadedSnapshot, ArchiveError> {
     let stop = cancel.child_token();
-    let (thread_context, thread_store, thread_stop) =
-        (Arc::clone(context), Arc::clone(store), stop.clone());
+    let thread_context = Arc::clone(context);
+    let thread_store = Arc::clone(store);
+    let thread_stop = stop.clone();
     let mut work = pin!(run_in_background_thread("archive-snapshot", move || upload_files(
         &thread_context,
         &thread_store,
@@ -106,7 +113,7 @@ async fn upload_files_unless_disk_is_low(
 
     loop {
         tokio::select! {
-            done = &mut work => return done.ok_or_else(|| ArchiveError::local(CANCELED))?,
+            done = &mut work => return done.ok_or_else(canceled)?,
             () = context.tick() => if context.source.is_low_on_space() {
                 stop.cancel();
                 work.await;
@@ -133,38 +140,16 @@ fn upload_files(
     }
 
     let mut throttle = IoThrottle::new(READ_BYTES_PER_SECOND, stop.clone());
-    match first_finding(context.options.check_database, checkpoint.path(), &mut throttle) {
-        _ if throttle.is_cancelled() => return Err(ArchiveError::local(CANCELED)),
-        Some(CheckFinding { location, description: what, .. }) => {
-            let advice = "Check the data disk (dmesg) and restore the archive into a new \
-                directory. Keep the current directory, because it contains the writes that are \
-                not archived";
-            return Err(ArchiveError::Local(format!(
-                "cannot take a snapshot because the store is corrupt: {location}: {what}. \
-                 {advice}"
-            )));
-        }
-        None => {}
-    }
+    check_checkpoint(context, checkpoint.path(), &mut throttle)?;
     let files: Vec<_> = checkpoint
         .files()
         .iter()
         .map(|file| hash_file(checkpoint.path(), file, &mut throttle))
         .collect::<Result<_, _>>()?;
-    let mut throttle = IoThrottle::new(UPLOAD_BYTES_PER_SECOND, stop.clone());
+
     let new_files: Vec<_> = files.iter().filter(|file| stored.verify(file).is_err()).collect();
-    let hashes = new_files.iter().map(|file| file.blake3.clone()).collect();
-    let claimed = Handle::current()
-        .block_on(stop.run_until_cancelled(claim::write(&context.archive, &hashes)));
-    let claim = claimed.ok_or_else(|| ArchiveError::local(CANCELED))??;
-    for file in new_files {
-        Handle::current().block_on(upload_file(
-            context,
-            checkpoint.path(),
-            file,
-            (&mut throttle, stop),
-        ))?;
-    }
+    let claim = claim_and_upload(context, checkpoint.path(), &new_files, stop)?;
+
     let abandoned = context.status.lock().abandoned.clone();
     let manifest = SnapshotManifest::new(
         context.source.origins(),
@@ -172,16 +157,50 @@ fn upload_files(
         context.retention_period(),
         files,
     );
-    Ok(UploadedSnapshot {
-        snapshot: ArchiveObject::new(
-            store,
-            ObjectKind::Snapshot { taken: taken_at },
-            last,
-            position,
-        ),
-        manifest,
-        claim,
-    })
+    let snapshot =
+        ArchiveObject::new(store, ObjectKind::Snapshot { taken: taken_at }, last, position);
+    Ok(UploadedSnapshot { snapshot, manifest, claim })
+}
+
+/// Fails if the checkpoint in `dir` is corrupt. This blocks the calling thread.
+fn check_checkpoint(
+    context: &ArchiverContext,
+    dir: &Path,
+    throttle: &mut IoThrottle,
+) -> Result<(), ArchiveError> {
+    let finding = first_finding(context.options.check_database, dir, throttle);
+    if throttle.is_cancelled() {
+        return Err(canceled());
+    }
+    let Some(CheckFinding { location, description, .. }) = finding else { return Ok(()) };
+
+    let advice = "Check the data disk (dmesg) and restore the archive into a new directory. Keep \
+        the current directory, because it contains the writes that are not archived";
+    Err(ArchiveError::Local(format!(
+        "cannot take a snapshot because the store is corrupt: {location}: {description}. {advice}"
+    )))
+}
+
+/// Writes a claim on these files of the checkpoint in `dir`, uploads the files, and returns the
+/// path of the claim. This blocks the calling thread.
+fn claim_and_upload(
+    context: &ArchiverContext,
+    dir: &Path,
+    files: &[&ManifestFile],
+    stop: &CancellationToken,
+) -> Result<Option<String>, ArchiveError> {
+    let runtime = Handle::current();
+    let mut throttle = IoThrottle::new(UPLOAD_BYTES_PER_SECOND, stop.clone());
+
+    let hashes = files.iter().map(|file| file.blake3.clone()).collect();
+    let claimed =
+        runtime.block_on(stop.run_until_cancelled(claim::write(&context.archive, &hashes)));
+    let claim = claimed.ok_or_else(canceled)??;
+
+    for file in files {
+        runtime.block_on(upload_file(context, dir, file, &mut throttle, stop))?;
+    }
+    Ok(claim)
 }
 
 /// Waits until the log is archived up to the snapshot. `gaps` is the number of gap markers that the
@@ -194,7 +213,7 @@ async fn wait_for_log(
     loop {
         {
             let mut status = context.status.lock();
-            if status.gaps != gaps || status.has_open_gap {
+            if status.has_gap_since(gaps) {
                 return Err(ArchiveError::local(
                     "a gap occurred in the log while the snapshot was being taken",
                 ));
@@ -218,9 +237,17 @@ async fn publish(
     claim: Option<String>,
 ) -> Result<(), ArchiveError> {
     let stored = context.archive.list_files().await?;
-    manifest.files.iter().try_for_each(|file| stored.verify(file))?;
-    context.archive.put(snapshot.to_string(), manifest.encode(snapshot).into()).await?;
+    for file in &manifest.files {
+        stored.verify(file)?;
+    }
+
+    context.archive.put(snapshot.to_string(), manifest.encode(snapshot)?.into()).await?;
+
     // If this fails, retention deletes the claim a day later.
     let _ = context.archive.delete(Vec::from_iter(claim)).await;
     Ok(())
+}
+
+fn canceled() -> ArchiveError {
+    ArchiveError::local("the snapshot was canceled")
 }

@@ -103,6 +103,11 @@ impl ArchiverStatus {
         self.base = base;
     }
 
+    /// Returns whether a gap has occurred since the session had written `gaps` gap markers.
+    pub(super) const fn has_gap_since(&self, gaps: u64) -> bool {
+        self.gaps != gaps || self.has_open_gap
+    }
+
     pub(super) const fn is_snapshot_requested(&self) -> bool {
         self.snapshot_requests > self.satisfied_requests
     }
@@ -124,24 +129,21 @@ impl ArchiverStatus {
     /// Returns the health status, or `None` between sessions. `end` is the number of the store's
     /// last record.
     pub(super) fn health(&self, end: u64, interval: Duration) -> Option<ArchiveHealth> {
-        let (started, caught_up_at) = self.started.zip(self.caught_up_at)?;
-        let lag = self
-            .archived
-            .is_none_or(|archived| archived.number < end)
-            .then(|| caught_up_at.elapsed());
-        let behind = self
-            .no_base_since
-            .map(|since| since.elapsed())
-            .max(lag)
-            .map(|behind| behind.max(Duration::from_nanos(1)));
+        let started = self.started?;
+        let caught_up_at = self.caught_up_at?;
+
+        let has_backlog = self.archived.is_none_or(|archived| archived.number < end);
+        let lag = has_backlog.then(|| caught_up_at.elapsed());
+        let time_without_base = self.no_base_since.map(|since| since.elapsed());
+        // A lag of zero means that all writes can be restored, so any other state must exceed it.
+        let behind = time_without_base.max(lag).map(|behind| behind.max(Duration::from_nanos(1)));
         let is_slow = self.log_problem.is_none()
             && lag.is_some_and(|lag| lag.min(started.elapsed()) > interval + LAG_MAX);
-        let (mut problem_kinds, mut descriptions) = (Vec::new(), Vec::new());
-        for (kind, description) in PROBLEM_KINDS
-            .into_iter()
-            .zip(self.problems(is_slow))
-            .filter_map(|(kind, text)| Some((kind, text?)))
-        {
+
+        let mut problem_kinds = Vec::new();
+        let mut descriptions = Vec::new();
+        for (kind, description) in PROBLEM_KINDS.into_iter().zip(self.problems(is_slow)) {
+            let Some(description) = description else { continue };
             problem_kinds.push(kind);
             if !descriptions.contains(&description) {
                 descriptions.push(description);
@@ -168,6 +170,12 @@ impl ArchiverStatus {
             ),
             (None, _) => Some("nothing can be restored until the first snapshot is complete"),
         };
+        let objects_lost = if self.is_deletion_recent() {
+            Some(OBJECTS_DELETED_MESSAGE)
+        } else {
+            self.loss.as_deref()
+        };
+
         [
             self.log_problem.as_deref(),
             self.snapshot_problem.as_deref(),
@@ -176,7 +184,7 @@ impl ArchiverStatus {
                 "uploads are falling behind because the object store is slow or not responding",
             ),
             no_snapshot,
-            self.is_deletion_recent().then_some(OBJECTS_DELETED_MESSAGE).or(self.loss.as_deref()),
+            objects_lost,
             self.missing_writes.as_deref(),
             self.retention_problem.as_deref(),
         ]
@@ -188,17 +196,16 @@ impl ArchiverStatus {
     )]
     pub(super) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
         for kind in PROBLEM_KINDS {
-            gauge!(PROBLEM, "kind" => kind)
-                .set(u8::from(health.is_some_and(|health| health.problem_kinds.contains(&kind))));
+            let has_problem = health.is_some_and(|health| health.problem_kinds.contains(&kind));
+            gauge!(PROBLEM, "kind" => kind).set(u8::from(has_problem));
         }
 
         let behind = health.map(|health| health.lag).unwrap_or_default();
+        let behind_bytes =
+            if behind.is_zero() { 0 } else { written_bytes.saturating_sub(self.archived_bytes) };
         gauge!(BEHIND_SECONDS).set(behind.as_secs_f64());
-        gauge!(BEHIND_BYTES).set(if behind.is_zero() {
-            0.0
-        } else {
-            written_bytes.saturating_sub(self.archived_bytes) as f64
-        });
+        gauge!(BEHIND_BYTES).set(behind_bytes as f64);
+
         if let Some(taken) = self.base.as_ref().and_then(|base| base.newest.taken()) {
             gauge!(LAST_SNAPSHOT).set(taken.whole_seconds() as f64);
         }
@@ -232,6 +239,11 @@ pub(super) fn describe_metrics() {
         "Operations on the archive's storage. The `operation` label is `put`, `get`, `list` or \
          `delete`. A listing or deletion that needs several requests counts once."
     );
-    [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT].into_iter().for_each(|name| gauge!(name).set(0));
-    PROBLEM_KINDS.into_iter().for_each(|kind| gauge!(PROBLEM, "kind" => kind).set(0));
+
+    for name in [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT] {
+        gauge!(name).set(0);
+    }
+    for kind in PROBLEM_KINDS {
+        gauge!(PROBLEM, "kind" => kind).set(0);
+    }
 }

@@ -47,21 +47,25 @@ pub(super) async fn upload_file(
     context: &ArchiverContext,
     dir: &Path,
     file: &ManifestFile,
-    (throttle, stop): (&mut IoThrottle, &CancellationToken),
+    throttle: &mut IoThrottle,
+    stop: &CancellationToken,
 ) -> Result<(), ArchiveError> {
     let mut backoff = ArchiverBackoff::default();
     loop {
         let mut multipart = None;
         let attempt = async {
             backoff.wait(context).await;
-            upload(context, FileReader::open(dir, &file.name)?, file, throttle, &mut multipart)
-                .await
+            let reader = FileReader::open(dir, &file.name)?;
+            upload(context, reader, file, throttle, &mut multipart).await
         };
         let result = stop
             .run_until_cancelled(attempt)
             .await
             .unwrap_or_else(|| Err(ArchiveError::local("the upload was canceled")));
-        if let (Err(_), Some(mut multipart)) = (&result, multipart) {
+
+        if result.is_err()
+            && let Some(mut multipart) = multipart
+        {
             // If the abort fails, a bucket lifecycle rule must remove the uploaded parts.
             let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
         }
@@ -91,24 +95,45 @@ async fn upload(
     }
 
     let upload = multipart.insert(context.archive.begin_multipart_upload(file.path()).await?);
-    let mut in_flight = FuturesUnordered::new();
-    for range in parts(file.bytes) {
-        // Keep driving the earlier parts while this one waits for the rate limiter.
-        let mut throttled = std::pin::pin!(throttle.wait(range.end - range.start));
-        loop {
-            tokio::select! {
-                sent = in_flight.try_next(), if !in_flight.is_empty() => drop(sent?),
-                waited = &mut throttled, if in_flight.len() < PARTS_IN_FLIGHT => break waited.map_err(ArchiveError::local)?,
-            }
-        }
-        count_request("put");
-        in_flight.push(upload.put_part(reader.read(range.end - range.start)?.into()));
-    }
-    in_flight.try_collect::<()>().await?;
+    upload_parts(upload.as_mut(), &mut reader, file.bytes, throttle).await?;
     reader.verify_hash(file)?;
 
     count_request("put");
     upload.complete().await?;
+    Ok(())
+}
+
+/// Uploads `bytes` bytes from `reader`, with up to `PARTS_IN_FLIGHT` parts at a time.
+async fn upload_parts(
+    upload: &mut dyn MultipartUpload,
+    reader: &mut FileReader<'_>,
+    bytes: u64,
+    throttle: &mut IoThrottle,
+) -> Result<(), ArchiveError> {
+    let mut in_flight = FuturesUnordered::new();
+    for range in parts(bytes) {
+        let part_bytes = range.end - range.start;
+
+        // Keep driving the earlier parts while this one waits for the rate limiter.
+        let mut throttled = std::pin::pin!(throttle.wait(part_bytes));
+        loop {
+            tokio::select! {
+                sent = in_flight.try_next(), if !in_flight.is_empty() => {
+                    sent?;
+                }
+                waited = &mut throttled, if in_flight.len() < PARTS_IN_FLIGHT => {
+                    waited.map_err(ArchiveError::local)?;
+                    break;
+                }
+            }
+        }
+
+        count_request("put");
+        let part = reader.read(part_bytes)?;
+        in_flight.push(upload.put_part(part.into()));
+    }
+
+    in_flight.try_collect::<()>().await?;
     Ok(())
 }
 

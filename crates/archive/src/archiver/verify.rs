@@ -11,7 +11,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{ArchiveRole, job_health};
+use kvstore_storage::{ArchiveRole, RecordId, job_health};
+use kvstore_types::Timestamp;
 
 use super::{
     assess::{RetentionMode, rescan},
@@ -40,64 +41,40 @@ enum ArchiveChange {
     MarkerMissing,
 }
 
+/// How much of the archive a verification examines.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum VerificationScope {
+    Full,
+    /// Only looks for other writers and for discarded histories.
+    OtherWriters,
+}
+
+struct PeriodicVerifier<'a> {
+    context: &'a ArchiverContext,
+    store: &'a Arc<str>,
+    started: Timestamp,
+    /// The time between full verifications while the store receives writes.
+    busy_interval: Duration,
+    /// The time of the last full verification.
+    verified_at: Timestamp,
+    /// The last archived record at that time.
+    verified_record: Option<RecordId>,
+    /// The time of the last verification of any scope.
+    writer_checked_at: Timestamp,
+    /// The time of the last scan that another writer caused.
+    scanned_at: Timestamp,
+    /// The minimum time between such scans. Another server that keeps writing to this archive must
+    /// not cause a full scan at every verification, so this wait doubles.
+    scan_wait: Duration,
+    backoff: ArchiverBackoff,
+}
+
 /// Verifies the archive periodically. Never returns.
 pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<str>) {
-    let clock = &context.options.clock;
-    let busy_interval =
-        context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
-    let (started, mut verified_record) = (clock.now(), context.status.lock().archived);
-    let (mut verified_at, mut writer_checked_at, mut backoff) =
-        (started, started, ArchiverBackoff::default());
-    // Another server that keeps writing to this archive must not cause a full scan at every
-    // verification, so the wait between such scans doubles.
-    let (mut scanned_at, mut scan_wait) = (started, Duration::ZERO);
+    let mut verifier = PeriodicVerifier::new(context, store);
     loop {
         context.tick().await;
-        let now = clock.now();
-        let (archived, is_diverged) = {
-            let status = context.status.lock();
-            (status.archived, status.missing_writes.is_some())
-        };
-        let interval =
-            if archived == verified_record { VERIFY_INTERVAL_IDLE } else { busy_interval };
-        let is_full_check = backoff.failures() > 0 || minus(now, interval) >= verified_at;
-        let is_writer_check_due = (is_diverged || minus(now, OVERLAP_WINDOW) < started)
-            && minus(now, VERIFY_INTERVAL) >= writer_checked_at;
-        let may_run = backoff.has_elapsed(context)
-            && !context.finish.is_cancelled()
-            && context.source.role() == ArchiveRole::Leader;
-        if !may_run || !(is_full_check || is_writer_check_due) {
-            continue;
-        }
-        let verified = async {
-            match compare(context, store, is_full_check).await? {
-                ArchiveChange::None => scan_wait = Duration::ZERO,
-                ArchiveChange::OtherWriter if minus(now, scan_wait) < scanned_at => {}
-                ArchiveChange::OtherWriter => {
-                    rescan(context, store, RetentionMode::Skip).await?;
-                    (scanned_at, scan_wait) =
-                        (now, (scan_wait * 2).clamp(busy_interval, SCAN_INTERVAL_MAX));
-                }
-                change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing) => {
-                    assess_loss(context, store, change).await?
-                }
-            }
-            Ok::<(), ArchiveError>(())
-        };
-        let verified = verified.await;
-        job_health::record(jobs::VERIFICATION, &verified);
-        let problem = verified.err().map(|error| error.to_string());
-        if let Some(error) = &problem {
-            if let Some(next_try_in_seconds) = backoff.fail(context, Duration::ZERO) {
-                tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
-            }
-        } else {
-            (writer_checked_at, backoff) = (now, ArchiverBackoff::default());
-            if is_full_check {
-                (verified_at, verified_record) = (now, archived);
-            }
-        }
-        context.status.lock().verification_problem = problem;
+        verifier.run_if_due().await;
     }
 }
 
@@ -106,8 +83,8 @@ pub(super) async fn verify_periodically(context: &ArchiverContext, store: &Arc<s
 /// restore needs are missing, this function waits for a new snapshot. If the archive is
 /// unreachable, it is assumed to be intact.
 pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<str>) {
-    let compared =
-        tokio::time::timeout(FINAL_VERIFICATION_TIMEOUT, compare(context, store, true)).await;
+    let comparison = compare(context, store, VerificationScope::Full);
+    let compared = tokio::time::timeout(FINAL_VERIFICATION_TIMEOUT, comparison).await;
     let Ok(Ok(change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing))) = compared
     else {
         return;
@@ -125,6 +102,102 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
     }
 }
 
+impl<'a> PeriodicVerifier<'a> {
+    fn new(context: &'a ArchiverContext, store: &'a Arc<str>) -> Self {
+        let busy_interval =
+            context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
+        let started = context.options.clock.now();
+        let verified_record = context.status.lock().archived;
+
+        Self {
+            context,
+            store,
+            started,
+            busy_interval,
+            verified_at: started,
+            verified_record,
+            writer_checked_at: started,
+            scanned_at: started,
+            scan_wait: Duration::ZERO,
+            backoff: ArchiverBackoff::default(),
+        }
+    }
+
+    async fn run_if_due(&mut self) {
+        let context = self.context;
+        let now = context.options.clock.now();
+        let (archived, is_diverged) = {
+            let status = context.status.lock();
+            (status.archived, status.missing_writes.is_some())
+        };
+
+        let may_run = self.backoff.has_elapsed(context)
+            && !context.finish.is_cancelled()
+            && context.source.role() == ArchiveRole::Leader;
+        if !may_run {
+            return;
+        }
+        let Some(scope) = self.due_scope(now, archived, is_diverged) else { return };
+
+        let verified = self.verify(scope, now).await;
+        job_health::record(jobs::VERIFICATION, &verified);
+
+        let problem = verified.err().map(|error| error.to_string());
+        if let Some(error) = &problem {
+            if let Some(next_try_in_seconds) = self.backoff.fail(context, Duration::ZERO) {
+                tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
+            }
+        } else {
+            self.writer_checked_at = now;
+            self.backoff = ArchiverBackoff::default();
+            if scope == VerificationScope::Full {
+                self.verified_at = now;
+                self.verified_record = archived;
+            }
+        }
+        context.status.lock().verification_problem = problem;
+    }
+
+    /// Returns the scope of the verification that is due, if any.
+    fn due_scope(
+        &self,
+        now: Timestamp,
+        archived: Option<RecordId>,
+        is_diverged: bool,
+    ) -> Option<VerificationScope> {
+        let is_idle = archived == self.verified_record;
+        let interval = if is_idle { VERIFY_INTERVAL_IDLE } else { self.busy_interval };
+        if self.backoff.failures() > 0 || minus(now, interval) >= self.verified_at {
+            return Some(VerificationScope::Full);
+        }
+
+        let suspects_other_writer = is_diverged || minus(now, OVERLAP_WINDOW) < self.started;
+        let is_due = suspects_other_writer && minus(now, VERIFY_INTERVAL) >= self.writer_checked_at;
+        is_due.then_some(VerificationScope::OtherWriters)
+    }
+
+    /// Compares the archive with the last scan, and scans it again if it has changed.
+    async fn verify(
+        &mut self,
+        scope: VerificationScope,
+        now: Timestamp,
+    ) -> Result<(), ArchiveError> {
+        match compare(self.context, self.store, scope).await? {
+            ArchiveChange::None => self.scan_wait = Duration::ZERO,
+            ArchiveChange::OtherWriter if minus(now, self.scan_wait) < self.scanned_at => {}
+            ArchiveChange::OtherWriter => {
+                rescan(self.context, self.store, RetentionMode::Skip).await?;
+                self.scanned_at = now;
+                self.scan_wait = (self.scan_wait * 2).clamp(self.busy_interval, SCAN_INTERVAL_MAX);
+            }
+            change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing) => {
+                assess_loss(self.context, self.store, change).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
 async fn assess_loss(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -137,22 +210,22 @@ async fn assess_loss(
     rescan(context, store, RetentionMode::Skip).await?;
 
     if change == ArchiveChange::MarkerMissing {
-        context.archive.put(MARKER.into(), Bytes::new()).await
-    } else {
-        Ok(())
+        context.archive.put(MARKER.into(), Bytes::new()).await?;
     }
+    Ok(())
 }
 
-/// Compares the archive with the last scan. Unless `is_full_check` is set, this only looks for
-/// other writers and for discarded histories.
+/// Compares the archive with the last scan.
 async fn compare(
     context: &ArchiverContext,
     store: &Arc<str>,
-    is_full_check: bool,
+    scope: VerificationScope,
 ) -> Result<ArchiveChange, ArchiveError> {
-    let (archive, mut expected) = (&context.archive, context.expected.lock().await);
+    let archive = &context.archive;
+    let mut expected = context.expected.lock().await;
+
     let mut has_other_writer = false;
-    if is_full_check {
+    if scope == VerificationScope::Full {
         let top_level = archive.list_top_level().await?;
         if !top_level.has_marker {
             return Ok(ArchiveChange::MarkerMissing);
@@ -160,22 +233,24 @@ async fn compare(
         has_other_writer =
             top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
     }
-    for path in expected.required.iter().filter(|_| is_full_check).chain(&expected.diverged) {
+
+    let required = match scope {
+        VerificationScope::Full => expected.required.as_slice(),
+        VerificationScope::OtherWriters => &[],
+    };
+    for path in required.iter().chain(&expected.diverged) {
         if !archive.exists(path).await? {
             return Ok(ArchiveChange::ObjectMissing);
         }
     }
 
     if let Some((other, next_record)) = &expected.other_log {
-        has_other_writer |= archive
-            .list_log_from(other, *next_record)
-            .await?
-            .iter()
-            .any(|object| expected.is_new(object));
+        let listed = archive.list_log_from(other, *next_record).await?;
+        has_other_writer |= listed.iter().any(|object| expected.is_new(object));
     }
 
     let change = compare_own_log(context, store, &mut expected).await?;
-    Ok(change.max(if has_other_writer { ArchiveChange::OtherWriter } else { ArchiveChange::None }))
+    Ok(if has_other_writer { change.max(ArchiveChange::OtherWriter) } else { change })
 }
 
 /// Checks the log objects that were uploaded under this store's name since the last verification.
@@ -188,10 +263,15 @@ async fn compare_own_log(
     store: &Arc<str>,
     expected: &mut ExpectedObjects,
 ) -> Result<ArchiveChange, ArchiveError> {
+    // Verifications start after `resume`, which sets `archived`.
     let mut needed = context.status.lock().archived.unwrap_or_default();
-    let (mut change, mut newest) = (ArchiveChange::None, None);
-    for object in context.archive.list_log_from(store, expected.log_from).await?.iter().rev() {
+    let listed = context.archive.list_log_from(store, expected.log_from).await?;
+
+    let mut change = ArchiveChange::None;
+    let mut newest = None;
+    for object in listed.iter().rev() {
         if object.covers(needed) {
+            // The listing contains only log objects, which always have a predecessor.
             needed = object.before().unwrap_or_default();
             newest.get_or_insert(object.first());
         } else if expected.is_new(object) && !context.is_local(object.last) {
@@ -205,8 +285,10 @@ async fn compare_own_log(
 
     // If another server has uploaded objects, do not advance `log_from`, so that later
     // verifications keep listing those objects until a scan has examined them.
-    if change == ArchiveChange::None {
-        expected.log_from = newest.unwrap_or(expected.log_from);
+    if change == ArchiveChange::None
+        && let Some(newest) = newest
+    {
+        expected.log_from = newest;
     }
     Ok(change)
 }

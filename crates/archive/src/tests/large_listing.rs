@@ -9,7 +9,7 @@ use object_store::memory::InMemory;
 
 use crate::{
     archive::ArchiveHandle,
-    history::histories,
+    history::{Hole, histories},
     limits::UNMERGED_OBJECTS_MAX,
     object::{ArchiveObject, ObjectKind},
 };
@@ -45,7 +45,7 @@ async fn merged_log_objects_keep_their_holes_and_are_deleted_exactly() {
     let [history] = &histories(&merged)[..] else { panic!("expected exactly one history") };
     assert_eq!(
         (history.holes(), history.end.to_string()),
-        (vec![(20_000..=20_000, false)], log(30_000).to_string())
+        (vec![Hole { records: 20_000..=20_000, is_marked: false }], log(30_000).to_string())
     );
 
     let expired: Vec<_> =

@@ -74,7 +74,7 @@ proptest! {
         simulation.objects.rotate_left(rotation);
         prop_assert_eq!(restored(&simulation, &simulation.objects, RestoreRequest::default()), Ok(simulation.archived));
         for history in histories(&simulation.objects) {
-            prop_assert!(history.holes().iter().all(|(_, is_marked)| *is_marked));
+            prop_assert!(history.holes().iter().all(|hole| hole.is_marked));
         }
     }
 
@@ -128,7 +128,7 @@ proptest! {
         let left = without(&simulation.objects, &deleted);
         let after = histories(&left);
         prop_assert!(after[0].snapshots().count() >= before[0].snapshots().count().min(2));
-        prop_assert!(after.iter().flat_map(|history| history.holes()).all(|(_, is_marked)| is_marked), "retention created a hole");
+        prop_assert!(after.iter().flat_map(|history| history.holes()).all(|hole| hole.is_marked), "retention created a hole");
     }
 
     #[test]
