@@ -101,6 +101,7 @@ fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError
              AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and AWS_REGION",
         ));
     }
+
     if name.is_empty() {
         return Err(LocationError(format!("the bucket is missing; {SYNTAX_HINT}")));
     }

@@ -53,10 +53,12 @@ impl ObjectFiles {
             );
             return Err(StorageFailure::unreachable(message).into());
         }
+
         let dir = self.root.join(STAGING);
         let staged = create_dir_if_missing(&dir).and_then(|()| NamedTempFile::new_in(&dir));
         let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
         self.was_used.store(true, Ordering::Relaxed);
+
         // If this cleanup fails, the next upload retries it.
         let _ = remove_abandoned(&dir, &file);
         Ok((file, path))
@@ -123,6 +125,7 @@ impl ObjectFiles {
             objects.extend(level.objects);
             dirs.extend(level.common_prefixes);
         }
+
         objects.sort_by(|left, right| left.location.cmp(&right.location));
         Ok(objects)
     }
@@ -135,6 +138,7 @@ impl ObjectFiles {
                 level.common_prefixes.push(dir);
             }
         }
+
         level.common_prefixes.sort();
         level.objects.sort_by(|left, right| left.location.cmp(&right.location));
         Ok(level)
@@ -207,10 +211,12 @@ fn add_to_listing(
     let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else {
         return Ok(());
     };
+
     // Skipping a file here saves reading its metadata, which is most of the cost of a listing.
     if location <= *offset && entry.file_type()?.is_file() {
         return Ok(());
     }
+
     // Follow symbolic links, because a subdirectory may have been moved to another disk.
     match fs::metadata(entry.path()) {
         Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),

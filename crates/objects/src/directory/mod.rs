@@ -64,6 +64,7 @@ impl ObjectStore for DirectoryStore {
         if options.mode != PutMode::Overwrite {
             return Err(self.unsupported("a conditional write"));
         }
+
         let location = location.clone();
         let put = self.clone().blocking(move |files| {
             let (file, staged) = files.stage()?;

@@ -75,6 +75,7 @@ impl ObjectStore for BucketStore {
             },
             other => explain(&self.archive_location)(other),
         })?;
+
         let GetResultPayload::Stream(chunks) = result.payload;
         Ok(GetResult {
             payload: GetResultPayload::Stream(

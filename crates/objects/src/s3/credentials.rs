@@ -90,6 +90,7 @@ impl Credentials {
             }
             Err(advice) => Err(advice),
         };
+
         Ok(Self { location: location.clone(), provider, has_succeeded: false.into() })
     }
 
@@ -138,6 +139,7 @@ impl Credentials {
             }
         })?;
         self.has_succeeded.store(true, Ordering::Relaxed);
+
         // These values are sent in HTTP headers.
         if credential
             .key_id

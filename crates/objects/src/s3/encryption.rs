@@ -18,6 +18,7 @@ pub(super) fn configure(
     let Some(given) = aws.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
         return Ok(builder);
     };
+
     let Some(algorithm) =
         ALGORITHMS.into_iter().find(|algorithm| algorithm.eq_ignore_ascii_case(given))
     else {
@@ -26,6 +27,7 @@ pub(super) fn configure(
             ALGORITHMS.join(", ")
         )));
     };
+
     if key.is_some() && algorithm == S3_MANAGED {
         return Err(LocationError::new(
             "AWS_SSE_KMS_KEY_ID cannot be used with AES256; set AWS_SERVER_SIDE_ENCRYPTION to \

@@ -27,12 +27,14 @@ impl S3Endpoint {
                 "{name} is {value:?}; use a region such as eu-central-1, or unset the variable"
             )));
         }
+
         let endpoint = Self {
             bucket: bucket.to_owned(),
             custom: aws.url(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?,
             is_virtual_hosted: aws.flag("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")?,
             region: region.map(|(name, value)| (name, value.to_owned())),
         };
+
         let url = endpoint.bucket_url(endpoint.initial_region());
         match Url::parse(&url) {
             Ok(_) => Ok(endpoint),
@@ -75,6 +77,7 @@ impl S3Endpoint {
             (url.scheme(), &url[Position::BeforePath..Position::AfterPath])
         });
         let path = path.trim_end_matches('/');
+
         if self.is_virtual_hosted {
             let host = host.strip_prefix(&format!("{bucket}.")).unwrap_or(&host);
             format!("{scheme}://{bucket}.{host}{path}")

@@ -53,6 +53,7 @@ pub(crate) fn open(
 ) -> Result<BucketStore, LocationError> {
     let endpoint = S3Endpoint::new(bucket, aws)?;
     let url = endpoint.bucket_url(endpoint.initial_region());
+
     let credentials = Credentials::new(location, aws, &endpoint, RETRIES)?;
     let signer =
         RequestSigner::new(location.clone(), endpoint, credentials, S3Transport::new(&url, aws)?);
@@ -70,5 +71,6 @@ pub(crate) fn open(
         .map_err(|error| {
             LocationError::new(format!("cannot use {location}: {}", root_cause(&error)))
         })?;
+
     Ok(BucketStore::new(location.clone(), PrefixStore::new(store, prefix.clone())))
 }

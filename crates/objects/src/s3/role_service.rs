@@ -46,6 +46,7 @@ impl HttpService for RoleService {
                 .headers_mut()
                 .insert(AUTHORIZATION, token.map_err(|_| unusable("must contain a single line"))?);
         }
+
         let response = self.transport.call(request).await?;
         let status = response.status();
         if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {

@@ -85,6 +85,7 @@ impl RequestSigner {
             )
             .await?;
             let text = String::from_utf8_lossy(&body);
+
             // Check the content, because `object_store` would parse any web page as an empty
             // listing.
             if parts.status.is_success() && text.contains("</ListBucketResult>") {
@@ -165,6 +166,7 @@ impl RequestSigner {
                 HeaderValue::from_str(&digests.md5).map_err(|error| signing_error(&error))?,
             );
         }
+
         let authorizer = AwsAuthorizer::new(credential, "s3", region);
         authorizer
             .try_authorize(&mut request, Some(digests.sha256.as_ref()))

@@ -169,6 +169,7 @@ impl HttpService for S3Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let host = request.uri().authority().map(ToString::to_string).unwrap_or_default();
         let (parts, body) = http::Response::from(self.send(request, &host).await?).into_parts();
+
         let frames = stream::try_unfold((body, host), |(mut body, host)| async move {
             let frame: Option<Result<Frame<Bytes>, _>> = timeout(PROGRESS_TIMEOUT, body.frame())
                 .await
@@ -232,6 +233,7 @@ fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
             "{host} is not responding: the connection timed out"
         )));
     }
+
     retryable(StorageFailure::unreachable(format!(
         "{host} is not responding: {}",
         root_cause(&error)
@@ -245,6 +247,7 @@ fn proxy(settings: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
     let proxy = Proxy::https(url).map_err(|_| {
         LocationError::new(format!("{name} is not a valid URL; use http://HOST:PORT"))
     })?;
+
     let exclusions = settings.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
     Ok(Some(
         proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"))),
