@@ -72,17 +72,14 @@ impl AwsSettings {
     /// Parses the first variable in `names` that is set as a URL.
     pub(crate) fn url(&self, names: &[&'static str]) -> Result<Option<Url>, LocationError> {
         let Some((name, text)) = self.first(names) else { return Ok(None) };
-        let url = Url::parse(text).ok().filter(|url| {
-            matches!(url.scheme(), "http" | "https")
-                && !url.authority().contains('@')
-                && url.as_str().parse::<http::Uri>().is_ok()
-        });
-        url.map(Some).ok_or_else(|| {
-            LocationError::new(format!(
+
+        match Url::parse(text) {
+            Ok(url) if is_http_url_without_credentials(&url) => Ok(Some(url)),
+            _ => Err(LocationError::new(format!(
                 "{name} is not a valid URL; use https://HOST or http://HOST:PORT, without a \
                  password"
-            ))
-        })
+            ))),
+        }
     }
 }
 
@@ -91,6 +88,12 @@ impl fmt::Debug for AwsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AwsSettings").field(&self.0.keys()).finish()
     }
+}
+
+fn is_http_url_without_credentials(url: &Url) -> bool {
+    matches!(url.scheme(), "http" | "https")
+        && !url.authority().contains('@')
+        && url.as_str().parse::<http::Uri>().is_ok()
 }
 
 #[cfg(test)]

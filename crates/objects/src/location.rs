@@ -53,32 +53,27 @@ impl FromStr for ArchiveLocation {
     type Err = LocationError;
 
     fn from_str(text: &str) -> Result<Self, LocationError> {
-        let scheme = text
-            .trim_start()
-            .split_once(':')
-            .filter(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
-        match scheme.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest.strip_prefix("//"))) {
-            _ if text.trim().is_empty() => {
-                Err(LocationError(format!("the archive location is empty; {SYNTAX_HINT}")))
-            }
-            Some((scheme, Some(rest))) => match &*scheme {
-                "s3" => parse_bucket_location(rest.trim_end()),
-                "http" | "https" => Err(LocationError(format!(
-                    "put the URL of the object storage in AWS_ENDPOINT_URL; for the archive \
-                     location, {SYNTAX_HINT}"
-                ))),
-                _ => Err(LocationError(format!("{scheme}:// is not supported; {SYNTAX_HINT}"))),
-            },
-            Some((scheme, None)) if scheme == "s3" => {
-                Err(LocationError(format!("`s3:` needs two slashes; {SYNTAX_HINT}")))
-            }
-            _ if text.split_once("://").is_some_and(|(_, rest)| rest.contains('@')) => {
-                Err(LocationError(format!(
-                    "remove the credentials and any quotes from the location; {SYNTAX_HINT}"
-                )))
-            }
-            _ => Ok(Path::new(text).into()),
+        if text.trim().is_empty() {
+            return Err(LocationError(format!("the archive location is empty; {SYNTAX_HINT}")));
         }
+
+        if let Some((scheme, rest)) = split_scheme(text) {
+            if let Some(address) = rest.strip_prefix("//") {
+                return parse_url(&scheme, address);
+            }
+            if scheme == "s3" {
+                return Err(LocationError(format!("`s3:` needs two slashes; {SYNTAX_HINT}")));
+            }
+        }
+
+        let has_credentials = text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+        if has_credentials {
+            return Err(LocationError(format!(
+                "remove the credentials and any quotes from the location; {SYNTAX_HINT}"
+            )));
+        }
+
+        Ok(Path::new(text).into())
     }
 }
 
@@ -89,6 +84,24 @@ impl fmt::Display for ArchiveLocation {
             LocationTarget::Bucket { name, prefix } if prefix.is_root() => write!(f, "s3://{name}"),
             LocationTarget::Bucket { name, prefix } => write!(f, "s3://{name}/{prefix}"),
         }
+    }
+}
+
+/// Splits a location into its lowercase URL scheme and the text after the colon.
+fn split_scheme(text: &str) -> Option<(String, &str)> {
+    let (scheme, rest) = text.trim_start().split_once(':')?;
+    let is_scheme = scheme.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    is_scheme.then(|| (scheme.to_ascii_lowercase(), rest))
+}
+
+fn parse_url(scheme: &str, address: &str) -> Result<ArchiveLocation, LocationError> {
+    match scheme {
+        "s3" => parse_bucket_location(address.trim_end()),
+        "http" | "https" => Err(LocationError(format!(
+            "put the URL of the object storage in AWS_ENDPOINT_URL; for the archive location, \
+             {SYNTAX_HINT}"
+        ))),
+        _ => Err(LocationError(format!("{scheme}:// is not supported; {SYNTAX_HINT}"))),
     }
 }
 
@@ -112,13 +125,15 @@ fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError
             "{name:?} is not a valid bucket name; use letters, digits, dots and hyphens"
         )));
     }
-    let prefix = object_store::path::Path::parse(path).ok().filter(|_| !path.starts_with('/'));
-    let prefix = prefix.ok_or_else(|| {
-        LocationError(format!(
+
+    match object_store::path::Path::parse(path) {
+        Ok(prefix) if !path.starts_with('/') => {
+            Ok(ArchiveLocation(LocationTarget::Bucket { name: name.to_owned(), prefix }))
+        }
+        _ => Err(LocationError(format!(
             "the path {path:?} contains an empty part, `.`, `..` or a control character"
-        ))
-    })?;
-    Ok(ArchiveLocation(LocationTarget::Bucket { name: name.to_owned(), prefix }))
+        ))),
+    }
 }
 
 #[cfg(test)]

@@ -76,24 +76,13 @@ impl ObjectFiles {
     pub(super) fn publish(&self, file: &File, staged: TempPath, location: &Path) -> Result<()> {
         let path = self.path(location);
         let dirs: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
-        let publish = || {
-            file.sync_all()?;
-            // Create every parent directory except the root, which may have been unmounted.
-            dirs.iter().rev().skip(1).try_for_each(|dir| create_dir_if_missing(dir))?;
-            staged.persist(&path)?;
-            dirs.iter().try_for_each(|dir| File::open(dir)?.sync_all())
-        };
-        publish().map_err(|error| self.failure("write to", &error))
+        rename_durably(file, staged, &path, &dirs).map_err(|error| self.failure("write to", &error))
     }
 
     pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
         let path = self.path(&location);
-        // Check the file type first, because opening a named pipe would block.
-        let file = fs::metadata(&path).and_then(|metadata| {
-            if metadata.is_file() { File::open(&path) } else { Err(ErrorKind::NotFound.into()) }
-        });
-        match file.and_then(|file| Ok((object_meta(location.clone(), &file.metadata()?)?, file))) {
-            Ok((meta, file)) => Ok((file, meta)),
+        match open_regular_file(&path, &location) {
+            Ok(opened) => Ok(opened),
             Err(error) if self.is_missing_object(&error) => {
                 let source =
                     StorageFailure::misconfigured(format!("{} is missing", path.display())).into();
@@ -107,9 +96,10 @@ impl ObjectFiles {
     /// deletions become durable in order.
     pub(super) fn delete(&self, location: &Path) -> Result<()> {
         let path = self.path(location);
-        match fs::remove_file(&path)
-            .and_then(|()| File::open(path.parent().unwrap_or(&self.root))?.sync_all())
-        {
+        let dir = path.parent().unwrap_or(&self.root);
+        let deleted = fs::remove_file(&path).and_then(|()| sync_directory(dir));
+
+        match deleted {
             Err(error) if !self.is_missing_object(&error) => {
                 Err(self.failure("delete from", &error))
             }
@@ -119,7 +109,8 @@ impl ObjectFiles {
 
     /// Returns the objects under `prefix` whose names sort after `offset`, sorted by name.
     pub(super) fn list(&self, prefix: &Path, offset: &Path) -> Result<Vec<ObjectMeta>> {
-        let (mut objects, mut dirs) = (Vec::new(), vec![prefix.clone()]);
+        let mut objects = Vec::new();
+        let mut dirs = vec![prefix.clone()];
         while let Some(dir) = dirs.pop() {
             let level = self.read_directory(&dir, offset)?;
             objects.extend(level.objects);
@@ -175,9 +166,16 @@ impl ObjectFiles {
 
     fn contains_object(&self, prefix: &Path) -> Result<bool> {
         let level = self.read_directory(prefix, &Path::default())?;
-        level.common_prefixes.iter().try_fold(!level.objects.is_empty(), |found, dir| {
-            Ok(found || self.contains_object(dir)?)
-        })
+        if !level.objects.is_empty() {
+            return Ok(true);
+        }
+
+        for dir in &level.common_prefixes {
+            if self.contains_object(dir)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     fn read_directory(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
@@ -189,15 +187,54 @@ impl ObjectFiles {
         let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| {
             entries.try_for_each(|entry| add_to_listing(&mut level, prefix, offset, &entry?))
         });
-        self.was_used.fetch_or(
-            !level.objects.is_empty() || !level.common_prefixes.is_empty(),
-            Ordering::Relaxed,
-        );
+
+        if !level.objects.is_empty() || !level.common_prefixes.is_empty() {
+            self.was_used.store(true, Ordering::Relaxed);
+        }
+
         match read {
             Err(error) if !self.is_missing_object(&error) => Err(self.failure("list", &error)),
             _ => Ok(level),
         }
     }
+}
+
+/// Syncs a staged file, renames it to `path` and syncs `dirs`, which are the directories from the
+/// parent of `path` up to the root.
+fn rename_durably(
+    file: &File,
+    staged: TempPath,
+    path: &FilePath,
+    dirs: &[&FilePath],
+) -> io::Result<()> {
+    file.sync_all()?;
+
+    // Create every parent directory except the root, which may have been unmounted.
+    for dir in dirs.iter().rev().skip(1) {
+        create_dir_if_missing(dir)?;
+    }
+    staged.persist(path)?;
+
+    for dir in dirs {
+        sync_directory(dir)?;
+    }
+    Ok(())
+}
+
+fn sync_directory(dir: &FilePath) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Opens the file of an object. Anything other than a regular file counts as not found.
+fn open_regular_file(path: &FilePath, location: &Path) -> io::Result<(File, ObjectMeta)> {
+    // Check the file type first, because opening a named pipe would block.
+    if !fs::metadata(path)?.is_file() {
+        return Err(ErrorKind::NotFound.into());
+    }
+
+    let file = File::open(path)?;
+    let meta = object_meta(location.clone(), &file.metadata()?)?;
+    Ok((file, meta))
 }
 
 fn add_to_listing(
@@ -252,7 +289,8 @@ fn remove_abandoned(dir: &FilePath, new: &File) -> io::Result<()> {
     let now = new.metadata()?.modified()?;
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if now.duration_since(entry.metadata()?.modified()?).is_ok_and(|age| age > STAGED_AGE_MAX) {
+        let modified = entry.metadata()?.modified()?;
+        if now.duration_since(modified).is_ok_and(|age| age > STAGED_AGE_MAX) {
             fs::remove_file(entry.path())?;
         }
     }

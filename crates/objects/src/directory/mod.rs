@@ -7,7 +7,7 @@
 
 mod files;
 
-use std::{fmt, fs::File, os::unix::fs::FileExt, sync::Arc};
+use std::{fmt, fs::File, ops::Range, os::unix::fs::FileExt, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -40,6 +40,25 @@ impl DirectoryStore {
         work: impl FnOnce(&ObjectFiles) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         tokio::task::spawn_blocking(move || work(&self.0)).await?
+    }
+
+    /// Streams a range of a file in chunks of at most `READ_BYTES_MAX`.
+    fn read_chunks(&self, file: File, range: Range<u64>) -> BoxStream<'static, Result<Bytes>> {
+        let directory = self.clone();
+        let file = Arc::new(file);
+        let end = range.end;
+
+        let offsets = stream::iter(range.step_by(READ_BYTES_MAX as usize));
+        let chunks = offsets.then(move |offset| {
+            let file = Arc::clone(&file);
+            directory.clone().blocking(move |files| {
+                let mut chunk = vec![0; (end - offset).min(READ_BYTES_MAX) as usize];
+                file.read_exact_at(&mut chunk, offset)
+                    .map_err(|error| files.failure("read", &error))?;
+                Ok(Bytes::from(chunk))
+            })
+        });
+        chunks.boxed()
     }
 
     fn unsupported(&self, operation: &str) -> Error {
@@ -93,23 +112,16 @@ impl ObjectStore for DirectoryStore {
         let location = location.clone();
         let (file, meta) = self.clone().blocking(move |files| files.open_object(location)).await?;
         options.check_preconditions(&meta)?;
-        let range = options.range.map_or(Ok(0..meta.size), |range| range.as_range(meta.size));
-        let range =
-            range.map_err(|source| Error::Generic { store: "archive", source: source.into() })?;
-        let (directory, file, end) = (self.clone(), Arc::new(file), range.end);
-        let chunks =
-            stream::iter(range.clone().step_by(READ_BYTES_MAX as usize)).then(move |offset| {
-                let file = Arc::clone(&file);
-                directory.clone().blocking(move |files| {
-                    let mut chunk = vec![0; (end - offset).min(READ_BYTES_MAX) as usize];
-                    file.read_exact_at(&mut chunk, offset)
-                        .map_err(|error| files.failure("read", &error))?;
-                    Ok(Bytes::from(chunk))
-                })
-            });
-        let payload = GetResultPayload::Stream(chunks.boxed());
+
+        let range = match options.range {
+            Some(range) => range
+                .as_range(meta.size)
+                .map_err(|source| Error::Generic { store: "archive", source: source.into() })?,
+            None => 0..meta.size,
+        };
+
         Ok(GetResult {
-            payload,
+            payload: GetResultPayload::Stream(self.read_chunks(file, range.clone())),
             meta,
             range,
             attributes: Attributes::new(),
@@ -138,7 +150,8 @@ impl ObjectStore for DirectoryStore {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (prefix, offset) = (prefix.cloned().unwrap_or_default(), offset.clone());
+        let prefix = prefix.cloned().unwrap_or_default();
+        let offset = offset.clone();
         let objects = self.clone().blocking(move |files| files.list(&prefix, &offset));
         stream::once(objects).map_ok(|objects| stream::iter(objects).map(Ok)).try_flatten().boxed()
     }
@@ -167,7 +180,8 @@ struct DirectoryUpload {
 #[async_trait]
 impl MultipartUpload for DirectoryUpload {
     fn put_part(&mut self, part: PutPayload) -> UploadPart {
-        let (file, offset) = (Arc::clone(&self.file), self.length);
+        let file = Arc::clone(&self.file);
+        let offset = self.length;
         self.length += part.content_length() as u64;
         self.directory.clone().blocking(move |files| files.write(&file, offset, &part)).boxed()
     }
@@ -176,12 +190,14 @@ impl MultipartUpload for DirectoryUpload {
         let staged = self.staged.take().ok_or_else(|| {
             self.directory.unsupported("completing an upload that was already completed or aborted")
         })?;
-        let (file, location) = (Arc::clone(&self.file), self.location.clone());
+
+        let file = Arc::clone(&self.file);
+        let location = self.location.clone();
         self.directory
             .clone()
             .blocking(move |files| files.publish(&file, staged, &location))
-            .await
-            .map(|()| empty_put_result())
+            .await?;
+        Ok(empty_put_result())
     }
 
     async fn abort(&mut self) -> Result<()> {

@@ -77,12 +77,8 @@ impl ObjectStore for BucketStore {
         })?;
 
         let GetResultPayload::Stream(chunks) = result.payload;
-        Ok(GetResult {
-            payload: GetResultPayload::Stream(
-                chunks.map_err(explain(&self.archive_location)).boxed(),
-            ),
-            ..result
-        })
+        let chunks = chunks.map_err(explain(&self.archive_location)).boxed();
+        Ok(GetResult { payload: GetResultPayload::Stream(chunks), ..result })
     }
 
     fn delete_stream(
@@ -143,13 +139,12 @@ impl MultipartUpload for BucketUpload {
 /// response that could not be parsed.
 fn explain(archive_location: &Arc<ArchiveLocation>) -> impl Fn(Error) -> Error + use<> {
     let archive_location = Arc::clone(archive_location);
-    move |error| {
-        let unusable = || {
-            StorageFailure::unreachable(format!(
-                "received an invalid response from {archive_location}: {}",
-                root_cause(&error)
-            ))
-        };
-        cause::<StorageFailure>(&error).cloned().unwrap_or_else(unusable).into()
+    move |error| match cause::<StorageFailure>(&error) {
+        Some(failure) => failure.clone().into(),
+        None => {
+            let cause = root_cause(&error);
+            let message = format!("received an invalid response from {archive_location}: {cause}");
+            StorageFailure::unreachable(message).into()
+        }
     }
 }

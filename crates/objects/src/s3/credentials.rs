@@ -48,6 +48,15 @@ enum CredentialSource {
     Instance,
 }
 
+/// What the variables say about the source of the credentials.
+enum Selection {
+    Source(SelectedSource),
+    /// The variables specify no complete source. The hint tells the operator what to set.
+    Incomplete {
+        hint: &'static str,
+    },
+}
+
 /// A credential source with the URL that it queries and its settings.
 struct SelectedSource {
     source: CredentialSource,
@@ -63,183 +72,208 @@ impl Credentials {
         retries: RetryConfig,
     ) -> Result<Self, LocationError> {
         let provider = match select_source(aws, endpoint)? {
-            Ok(SelectedSource { source, url, settings }) => {
-                let uses_token_file =
-                    settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
-                let token_file = aws.get(TOKEN_FILE).filter(|_| uses_token_file).map(Into::into);
-                let connector = SharedClientConnector(HttpClient::new(RoleService {
-                    transport: S3Transport::new(&url, aws)?,
-                    token_file,
-                }));
-                let builder = AmazonS3Builder::new()
-                    .with_bucket_name(endpoint.bucket())
-                    .with_retry(retries)
-                    .with_http_connector(connector);
-                let store = settings
-                    .into_iter()
-                    .fold(builder, |builder, (key, value)| builder.with_config(key, value))
-                    .build();
-                Ok((
-                    source,
-                    Arc::clone(
-                        store
-                            .map_err(|error| LocationError::new(root_cause(&error)))?
-                            .credentials(),
-                    ),
-                ))
+            Selection::Source(selected) => {
+                let source = selected.source;
+                Ok((source, selected.into_provider(aws, endpoint, retries)?))
             }
-            Err(advice) => Err(advice),
+            Selection::Incomplete { hint } => Err(hint),
         };
 
         Ok(Self { location: location.clone(), provider, has_succeeded: false.into() })
     }
 
     pub(super) async fn get(&self) -> Result<Arc<AwsCredential>, StorageFailure> {
-        let no_credentials =
-            |advice: &str| format!("no credentials for {}: {advice}", self.location);
         let (source, provider) = self
             .provider
             .as_ref()
-            .map_err(|advice| StorageFailure::misconfigured(no_credentials(advice)))?;
-        let credential = provider.get_credential().await.map_err(|error| {
-            let is_overloaded = cause::<CredentialServiceOverloaded>(&error).is_some();
-            let kind = if is_overloaded {
-                StorageErrorKind::Unreachable
-            } else {
-                cause::<StorageFailure>(&error)
-                    .map_or(StorageErrorKind::Misconfigured, |failure| failure.kind)
-            };
-            let cause = root_cause(&error);
-            match source {
-                // Report an outage only if the metadata service is known to exist. If it has never
-                // responded, this machine is probably not an EC2 instance, and the next arm asks
-                // for keys instead.
-                CredentialSource::Instance
-                    if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
-                {
-                    StorageFailure::unreachable(no_credentials(&format!(
-                        "the instance metadata service is unavailable: {cause}"
-                    )))
-                }
-                CredentialSource::Keys | CredentialSource::Instance => {
-                    StorageFailure::misconfigured(no_credentials(SET_KEYS_HINT))
-                }
-                CredentialSource::WebIdentity => StorageFailure {
-                    kind,
-                    message: no_credentials(&format!(
-                        "cannot assume the role in AWS_ROLE_ARN: {cause}"
-                    )),
-                },
-                CredentialSource::Container => StorageFailure {
-                    kind,
-                    message: no_credentials(&format!(
-                        "cannot get credentials for the container's role: {cause}"
-                    )),
-                },
-            }
-        })?;
+            .map_err(|hint| self.failure(StorageErrorKind::Misconfigured, hint))?;
+
+        let credential =
+            provider.get_credential().await.map_err(|error| self.explain(*source, &error))?;
         self.has_succeeded.store(true, Ordering::Relaxed);
 
         // These values are sent in HTTP headers.
-        if credential
-            .key_id
-            .bytes()
-            .chain(credential.token.iter().flat_map(|token| token.bytes()))
-            .all(|byte| byte.is_ascii_graphic())
-        {
-            Ok(credential)
-        } else {
-            Err(StorageFailure::misconfigured(no_credentials(
+        let token = credential.token.as_deref().unwrap_or_default();
+        if !credential.key_id.bytes().chain(token.bytes()).all(|byte| byte.is_ascii_graphic()) {
+            return Err(self.failure(
+                StorageErrorKind::Misconfigured,
                 "AWS_ACCESS_KEY_ID or AWS_SESSION_TOKEN contains a space or an invisible \
                  character; copy it again",
-            )))
+            ));
         }
+
+        Ok(credential)
+    }
+
+    /// Converts an error of the provider to a failure with advice for the operator.
+    fn explain(&self, source: CredentialSource, error: &object_store::Error) -> StorageFailure {
+        let is_overloaded = cause::<CredentialServiceOverloaded>(error).is_some();
+        let kind = if is_overloaded {
+            StorageErrorKind::Unreachable
+        } else {
+            cause::<StorageFailure>(error)
+                .map_or(StorageErrorKind::Misconfigured, |failure| failure.kind)
+        };
+        let cause = root_cause(error);
+
+        match source {
+            // Report an outage only if the metadata service is known to exist. If it has never
+            // responded, this machine is probably not an EC2 instance, and the next arm asks for
+            // keys instead.
+            CredentialSource::Instance
+                if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
+            {
+                let reason = format!("the instance metadata service is unavailable: {cause}");
+                self.failure(StorageErrorKind::Unreachable, &reason)
+            }
+            CredentialSource::Keys | CredentialSource::Instance => {
+                self.failure(StorageErrorKind::Misconfigured, SET_KEYS_HINT)
+            }
+            CredentialSource::WebIdentity => {
+                self.failure(kind, &format!("cannot assume the role in AWS_ROLE_ARN: {cause}"))
+            }
+            CredentialSource::Container => {
+                let reason = format!("cannot get credentials for the container's role: {cause}");
+                self.failure(kind, &reason)
+            }
+        }
+    }
+
+    fn failure(&self, kind: StorageErrorKind, reason: &str) -> StorageFailure {
+        StorageFailure { kind, message: format!("no credentials for {}: {reason}", self.location) }
     }
 }
 
-/// Selects the credential source from the variables, or returns a hint if they specify none.
-/// Performs no I/O.
-fn select_source(
+impl SelectedSource {
+    /// Builds an `object_store` client with these settings and returns its credential provider.
+    fn into_provider(
+        self,
+        aws: &AwsSettings,
+        endpoint: &S3Endpoint,
+        retries: RetryConfig,
+    ) -> Result<AwsCredentialProvider, LocationError> {
+        let uses_token_file =
+            self.settings.iter().any(|(key, _)| *key == Key::ContainerCredentialsFullUri);
+        let token_file = if uses_token_file { aws.get(TOKEN_FILE).map(Into::into) } else { None };
+        let service = RoleService { transport: S3Transport::new(&self.url, aws)?, token_file };
+
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(endpoint.bucket())
+            .with_retry(retries)
+            .with_http_connector(SharedClientConnector(HttpClient::new(service)));
+        for (key, value) in self.settings {
+            builder = builder.with_config(key, value);
+        }
+
+        let store = builder.build().map_err(|error| LocationError::new(root_cause(&error)))?;
+        Ok(Arc::clone(store.credentials()))
+    }
+}
+
+/// Selects the first credential source for which variables are set. Performs no I/O.
+fn select_source(aws: &AwsSettings, endpoint: &S3Endpoint) -> Result<Selection, LocationError> {
+    if let Some(keys) = static_keys(aws) {
+        return Ok(keys);
+    }
+    if let Some(role) = web_identity(aws, endpoint)? {
+        return Ok(role);
+    }
+    if let Some(role) = container_role(aws)? {
+        return Ok(role);
+    }
+    instance_role(aws, endpoint)
+}
+
+fn static_keys(aws: &AwsSettings) -> Option<Selection> {
+    let mut settings = match (aws.get("AWS_ACCESS_KEY_ID"), aws.get("AWS_SECRET_ACCESS_KEY")) {
+        (Some(key_id), Some(secret)) => {
+            vec![(Key::AccessKeyId, key_id.to_owned()), (Key::SecretAccessKey, secret.to_owned())]
+        }
+        (Some(_), None) => {
+            let hint = "AWS_ACCESS_KEY_ID is set; set AWS_SECRET_ACCESS_KEY too";
+            return Some(Selection::Incomplete { hint });
+        }
+        (None, Some(_)) => {
+            let hint = "AWS_SECRET_ACCESS_KEY is set; set AWS_ACCESS_KEY_ID too";
+            return Some(Selection::Incomplete { hint });
+        }
+        (None, None) => return None,
+    };
+
+    if let Some(token) = aws.get("AWS_SESSION_TOKEN") {
+        settings.push((Key::Token, token.to_owned()));
+    }
+    Some(selected(CredentialSource::Keys, "", settings))
+}
+
+fn web_identity(
     aws: &AwsSettings,
     endpoint: &S3Endpoint,
-) -> Result<Result<SelectedSource, &'static str>, LocationError> {
-    let settings = |pairs: &[(Key, &str)]| -> Vec<_> {
-        pairs.iter().filter_map(|(key, name)| Some((*key, aws.get(name)?.into()))).collect()
-    };
-    let chosen = |source, url: &str, settings| {
-        Ok(Ok(SelectedSource { source, url: url.to_owned(), settings }))
-    };
-    let url = |names: &[&'static str]| Ok::<_, LocationError>(aws.url(names)?.map(String::from));
+) -> Result<Option<Selection>, LocationError> {
+    let Some(token_file) = aws.get("AWS_WEB_IDENTITY_TOKEN_FILE") else { return Ok(None) };
+    let Some(role) = aws.get("AWS_ROLE_ARN") else { return Ok(None) };
 
-    let keys = settings(&[
-        (Key::AccessKeyId, "AWS_ACCESS_KEY_ID"),
-        (Key::SecretAccessKey, "AWS_SECRET_ACCESS_KEY"),
-    ]);
-    match keys.as_slice() {
-        [] => {}
-        [(Key::AccessKeyId, _)] => {
-            return Ok(Err("AWS_ACCESS_KEY_ID is set; set AWS_SECRET_ACCESS_KEY too"));
-        }
-        [_] => return Ok(Err("AWS_SECRET_ACCESS_KEY is set; set AWS_ACCESS_KEY_ID too")),
-        _ => {
-            return chosen(
-                CredentialSource::Keys,
-                "",
-                [keys, settings(&[(Key::Token, "AWS_SESSION_TOKEN")])].concat(),
-            );
-        }
+    let sts_url = match aws.url(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])? {
+        Some(url) => url.into(),
+        None => format!("https://{}", aws_host("sts", endpoint.initial_region())),
+    };
+
+    let mut settings = vec![
+        (Key::WebIdentityTokenFile, token_file.to_owned()),
+        (Key::RoleArn, role.to_owned()),
+        (Key::StsEndpoint, sts_url.clone()),
+    ];
+    if let Some(session) = aws.get("AWS_ROLE_SESSION_NAME") {
+        settings.push((Key::RoleSessionName, session.to_owned()));
     }
-    let role = settings(&[
-        (Key::WebIdentityTokenFile, "AWS_WEB_IDENTITY_TOKEN_FILE"),
-        (Key::RoleArn, "AWS_ROLE_ARN"),
-    ]);
-    if role.len() == 2 {
-        let sts = url(&["AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL"])?;
-        let sts = sts
-            .unwrap_or_else(|| format!("https://{}", aws_host("sts", endpoint.initial_region())));
-        let session = settings(&[(Key::RoleSessionName, "AWS_ROLE_SESSION_NAME")]);
-        return chosen(
-            CredentialSource::WebIdentity,
-            &sts,
-            [role, session, vec![(Key::StsEndpoint, sts.clone())]].concat(),
-        );
-    }
+    Ok(Some(selected(CredentialSource::WebIdentity, &sts_url, settings)))
+}
+
+fn container_role(aws: &AwsSettings) -> Result<Option<Selection>, LocationError> {
     if let Some(path) = aws.get("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
         if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
             return Err(LocationError::new(
                 "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI is not a valid path",
             ));
         }
-        return chosen(
-            CredentialSource::Container,
-            CONTAINER_ENDPOINT,
-            vec![(Key::ContainerCredentialsRelativeUri, path.to_owned())],
-        );
+        let settings = vec![(Key::ContainerCredentialsRelativeUri, path.to_owned())];
+        return Ok(Some(selected(CredentialSource::Container, CONTAINER_ENDPOINT, settings)));
     }
-    if let Some(full) = url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? {
-        if aws.get(TOKEN_FILE).is_none() {
-            return Ok(Err("AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
-                AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too"));
-        }
-        // The library requires a token file, so give it `/dev/null`. `RoleService` reads the real
-        // file.
-        let settings = vec![
-            (Key::ContainerAuthorizationTokenFile, "/dev/null".into()),
-            (Key::ContainerCredentialsFullUri, full.clone()),
-        ];
-        return chosen(CredentialSource::Container, &full, settings);
+
+    let Some(url) = aws.url(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"])? else { return Ok(None) };
+    if aws.get(TOKEN_FILE).is_none() {
+        let hint = "AWS_CONTAINER_CREDENTIALS_FULL_URI is set; set \
+            AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE too";
+        return Ok(Some(Selection::Incomplete { hint }));
     }
+
+    // The library requires a token file, so give it `/dev/null`. `RoleService` reads the real file.
+    let settings = vec![
+        (Key::ContainerAuthorizationTokenFile, "/dev/null".into()),
+        (Key::ContainerCredentialsFullUri, url.to_string()),
+    ];
+    Ok(Some(selected(CredentialSource::Container, url.as_str(), settings)))
+}
+
+fn instance_role(aws: &AwsSettings, endpoint: &S3Endpoint) -> Result<Selection, LocationError> {
     // Instance role credentials are useless outside AWS, so never send them to other storage unless
     // that is explicitly configured.
-    let metadata = url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;
-    match metadata.as_deref().or(endpoint.is_aws().then_some(METADATA_ENDPOINT)) {
-        Some(url) if !aws.flag("AWS_EC2_METADATA_DISABLED")? => chosen(
-            CredentialSource::Instance,
-            url,
-            vec![(Key::MetadataEndpoint, url.trim_end_matches('/').to_owned())],
-        ),
-        _ => Ok(Err(SET_KEYS_HINT)),
+    let configured = aws.url(&["AWS_METADATA_ENDPOINT", "AWS_EC2_METADATA_SERVICE_ENDPOINT"])?;
+    let url = match &configured {
+        Some(url) => url.as_str(),
+        None if endpoint.is_aws() => METADATA_ENDPOINT,
+        None => return Ok(Selection::Incomplete { hint: SET_KEYS_HINT }),
+    };
+    if aws.flag("AWS_EC2_METADATA_DISABLED")? {
+        return Ok(Selection::Incomplete { hint: SET_KEYS_HINT });
     }
+
+    let settings = vec![(Key::MetadataEndpoint, url.trim_end_matches('/').to_owned())];
+    Ok(selected(CredentialSource::Instance, url, settings))
+}
+
+fn selected(source: CredentialSource, url: &str, settings: Vec<(Key, String)>) -> Selection {
+    Selection::Source(SelectedSource { source, url: url.to_owned(), settings })
 }
 
 #[cfg(test)]
@@ -250,9 +284,10 @@ mod tests {
         let aws = AwsSettings::from_variables(|name| {
             Some(variables.iter().find(|(set, _)| *set == name)?.1.to_owned())
         });
-        select_source(&aws, &S3Endpoint::new("b", &aws).unwrap())
-            .unwrap()
-            .map(|choice| (choice.source, choice.url))
+        match select_source(&aws, &S3Endpoint::new("b", &aws).unwrap()).unwrap() {
+            Selection::Source(choice) => Ok((choice.source, choice.url)),
+            Selection::Incomplete { hint } => Err(hint),
+        }
     }
 
     #[test]

@@ -11,12 +11,14 @@ const ALGORITHMS: [&str; 3] = [S3_MANAGED, KMS, "aws:kms:dsse"];
 /// Adds the configured encryption to every upload. A KMS key without an algorithm implies
 /// `aws:kms`.
 pub(super) fn configure(
-    mut builder: AmazonS3Builder,
+    builder: AmazonS3Builder,
     aws: &AwsSettings,
 ) -> Result<AmazonS3Builder, LocationError> {
     let key = aws.get("AWS_SSE_KMS_KEY_ID");
-    let Some(given) = aws.get("AWS_SERVER_SIDE_ENCRYPTION").or(key.map(|_| KMS)) else {
-        return Ok(builder);
+    let given = match aws.get("AWS_SERVER_SIDE_ENCRYPTION") {
+        Some(given) => given,
+        None if key.is_some() => KMS,
+        None => return Ok(builder),
     };
 
     let Some(algorithm) =
@@ -39,15 +41,19 @@ pub(super) fn configure(
             "AWS_SSE_KMS_KEY_ID contains a space or an invisible character; copy the key ID again",
         ));
     }
-    for (name, value) in
-        [("aws_server_side_encryption", Some(algorithm)), ("aws_sse_kms_key_id", key)]
-    {
-        if let Some(value) = value {
-            builder = builder.with_config(
-                name.parse().map_err(|error| LocationError::new(root_cause(&error)))?,
-                value,
-            );
-        }
+
+    let builder = with_option(builder, "aws_server_side_encryption", algorithm)?;
+    match key {
+        Some(key) => with_option(builder, "aws_sse_kms_key_id", key),
+        None => Ok(builder),
     }
-    Ok(builder)
+}
+
+fn with_option(
+    builder: AmazonS3Builder,
+    name: &str,
+    value: &str,
+) -> Result<AmazonS3Builder, LocationError> {
+    let key = name.parse().map_err(|error| LocationError::new(root_cause(&error)))?;
+    Ok(builder.with_config(key, value))
 }

@@ -22,7 +22,9 @@ pub(super) struct S3Endpoint {
 impl S3Endpoint {
     pub(super) fn new(bucket: &str, aws: &AwsSettings) -> Result<Self, LocationError> {
         let region = aws.first(&["AWS_REGION", "AWS_DEFAULT_REGION"]);
-        if let Some((name, value)) = region.filter(|(_, value)| !is_region(value)) {
+        if let Some((name, value)) = region
+            && !is_region(value)
+        {
             return Err(LocationError::new(format!(
                 "{name} is {value:?}; use a region such as eu-central-1, or unset the variable"
             )));
@@ -57,9 +59,6 @@ impl S3Endpoint {
     }
 
     pub(super) fn is_aws(&self) -> bool {
-        let is_aws_host = |host: &str| {
-            [".amazonaws.com", ".amazonaws.com.cn"].iter().any(|domain| host.ends_with(domain))
-        };
         self.custom.as_ref().is_none_or(|url| url.host_str().is_some_and(is_aws_host))
     }
 
@@ -72,7 +71,8 @@ impl S3Endpoint {
 
     /// Returns the bucket's URL without a trailing slash.
     pub(super) fn bucket_url(&self, region: &str) -> String {
-        let (bucket, host) = (&self.bucket, self.host(region));
+        let bucket = &self.bucket;
+        let host = self.host(region);
         let (scheme, path) = self.custom.as_ref().map_or(("https", ""), |url| {
             (url.scheme(), &url[Position::BeforePath..Position::AfterPath])
         });
@@ -90,16 +90,18 @@ impl S3Endpoint {
 }
 
 pub(super) fn aws_host(service: &str, region: &str) -> String {
-    format!(
-        "{service}.{region}.amazonaws.com{}",
-        if region.starts_with("cn-") { ".cn" } else { "" }
-    )
+    let suffix = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("{service}.{region}.amazonaws.com{suffix}")
 }
 
 /// Returns whether a string is a valid region name, which must be safe to use in a host name.
 pub(super) fn is_region(text: &str) -> bool {
     (1..=REGION_BYTES_MAX).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+}
+
+fn is_aws_host(host: &str) -> bool {
+    host.ends_with(".amazonaws.com") || host.ends_with(".amazonaws.com.cn")
 }
 
 #[cfg(test)]

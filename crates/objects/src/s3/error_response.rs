@@ -13,6 +13,17 @@ use crate::{
 
 /// The maximum clock skew that S3 allows in a signature.
 const SKEW_MINUTES_MAX: i64 = 15;
+/// The XML entities that object stores use in messages. `&amp;` is last, so that the ampersand that
+/// it produces is not decoded again.
+const XML_ENTITIES: [(&str, &str); 7] = [
+    ("&quot;", "\""),
+    ("&#34;", "\""),
+    ("&apos;", "'"),
+    ("&#39;", "'"),
+    ("&lt;", "<"),
+    ("&gt;", ">"),
+    ("&amp;", "&"),
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum S3Action {
@@ -70,88 +81,98 @@ impl S3ErrorResponse<'_> {
 
     /// Returns the bucket's actual region if the request was rejected for using a different one.
     pub(super) fn other_region(&self) -> Option<&str> {
-        let region = self.header("x-amz-bucket-region").or_else(|| self.element("Region"));
+        let region = self.header("x-amz-bucket-region").or_else(|| self.element("Region"))?;
+
         // MinIO includes its region in every error, so check that the region is the cause.
+        let may_concern_region = self.body.is_empty()
+            || ["Authorization", "Region", "Location"]
+                .iter()
+                .any(|keyword| self.code().contains(keyword));
         let is_cause = self.status.is_redirection()
-            || self.status == StatusCode::BAD_REQUEST
-                && (self.body.is_empty()
-                    || ["Authorization", "Region", "Location"]
-                        .iter()
-                        .any(|keyword| self.code().contains(keyword)));
-        region.filter(|region| is_cause && is_region(region) && *region != self.region)
+            || (self.status == StatusCode::BAD_REQUEST && may_concern_region);
+
+        (is_cause && is_region(region) && region != self.region).then_some(region)
     }
 
     /// Returns whether a retry of the same request may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        let is_retryable = self.status.is_server_error()
-            && self.status != StatusCode::NOT_IMPLEMENTED
-            || matches!(
-                self.status,
-                StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT | StatusCode::CONFLICT
-            )
-            || matches!(
-                self.code(),
-                "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch"
-            );
-        is_retryable && !self.is_full()
+        let has_transient_status = match self.status {
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT | StatusCode::CONFLICT => {
+                true
+            }
+            StatusCode::NOT_IMPLEMENTED => false,
+            status => status.is_server_error(),
+        };
+        let has_transient_code = matches!(
+            self.code(),
+            "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch"
+        );
+
+        (has_transient_status || has_transient_code) && !self.is_full()
     }
 
     pub(super) fn failure(&self, now: Timestamp) -> StorageFailure {
-        let (location, host) = (self.location, self.endpoint.host(self.region));
+        let location = self.location;
+        let host = self.endpoint.host(self.region);
+        let summary = self.summary();
+
         if self.is_full() {
-            StorageFailure::unreachable(format!(
-                "{location} is full ({}); free some space there, or shorten --archive-keep",
-                self.summary()
-            ))
-        } else if let Some(message) = self
+            return StorageFailure::unreachable(format!(
+                "{location} is full ({summary}); free some space there, or shorten --archive-keep"
+            ));
+        }
+
+        let misconfiguration = self
             .clock_skew_message(now)
             .or_else(|| self.wrong_region_message())
             .or_else(|| self.wrong_setting_message(&host))
-        {
-            StorageFailure::misconfigured(message)
-        } else if self.status == StatusCode::PAYLOAD_TOO_LARGE || self.code() == "EntityTooLarge" {
-            let advice = "raise the request size limit of the object store, and of any proxy in \
-                front of it, to at least 64 MiB";
-            StorageFailure::misconfigured(format!(
-                "{host} rejected an upload because of its size ({}); {advice}",
-                self.summary()
-            ))
-        } else if self.is_transient()
-            || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed")
-        {
-            StorageFailure::unreachable(format!(
-                "{host} is temporarily unavailable: {}",
-                self.summary()
-            ))
-        } else if self.code().is_empty() && !self.body.is_empty() || self.status.is_success() {
-            StorageFailure::misconfigured(format!(
+            .or_else(|| self.size_limit_message(&host));
+        if let Some(message) = misconfiguration {
+            return StorageFailure::misconfigured(message);
+        }
+
+        if self.is_transient() || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed") {
+            return StorageFailure::unreachable(format!(
+                "{host} is temporarily unavailable: {summary}"
+            ));
+        }
+
+        let has_foreign_body = self.code().is_empty() && !self.body.is_empty();
+        if has_foreign_body || self.status.is_success() {
+            return StorageFailure::misconfigured(format!(
                 "{host} is not an object store: it responded with {} and unexpected content; \
                  correct AWS_ENDPOINT_URL",
                 self.status
-            ))
-        } else {
-            StorageFailure::misconfigured(format!(
-                "{host} rejected the request to {} {location}: {}",
-                self.action.verb(),
-                self.summary()
-            ))
+            ));
         }
+
+        let verb = self.action.verb();
+        StorageFailure::misconfigured(format!(
+            "{host} rejected the request to {verb} {location}: {summary}"
+        ))
     }
 
     fn clock_skew_message(&self, now: Timestamp) -> Option<String> {
+        let is_cause = self.code() == "RequestTimeTooSkewed"
+            || (self.status == StatusCode::FORBIDDEN && self.body.is_empty());
+        if !is_cause {
+            return None;
+        }
+
         let server_time =
             DateTimeParser::new().parse_timestamp(self.header(DATE.as_str())?).ok()?;
-        let behind = server_time.as_second() - now.as_second();
-        let minutes = (behind.abs() + 30) / 60;
-        let is_cause = self.code() == "RequestTimeTooSkewed"
-            || self.status == StatusCode::FORBIDDEN && self.body.is_empty();
-        (is_cause && minutes >= SKEW_MINUTES_MAX).then(|| {
-            let side = if behind > 0 { "behind" } else { "ahead of" };
-            format!(
-                "this machine's clock is {minutes} minutes {side} the object store's clock, but \
-                 the limit is {SKEW_MINUTES_MAX} minutes; run `timedatectl set-ntp true`"
-            )
-        })
+        let seconds_behind = server_time.as_second() - now.as_second();
+        // Round to the nearest minute.
+        let minutes = (seconds_behind.abs() + 30) / 60;
+        if minutes < SKEW_MINUTES_MAX {
+            return None;
+        }
+
+        let side = if seconds_behind > 0 { "behind" } else { "ahead of" };
+        Some(format!(
+            "this machine's clock is {minutes} minutes {side} the object store's clock, but the \
+             limit is {SKEW_MINUTES_MAX} minutes; run `timedatectl set-ntp true`"
+        ))
     }
 
     fn wrong_region_message(&self) -> Option<String> {
@@ -174,16 +195,30 @@ impl S3ErrorResponse<'_> {
     }
 
     fn wrong_setting_message(&self, host: &str) -> Option<String> {
-        let (location, key) = (self.location, abbreviated(&self.credential.key_id));
+        if self.code() == "NoSuchBucket" {
+            return Some(format!(
+                "the bucket `{}` does not exist at {host}; create it, or correct --archive",
+                self.endpoint.bucket()
+            ));
+        }
+
+        let (cause, advice) = self.access_problem(host)?;
+        match self.message() {
+            Some(message) if message.trim_end_matches('.') != "Access Denied" => {
+                Some(format!("{cause} ({host} responded: {message}); {advice}"))
+            }
+            _ => Some(format!("{cause}; {advice}")),
+        }
+    }
+
+    /// Returns the cause of a denied request and the advice for it, if the cause is a known one.
+    fn access_problem(&self, host: &str) -> Option<(String, &'static str)> {
+        let location = self.location;
+        let key = abbreviated(&self.credential.key_id);
         // MinIO reports an expired temporary key as an unknown key.
         let is_temporary = self.credential.token.is_some();
-        let (cause, advice) = match (self.code(), self.status) {
-            ("NoSuchBucket", _) => {
-                return Some(format!(
-                    "the bucket `{}` does not exist at {host}; create it, or correct --archive",
-                    self.endpoint.bucket()
-                ));
-            }
+
+        Some(match (self.code(), self.status) {
             ("InvalidAccessKeyId", _) if is_temporary => (
                 format!(
                     "{host} does not recognize the temporary key {key}, which may have expired"
@@ -206,67 +241,61 @@ impl S3ErrorResponse<'_> {
                 format!("objects in {location} were moved to cold storage"),
                 "restore them, and remove the lifecycle rule that moves them",
             ),
-            (code, StatusCode::FORBIDDEN) if code == "AccessDenied" || self.body.is_empty() => {
-                let advice = if self
-                    .message()
-                    .is_some_and(|message| message.to_ascii_lowercase().contains("kms"))
-                {
-                    "it needs kms:GenerateDataKey and kms:Decrypt on the KMS key"
-                } else {
-                    "it needs the permissions s3:ListBucket, GetObject, PutObject and \
-                     DeleteObject"
-                };
-                (
-                    format!("the key {key} is not allowed to {} {location}", self.action.verb()),
-                    advice,
-                )
-            }
+            (code, StatusCode::FORBIDDEN) if code == "AccessDenied" || self.body.is_empty() => (
+                format!("the key {key} is not allowed to {} {location}", self.action.verb()),
+                self.permission_advice(),
+            ),
             _ => return None,
-        };
-        let quoted =
-            self.message().filter(|message| message.trim_end_matches('.') != "Access Denied");
+        })
+    }
+
+    fn permission_advice(&self) -> &'static str {
+        let mentions_kms =
+            self.message().is_some_and(|message| message.to_ascii_lowercase().contains("kms"));
+        if mentions_kms {
+            "it needs kms:GenerateDataKey and kms:Decrypt on the KMS key"
+        } else {
+            "it needs the permissions s3:ListBucket, GetObject, PutObject and DeleteObject"
+        }
+    }
+
+    fn size_limit_message(&self, host: &str) -> Option<String> {
+        if self.status != StatusCode::PAYLOAD_TOO_LARGE && self.code() != "EntityTooLarge" {
+            return None;
+        }
+
         Some(format!(
-            "{cause}{}; {advice}",
-            quoted.map(|message| format!(" ({host} responded: {message})")).unwrap_or_default()
+            "{host} rejected an upload because of its size ({}); raise the request size limit of \
+             the object store, and of any proxy in front of it, to at least 64 MiB",
+            self.summary()
         ))
     }
 
     /// Returns the provider's error message with any credentials redacted.
     fn message(&self) -> Option<String> {
+        let original = self.element("Message").filter(|message| !message.trim().is_empty())?;
+
         let AwsCredential { key_id, token, .. } = self.credential;
-        let mut message = self
-            .element("Message")
-            .filter(|message| !message.trim().is_empty())?
-            .replace(key_id, &abbreviated(key_id));
+        let mut message = original.replace(key_id, &abbreviated(key_id));
         if let Some(token) = token {
             message = message.replace(token, "…");
         }
-        let entities = [
-            ("&quot;", "\""),
-            ("&#34;", "\""),
-            ("&apos;", "'"),
-            ("&#39;", "'"),
-            ("&lt;", "<"),
-            ("&gt;", ">"),
-            ("&amp;", "&"),
-        ];
-        Some(one_line(
-            &entities
-                .into_iter()
-                .fold(message, |message, (entity, character)| message.replace(entity, character)),
-        ))
+
+        for (entity, character) in XML_ENTITIES {
+            message = message.replace(entity, character);
+        }
+        Some(one_line(&message))
     }
 
     /// Returns whether the storage is full. This recognizes the errors of MinIO, Ceph and
     /// Backblaze.
     fn is_full(&self) -> bool {
-        self.status == StatusCode::INSUFFICIENT_STORAGE
-            || ["StorageFull", "QuotaExceeded", "InsufficientCapacity"]
-                .iter()
-                .any(|code| self.code().ends_with(code))
-            || self
-                .element("Message")
-                .is_some_and(|message| message.contains("storage cap exceeded"))
+        let has_full_code = ["StorageFull", "QuotaExceeded", "InsufficientCapacity"]
+            .iter()
+            .any(|code| self.code().ends_with(code));
+        let has_full_message =
+            self.element("Message").is_some_and(|message| message.contains("storage cap exceeded"));
+        self.status == StatusCode::INSUFFICIENT_STORAGE || has_full_code || has_full_message
     }
 
     /// Formats the status, error code and message of the response.
@@ -276,6 +305,7 @@ impl S3ErrorResponse<'_> {
         one_line(&format!("{} {code}{message}", self.status.as_u16()))
     }
 
+    /// Returns the S3 error code, which is empty if the body is not an S3 error document.
     fn code(&self) -> &str {
         self.element("Code").unwrap_or_default()
     }
@@ -291,12 +321,20 @@ impl S3ErrorResponse<'_> {
 
 /// Returns the text of the first XML element with this name.
 pub(super) fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
-    Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+    let (_, after_tag) = document.split_once(&format!("<{name}>"))?;
+    let (text, _) = after_tag.split_once('<')?;
+    Some(text)
 }
 
 /// Returns the first and last few characters of an access key ID. That is enough to identify the
 /// key, but too little to leak a secret key that was set as the ID by mistake.
 fn abbreviated(key: &str) -> String {
-    let end = key.get(key.len().saturating_sub(2)..).filter(|_| key.len() > 8);
-    format!("{}…{}", key.get(..4).unwrap_or(key), end.unwrap_or_default())
+    const START_BYTES: usize = 4;
+    const END_BYTES: usize = 2;
+    /// The end of a key that is no longer than this is not shown.
+    const SHORT_KEY_BYTES: usize = 8;
+
+    let start = key.get(..START_BYTES).unwrap_or(key);
+    let end = if key.len() > SHORT_KEY_BYTES { key.get(key.len() - END_BYTES..) } else { None };
+    format!("{start}…{}", end.unwrap_or_default())
 }

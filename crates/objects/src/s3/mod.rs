@@ -55,8 +55,9 @@ pub(crate) fn open(
     let url = endpoint.bucket_url(endpoint.initial_region());
 
     let credentials = Credentials::new(location, aws, &endpoint, RETRIES)?;
-    let signer =
-        RequestSigner::new(location.clone(), endpoint, credentials, S3Transport::new(&url, aws)?);
+    let transport = S3Transport::new(&url, aws)?;
+    let signer = RequestSigner::new(location.clone(), endpoint, credentials, transport);
+
     let store = encryption::configure(AmazonS3Builder::new(), aws)?
         .with_bucket_name(bucket)
         // This makes the library use the endpoint URL unchanged.

@@ -4,7 +4,7 @@
 //! with a newline, and its errors do not distinguish an overloaded credential service from one that
 //! rejects the request.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 use http::{HeaderValue, StatusCode, header::AUTHORIZATION};
@@ -30,21 +30,8 @@ pub(super) struct CredentialServiceOverloaded(StatusCode);
 impl HttpService for RoleService {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if let Some(path) = &self.token_file {
-            let unusable = |reason: &str| {
-                non_retryable(StorageFailure::misconfigured(format!(
-                    "the token file {} {reason}",
-                    path.display()
-                )))
-            };
-            let file = path.clone();
-            let token = tokio::task::spawn_blocking(move || kvstore_text::read_text(&file))
-                .await
-                .unwrap_or_else(|error| Err(error.into()))
-                .map_err(|error| unusable(&format!("cannot be read: {error}")))?;
-            let token = HeaderValue::from_str(token.trim());
-            request
-                .headers_mut()
-                .insert(AUTHORIZATION, token.map_err(|_| unusable("must contain a single line"))?);
+            let token = read_token(path).await?;
+            request.headers_mut().insert(AUTHORIZATION, token);
         }
 
         let response = self.transport.call(request).await?;
@@ -54,4 +41,20 @@ impl HttpService for RoleService {
         }
         Ok(response)
     }
+}
+
+async fn read_token(path: &Path) -> Result<HeaderValue, HttpError> {
+    let file = path.to_owned();
+    let token = tokio::task::spawn_blocking(move || kvstore_text::read_text(&file))
+        .await
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error| token_file_error(path, &format!("cannot be read: {error}")))?;
+
+    HeaderValue::from_str(token.trim())
+        .map_err(|_| token_file_error(path, "must contain a single line"))
+}
+
+fn token_file_error(path: &Path, reason: &str) -> HttpError {
+    let message = format!("the token file {} {reason}", path.display());
+    non_retryable(StorageFailure::misconfigured(message))
 }

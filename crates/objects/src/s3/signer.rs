@@ -67,7 +67,9 @@ impl RequestSigner {
     /// Sends a request, and resends it once if the response names a different region.
     async fn exchange(&self, request: &HttpRequest) -> Result<HttpResponse, HttpError> {
         let credential = self.credentials.get().await.map_err(non_retryable)?;
-        let (action, digests) = (S3Action::of(request), digests(request.body()).await?);
+        let action = S3Action::of(request);
+        let digests = digests(request.body()).await?;
+
         let mut region =
             self.region.get().map_or(self.endpoint.initial_region(), String::as_str).to_owned();
         let mut may_change_region = self.endpoint.configured_region().is_none();
@@ -75,37 +77,29 @@ impl RequestSigner {
             let signed =
                 self.sign(request, &region, &credential, &digests).map_err(non_retryable)?;
             let (mut parts, body) = self.transport.call(signed).await?.into_parts();
-            if parts.status.is_success() && action != S3Action::List {
+            let is_success = parts.status.is_success();
+            if is_success && action != S3Action::List {
                 self.region.get_or_init(|| region);
                 return Ok(HttpResponse::from_parts(parts, body));
             }
-            let body = read(
-                body,
-                if parts.status.is_success() { PAGE_BYTES_MAX } else { ERROR_BODY_BYTES_MAX },
-            )
-            .await?;
+
+            let bytes_max = if is_success { PAGE_BYTES_MAX } else { ERROR_BODY_BYTES_MAX };
+            let body = read(body, bytes_max).await?;
             let text = String::from_utf8_lossy(&body);
 
             // Check the content, because `object_store` would parse any web page as an empty
             // listing.
-            if parts.status.is_success() && text.contains("</ListBucketResult>") {
-                if is_pagination_broken(request, &text) {
-                    return Err(non_retryable(StorageFailure::misconfigured(format!(
-                        "the listing of {} is truncated and has no continuation token for the \
-                         next page, so objects may be missing from it; upgrade the object store \
-                         to a version that supports ListObjectsV2",
-                        self.location
-                    ))));
-                }
+            if is_success && text.contains("</ListBucketResult>") {
+                self.check_pagination(request, &text)?;
                 self.region.get_or_init(|| region);
                 return Ok(HttpResponse::from_parts(parts, body.into()));
             }
-            let (location, endpoint, credential) = (&self.location, &self.endpoint, &*credential);
+
             let error_response = S3ErrorResponse {
-                location,
-                endpoint,
+                location: &self.location,
+                endpoint: &self.endpoint,
                 region: &region,
-                credential,
+                credential: &credential,
                 action,
                 status: parts.status,
                 headers: &parts.headers,
@@ -117,25 +111,41 @@ impl RequestSigner {
                 }
                 return Ok(HttpResponse::from_parts(parts, body.into()));
             }
-            let Some(other) =
-                error_response.other_region().filter(|_| may_change_region).map(str::to_owned)
-            else {
-                // If the server redirected this request to another region, remember that region
-                // even after a 403. Otherwise `find_region` would fail for credentials that are
-                // limited to a path, because its request gets a 403 even in the correct region.
-                if parts.status == StatusCode::FORBIDDEN && region != self.endpoint.initial_region()
-                {
-                    self.region.get_or_init(|| region.clone());
+
+            match error_response.other_region() {
+                Some(other) if may_change_region => {
+                    region = other.to_owned();
+                    may_change_region = false;
                 }
-                let failure = error_response.failure(jiff::Timestamp::now());
-                return Err(if error_response.is_transient() {
-                    retryable(failure)
-                } else {
-                    non_retryable(failure)
-                });
-            };
-            (region, may_change_region) = (other, false);
+                _ => return Err(self.fail_attempt(&error_response)),
+            }
         }
+    }
+
+    fn check_pagination(&self, request: &HttpRequest, page: &str) -> Result<(), HttpError> {
+        if is_pagination_broken(request, page) {
+            return Err(non_retryable(StorageFailure::misconfigured(format!(
+                "the listing of {} is truncated and has no continuation token for the next page, \
+                 so objects may be missing from it; upgrade the object store to a version that \
+                 supports ListObjectsV2",
+                self.location
+            ))));
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a response that ends an attempt.
+    fn fail_attempt(&self, response: &S3ErrorResponse<'_>) -> HttpError {
+        // If the server redirected this request to another region, remember that region even after
+        // a 403. Otherwise `find_region` would fail for credentials that are limited to a path,
+        // because its request gets a 403 even in the correct region.
+        let was_redirected = response.region != self.endpoint.initial_region();
+        if response.status == StatusCode::FORBIDDEN && was_redirected {
+            self.region.get_or_init(|| response.region.to_owned());
+        }
+
+        let failure = response.failure(jiff::Timestamp::now());
+        if response.is_transient() { retryable(failure) } else { non_retryable(failure) }
     }
 
     fn sign(
@@ -145,33 +155,31 @@ impl RequestSigner {
         credential: &AwsCredential,
         digests: &BodyDigests,
     ) -> Result<HttpRequest, StorageFailure> {
-        let signing_error = |error: &(dyn std::error::Error + 'static)| {
-            StorageFailure::misconfigured(format!(
-                "cannot use {}: {}",
-                self.location,
-                root_cause(error)
-            ))
-        };
         let mut request = request.clone();
-        let url = request.uri().to_string().replacen(
-            &self.endpoint.host(self.endpoint.initial_region()),
-            &self.endpoint.host(region),
-            1,
-        );
-        *request.uri_mut() = url.parse().map_err(|error| signing_error(&error))?;
+        let initial_host = self.endpoint.host(self.endpoint.initial_region());
+        let url = request.uri().to_string().replacen(&initial_host, &self.endpoint.host(region), 1);
+        *request.uri_mut() = url.parse().map_err(|error| self.signing_error(&error))?;
+
         // AWS rejects an upload without this header if the bucket has Object Lock.
         if request.method() == Method::PUT {
-            request.headers_mut().insert(
-                "content-md5",
-                HeaderValue::from_str(&digests.md5).map_err(|error| signing_error(&error))?,
-            );
+            let md5 =
+                HeaderValue::from_str(&digests.md5).map_err(|error| self.signing_error(&error))?;
+            request.headers_mut().insert("content-md5", md5);
         }
 
         let authorizer = AwsAuthorizer::new(credential, "s3", region);
         authorizer
             .try_authorize(&mut request, Some(digests.sha256.as_ref()))
-            .map_err(|error| signing_error(&error))?;
+            .map_err(|error| self.signing_error(&error))?;
         Ok(request)
+    }
+
+    fn signing_error(&self, error: &(dyn std::error::Error + 'static)) -> StorageFailure {
+        StorageFailure::misconfigured(format!(
+            "cannot use {}: {}",
+            self.location,
+            root_cause(error)
+        ))
     }
 
     /// Discovers the region with a request that has no body. Errors are ignored, because the next
@@ -216,20 +224,26 @@ struct BodyDigests {
     md5: String,
 }
 
-async fn digests(body: &HttpRequestBody) -> Result<BodyDigests, HttpError> {
-    let chunks = chunks(body);
-    let hash = move || {
-        let (mut sha256, mut md5) = (Context::new(&SHA256), Md5::new());
+impl BodyDigests {
+    fn compute(chunks: impl Iterator<Item = Bytes>) -> Self {
+        let mut sha256 = Context::new(&SHA256);
+        let mut md5 = Md5::new();
         for chunk in chunks {
             sha256.update(&chunk);
             md5.update(&chunk);
         }
-        BodyDigests { sha256: sha256.finish(), md5: STANDARD.encode(md5.finalize()) }
-    };
-    if body.content_length() <= SMALL_BODY_BYTES_MAX {
-        return Ok(hash());
+
+        Self { sha256: sha256.finish(), md5: STANDARD.encode(md5.finalize()) }
     }
-    tokio::task::spawn_blocking(hash)
+}
+
+async fn digests(body: &HttpRequestBody) -> Result<BodyDigests, HttpError> {
+    let chunks = chunks(body);
+    if body.content_length() <= SMALL_BODY_BYTES_MAX {
+        return Ok(BodyDigests::compute(chunks));
+    }
+
+    tokio::task::spawn_blocking(move || BodyDigests::compute(chunks))
         .await
         .map_err(|error| non_retryable(StorageFailure::unreachable(error.to_string())))
 }
@@ -240,7 +254,10 @@ async fn read(mut body: HttpResponseBody, bytes_max: usize) -> Result<Bytes, Htt
     while bytes.len() < bytes_max
         && let Some(frame) = body.frame().await
     {
-        bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        // A frame without data holds trailers, which are not part of the body.
+        if let Ok(data) = frame?.into_data() {
+            bytes.extend_from_slice(&data);
+        }
     }
     Ok(bytes.into())
 }

@@ -28,7 +28,7 @@ use object_store::{
         HttpResponse, HttpResponseBody, HttpService,
     },
 };
-use reqwest::{NoProxy, Proxy};
+use reqwest::{ClientBuilder, NoProxy, Proxy};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -82,27 +82,18 @@ impl S3Transport {
             .redirect(reqwest::redirect::Policy::none())
             .retry(reqwest::retry::never())
             .no_proxy();
-        let builder = if url.starts_with("https:") {
-            let trust = settings
-                .get("AWS_CA_BUNDLE")
-                .map_or(TrustSource::System, |file| TrustSource::SystemAndFile(Path::new(file)));
-            let builder = builder.tls_backend_preconfigured(
-                kvstore_tls::client_config(trust).map_err(LocationError::new)?,
-            );
-            proxy(settings)?.into_iter().fold(builder, reqwest::ClientBuilder::proxy)
-        } else {
-            builder.tls_backend_preconfigured(
-                kvstore_tls::config_without_roots().map_err(LocationError::new)?,
-            )
-        };
+        let builder = configure_tls_and_proxy(builder, url, settings)?;
+
         let client = builder.build().map_err(|error| LocationError::new(root_cause(&error)))?;
         Ok(Self { client, buffered_bytes: AtomicU64::new(BUFFERED_BYTES_MIN) })
     }
 
     async fn send(&self, request: HttpRequest, host: &str) -> Result<reqwest::Response, HttpError> {
         let (mut parts, body) = request.into_parts();
-        let (length, progress, started) =
-            (body.content_length() as u64, Arc::new(Notify::new()), Instant::now());
+        let length = body.content_length() as u64;
+        let progress = Arc::new(Notify::new());
+        let started = Instant::now();
+
         if matches!(parts.method, Method::PUT | Method::POST) {
             parts.headers.insert(CONTENT_LENGTH, length.into());
         }
@@ -113,18 +104,22 @@ impl S3Transport {
         };
         let request = reqwest::Request::try_from(http::Request::from_parts(parts, body))
             .map_err(|error| connection_error(host, error))?;
-        let stall =
-            self.wait_for_stall(&progress, length, request.url().origin().ascii_serialization());
-        tokio::select! {
+
+        let origin = request.url().origin().ascii_serialization();
+        let response = tokio::select! {
             biased;
-            response = self.client.execute(request) => {
-                if response.is_ok() && length > BUFFERED_BYTES_MIN && started.elapsed() < PROGRESS_TIMEOUT {
-                    self.buffered_bytes.store(BUFFERED_BYTES_MIN, Ordering::Relaxed);
-                }
-                response.map_err(|error| connection_error(host, error))
+            response = self.client.execute(request) => response,
+            time = self.wait_for_stall(&progress, length, origin) => {
+                return Err(timeout_error(host, time));
             }
-            time = stall => Err(timeout_error(host, time)),
+        };
+        let response = response.map_err(|error| connection_error(host, error))?;
+
+        let was_fast_upload = length > BUFFERED_BYTES_MIN && started.elapsed() < PROGRESS_TIMEOUT;
+        if was_fast_upload {
+            self.buffered_bytes.store(BUFFERED_BYTES_MIN, Ordering::Relaxed);
         }
+        Ok(response)
     }
 
     /// Completes when a request with a body of `length` bytes has made no progress for too long,
@@ -135,25 +130,26 @@ impl S3Transport {
     /// connection and not a dead server.
     async fn wait_for_stall(&self, progress: &Notify, length: u64, origin: String) -> Duration {
         let buffered = length.min(self.buffered_bytes.load(Ordering::Relaxed));
-        let (drain_time, mut stall) =
-            (Duration::from_secs(buffered / BYTES_PER_SECOND_MIN), Duration::ZERO);
+        let drain_time = Duration::from_secs(buffered / BYTES_PER_SECOND_MIN);
+
+        let mut stall = Duration::ZERO;
         loop {
-            let is_alive = async {
-                let next = sleep(PROGRESS_TIMEOUT);
-                let is_alive = stall.is_zero()
-                    || matches!(
-                        timeout(PROGRESS_TIMEOUT, self.client.head(&origin).send()).await,
-                        Ok(Ok(_))
-                    );
-                next.await;
+            let period = async {
+                let period_end = sleep(PROGRESS_TIMEOUT);
+                let is_alive = stall.is_zero() || self.responds_to_probe(&origin).await;
+                period_end.await;
                 is_alive
             };
             let is_alive = tokio::select! {
-                () = progress.notified() => None,
-                is_alive = is_alive => Some(is_alive),
+                is_alive = period => is_alive,
+                () = progress.notified() => {
+                    stall = Duration::ZERO;
+                    continue;
+                }
             };
-            stall = is_alive.map_or(Duration::ZERO, |_| stall + PROGRESS_TIMEOUT);
-            if is_alive == Some(false) {
+
+            stall += PROGRESS_TIMEOUT;
+            if !is_alive {
                 return stall;
             }
             if stall >= PROGRESS_TIMEOUT + drain_time {
@@ -161,6 +157,11 @@ impl S3Transport {
                 return stall;
             }
         }
+    }
+
+    async fn responds_to_probe(&self, origin: &str) -> bool {
+        let response = timeout(PROGRESS_TIMEOUT, self.client.head(origin).send()).await;
+        matches!(response, Ok(Ok(_)))
     }
 }
 
@@ -171,13 +172,8 @@ impl HttpService for S3Transport {
         let (parts, body) = http::Response::from(self.send(request, &host).await?).into_parts();
 
         let frames = stream::try_unfold((body, host), |(mut body, host)| async move {
-            let frame: Option<Result<Frame<Bytes>, _>> = timeout(PROGRESS_TIMEOUT, body.frame())
-                .await
-                .map_err(|_| timeout_error(&host, PROGRESS_TIMEOUT))?;
-            Ok(frame
-                .transpose()
-                .map_err(|error| connection_error(&host, error))?
-                .map(|frame| (frame, (body, host))))
+            let frame = next_frame(&mut body, &host).await?;
+            Ok(frame.map(|frame| (frame, (body, host))))
         });
         Ok(HttpResponse::from_parts(parts, HttpResponseBody::new(StreamBody::new(frames))))
     }
@@ -206,9 +202,24 @@ fn body_with_progress(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest:
             .step_by(CHUNK_BYTES)
             .map(move |at| chunk.slice(at..chunk.len().min(at + CHUNK_BYTES)))
     });
-    reqwest::Body::wrap_stream(
-        stream::iter(small_chunks).inspect(move |_| progress.notify_one()).map(Ok::<_, Infallible>),
-    )
+
+    // The stream is lazy, so a notification means that the connection has taken another chunk.
+    let reported = stream::iter(small_chunks).map(move |chunk| {
+        progress.notify_one();
+        Ok::<_, Infallible>(chunk)
+    });
+    reqwest::Body::wrap_stream(reported)
+}
+
+/// Waits at most `PROGRESS_TIMEOUT` for the next frame of a response body.
+async fn next_frame(
+    body: &mut reqwest::Body,
+    host: &str,
+) -> Result<Option<Frame<Bytes>>, HttpError> {
+    let frame = timeout(PROGRESS_TIMEOUT, body.frame())
+        .await
+        .map_err(|_| timeout_error(host, PROGRESS_TIMEOUT))?;
+    frame.transpose().map_err(|error| connection_error(host, error))
 }
 
 fn timeout_error(host: &str, time: Duration) -> HttpError {
@@ -221,12 +232,12 @@ fn timeout_error(host: &str, time: Duration) -> HttpError {
 fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
     // Remove the URL, because a web identity request has the token in its URL.
     let error = error.without_url();
-    if let Some(tls_error) = kvstore_tls::tls_error(&error).filter(|_| error.is_connect()) {
-        return non_retryable(StorageFailure::misconfigured(kvstore_tls::explain_error(
-            tls_error,
-            host,
-            "AWS_CA_BUNDLE",
-        )));
+
+    if error.is_connect()
+        && let Some(tls_error) = kvstore_tls::tls_error(&error)
+    {
+        let message = kvstore_tls::explain_error(tls_error, host, "AWS_CA_BUNDLE");
+        return non_retryable(StorageFailure::misconfigured(message));
     }
     if error.is_timeout() {
         return non_retryable(StorageFailure::unreachable(format!(
@@ -240,6 +251,29 @@ fn connection_error(host: &str, error: reqwest::Error) -> HttpError {
     )))
 }
 
+/// Configures the trusted certificates and the proxy. Plain HTTP uses neither.
+fn configure_tls_and_proxy(
+    builder: ClientBuilder,
+    url: &str,
+    settings: &AwsSettings,
+) -> Result<ClientBuilder, LocationError> {
+    if !url.starts_with("https:") {
+        let tls = kvstore_tls::config_without_roots().map_err(LocationError::new)?;
+        return Ok(builder.tls_backend_preconfigured(tls));
+    }
+
+    let trust = settings
+        .get("AWS_CA_BUNDLE")
+        .map_or(TrustSource::System, |file| TrustSource::SystemAndFile(Path::new(file)));
+    let tls = kvstore_tls::client_config(trust).map_err(LocationError::new)?;
+    let builder = builder.tls_backend_preconfigured(tls);
+
+    Ok(match proxy(settings)? {
+        Some(proxy) => builder.proxy(proxy),
+        None => builder,
+    })
+}
+
 fn proxy(settings: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
     let Some((name, url)) = settings.first(&["https_proxy", "HTTPS_PROXY"]) else {
         return Ok(None);
@@ -249,7 +283,6 @@ fn proxy(settings: &AwsSettings) -> Result<Option<Proxy>, LocationError> {
     })?;
 
     let exclusions = settings.first(&["no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
-    Ok(Some(
-        proxy.no_proxy(NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"))),
-    ))
+    let no_proxy = NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{exclusions}"));
+    Ok(Some(proxy.no_proxy(no_proxy)))
 }
