@@ -329,7 +329,7 @@ fn admit<'a>(
     // The calls of a list count toward the rate limit, and not the list itself.
     let rate_cost = if operation == Operation::Calls { 0 } else { 1 };
 
-    match api.service.enter_group(caller, rate_cost, demand) {
+    match api.service.enter_run(caller, rate_cost, demand) {
         Ok((session, _)) => Ok(session),
         Err(error) => Err(ApiProblem::from(error).close_if_overloaded()),
     }

@@ -91,7 +91,7 @@ async fn command_group_is_admitted_up_to_the_rate_limit() {
     let (service, root, secret) = service(5).await;
     let limited = service.token_cache().caller(Some(secret.as_bytes())).unwrap();
     let admitted = |caller, commands| {
-        service.enter_group(caller, commands, ZERO_BYTE_DEMAND).map(|(_, admitted)| admitted)
+        service.enter_run(caller, commands, ZERO_BYTE_DEMAND).map(|(_, admitted)| admitted)
     };
     assert_eq!(admitted(&root, 1_000).unwrap(), 1_000);
     assert_eq!(admitted(&limited, 3).unwrap(), 3);

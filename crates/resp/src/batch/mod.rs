@@ -119,7 +119,7 @@ impl BatchExecution<'_> {
         // The first command was admitted with the HTTP request.
         let further = self.unanswered.len().saturating_sub(1);
         let (admitted, rejection) =
-            match self.session.enter_group(self.caller, further, ResourceDemand::Control) {
+            match self.session.enter_run(self.caller, further, ResourceDemand::Control) {
                 Ok((_, admitted)) => (admitted, CommandError::from(RejectionReason::RateLimited)),
                 Err(error) => (0, error.into()),
             };

@@ -228,7 +228,7 @@ impl RespConnection<'_> {
         unadmitted: &mut usize,
     ) -> Result<CommandResults, CommandError> {
         let demand = ResourceDemand::Entries { bytes: 0 };
-        let (session, _) = self.node.service.enter_group(caller, *unadmitted, demand)?;
+        let (session, _) = self.node.service.enter_run(caller, *unadmitted, demand)?;
         *unadmitted = 0;
 
         if call.spec.keys == KeyPositions::Streams {

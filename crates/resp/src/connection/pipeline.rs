@@ -149,7 +149,7 @@ impl RespConnection<'_> {
                     Box::pin(self.block(&caller, first, call)).await?;
                     return Ok(run);
                 }
-                Ok(caller) => match node.service.enter_group(&caller, run.metered, run.demand()) {
+                Ok(caller) => match node.service.enter_run(&caller, run.metered, run.demand()) {
                     Err(error) => error.into(),
                     Ok((session, admitted)) => {
                         if admitted < run.metered {

@@ -134,7 +134,7 @@ async fn count(
     started: Instant,
 ) -> Result<DatabaseKeyCounts, CommandError> {
     // The count is not a command, so it does not count against the token's rate limit.
-    let (session, _) = service.enter_group(caller, 0, ResourceDemand::Control)?;
+    let (session, _) = service.enter_run(caller, 0, ResourceDemand::Control)?;
     let mut listing = KeyListing::all_databases(caller)?;
     let mut counts = DatabaseKeyCounts::default();
 

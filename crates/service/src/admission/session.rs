@@ -1,7 +1,7 @@
 //! Admission control for all protocols.
 //!
 //! Every operation is a method of `Session`. A session can be obtained only from `Service::enter`
-//! or `Service::enter_group`, which check that the caller's token is still valid, shed load,
+//! or `Service::enter_run`, which check that the caller's token is still valid, shed load,
 //! reserve memory, apply the rate limit, and count the request.
 
 use std::{
@@ -78,7 +78,7 @@ impl Service {
         caller: &'a Caller,
         demand: ResourceDemand,
     ) -> Result<Session<'a>, ServiceError> {
-        self.enter_group(caller, 1, demand).map(|(session, _)| session)
+        self.enter_run(caller, 1, demand).map(|(session, _)| session)
     }
 
     /// Admits a run of pipelined commands as one request. Each command counts toward the token's
@@ -89,7 +89,7 @@ impl Service {
     ///
     /// # Errors
     /// Fails for the same reasons as [`Self::enter`].
-    pub fn enter_group<'a>(
+    pub fn enter_run<'a>(
         &'a self,
         caller: &'a Caller,
         commands: usize,
