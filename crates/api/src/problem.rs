@@ -32,9 +32,17 @@ macro_rules! kinds {
             #[cfg(test)]
             pub(crate) const ALL: &[Self] = &[$(Self::$name),*];
 
-            /// Returns the status, the suffix of the `type` URI, and the title.
-            pub(crate) const fn definition(self) -> (StatusCode, &'static str, &'static str) {
-                match self { $(Self::$name => (StatusCode::$status, $slug, $title),)* }
+            pub(crate) const fn status(self) -> StatusCode {
+                match self { $(Self::$name => StatusCode::$status,)* }
+            }
+
+            /// Returns the suffix of the `type` URI.
+            pub(crate) const fn slug(self) -> &'static str {
+                match self { $(Self::$name => $slug,)* }
+            }
+
+            pub(crate) const fn title(self) -> &'static str {
+                match self { $(Self::$name => $title,)* }
             }
 
             /// Returns the doc comment, which explains the problem type in one sentence.
@@ -308,8 +316,7 @@ impl ApiProblem {
     pub(crate) fn log(&self, request_id: &str, operation: &str) {
         let Some(cause) = &self.0.cause else { return };
 
-        let (status, _, _) = self.0.kind.definition();
-        let status = status.as_u16();
+        let status = self.0.kind.status().as_u16();
         let reason = self.0.reason.map(RejectionReason::code);
         if reason.is_none_or(|reason| log_limit::allows(status, reason)) {
             tracing::error!(request_id, operation, status, reason, cause, "request failed");
@@ -319,7 +326,9 @@ impl ApiProblem {
     /// Returns the status and the JSON body. If `is_write` is set, a 5xx body includes the write's
     /// outcome.
     fn document(&self, request_id: &str, is_write: bool) -> (StatusCode, String) {
-        let (status, slug, title) = self.0.kind.definition();
+        let status = self.0.kind.status();
+        let slug = self.0.kind.slug();
+        let title = self.0.kind.title();
         let document = ProblemDocument {
             r#type: format!("{TYPE_PREFIX}{slug}"),
             title,

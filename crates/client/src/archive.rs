@@ -1,9 +1,6 @@
 //! Requests a snapshot of a server's continuous archive.
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 impl Client {
     /// Starts an archive snapshot and returns without waiting for it. [`Client::health`] reports

@@ -11,7 +11,8 @@ use crate::{
     encoded::RequestBody,
     entry::wire_value,
     put::{http_date, with_conditions},
-    send::{AcceptedStatus, RetrySafety},
+    response::AcceptedStatus,
+    send::RetrySafety,
 };
 
 /// One item of a batch.

@@ -8,10 +8,8 @@ use serde_json::value::RawValue;
 use tokio::time::Instant;
 
 use crate::{
-    Backoff, Client, ClientError, Entry,
-    entry::ResponseEntry,
-    limits::CLIENT_CHANGES_WAIT_SECONDS_MAX,
-    send::{AcceptedStatus, RetrySafety},
+    Backoff, Client, ClientError, Entry, entry::ResponseEntry,
+    limits::CLIENT_CHANGES_WAIT_SECONDS_MAX, response::AcceptedStatus, send::RetrySafety,
 };
 
 /// A change to a key.

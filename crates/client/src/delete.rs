@@ -5,9 +5,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    Client, ClientError,
-    put::with_conditions,
-    send::{AcceptedStatus, RetrySafety},
+    Client, ClientError, put::with_conditions, response::AcceptedStatus, send::RetrySafety,
 };
 
 /// Options for [`Client::delete`].

@@ -11,10 +11,8 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use crate::{
-    Client, ClientError,
-    encoded::RequestBody,
-    put::with_conditions,
-    send::{AcceptedStatus, RetrySafety},
+    Client, ClientError, encoded::RequestBody, put::with_conditions, response::AcceptedStatus,
+    send::RetrySafety,
 };
 
 /// One page of a collection.

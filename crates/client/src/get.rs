@@ -5,8 +5,8 @@ use kvstore_types::Key;
 use crate::{
     Client, ClientError, Entry, RawEntry,
     entry::ResponseEntry,
-    response::BufferedResponse,
-    send::{AcceptedStatus, RetrySafety},
+    response::{AcceptedStatus, BufferedResponse},
+    send::RetrySafety,
 };
 
 impl Client {

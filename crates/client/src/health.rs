@@ -2,10 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 /// The health that a node reports.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,10 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 /// A member of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

@@ -3,10 +3,8 @@
 use kvstore_types::{Condition, Edit, Expiry, IdempotencyKey, Key};
 
 use crate::{
-    Client, ClientError, Entry,
-    entry::ResponseEntry,
-    put::with_conditions,
-    send::{AcceptedStatus, RetrySafety},
+    Client, ClientError, Entry, entry::ResponseEntry, put::with_conditions,
+    response::AcceptedStatus, send::RetrySafety,
 };
 
 /// Options for [`Client::patch`].

@@ -2,11 +2,7 @@
 
 use serde::Deserialize;
 
-use crate::{
-    Client, ClientError,
-    pages::NextPage,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, pages::NextPage, response::AcceptedStatus, send::RetrySafety};
 
 #[derive(Deserialize)]
 struct WireCount {

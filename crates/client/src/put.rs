@@ -5,9 +5,7 @@ use kvstore_types::{Condition, IdempotencyKey, Key, MediaType, Timestamp, Ttl};
 use reqwest::RequestBuilder;
 
 use crate::{
-    Client, ClientError, Entry,
-    entry::ResponseEntry,
-    send::{AcceptedStatus, RetrySafety},
+    Client, ClientError, Entry, entry::ResponseEntry, response::AcceptedStatus, send::RetrySafety,
 };
 
 /// Options for [`Client::put`].

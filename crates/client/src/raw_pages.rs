@@ -9,10 +9,8 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
 use crate::{
-    ClientError, Pages,
-    entry::ndjson_value,
-    pages::NextPage,
-    send::{AcceptedStatus, RetrySafety},
+    ClientError, Pages, entry::ndjson_value, pages::NextPage, response::AcceptedStatus,
+    send::RetrySafety,
 };
 
 /// A page as it was received. Its cursor is extracted without parsing the entries, so the next page

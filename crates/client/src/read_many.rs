@@ -4,9 +4,7 @@ use kvstore_types::Key;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Client, ClientError, Entry,
-    entry::ResponseEntry,
-    send::{AcceptedStatus, RetrySafety},
+    Client, ClientError, Entry, entry::ResponseEntry, response::AcceptedStatus, send::RetrySafety,
 };
 
 #[derive(Serialize)]

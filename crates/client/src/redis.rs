@@ -3,10 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 #[derive(Deserialize)]
 struct WireReply {

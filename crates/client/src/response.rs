@@ -8,14 +8,24 @@ use kvstore_types::{Key, Revision};
 use reqwest::header::HeaderMap;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use crate::{
-    ClientError, Problem, WriteOutcome, address, limits::CLIENT_RETRY_AFTER_SECONDS_MAX,
-    send::AcceptedStatus,
-};
+use crate::{ClientError, Problem, WriteOutcome, address, limits::CLIENT_RETRY_AFTER_SECONDS_MAX};
 
 const PROBLEM_PREFIX: &str = "urn:kvstore:problem:";
 /// The problem `type` for a missing key.
 const KEY_NOT_FOUND: &str = "urn:kvstore:problem:key-not-found";
+
+/// The statuses other than 2xx that a call accepts as a valid result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AcceptedStatus {
+    Success,
+    /// A 404 that reports a missing key. Any other 404 indicates a wrong path or a different
+    /// server.
+    KeyNotFound,
+    /// A 503 with a health document.
+    Unhealthy,
+    /// A 503 with the plain-text state of a readiness probe.
+    Unready,
+}
 
 /// A response whose body has been read completely.
 pub(crate) struct BufferedResponse {

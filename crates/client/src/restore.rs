@@ -3,10 +3,7 @@
 use kvstore_types::Revision;
 use serde::Deserialize;
 
-use crate::{
-    Client, ClientError, EncodedItems,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, EncodedItems, response::AcceptedStatus, send::RetrySafety};
 
 /// The result of a successful restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,25 +8,11 @@ use reqwest::RequestBuilder;
 
 pub(crate) use crate::retries::RetrySafety;
 use crate::{
-    Client, ClientError, WriteOutcome, limits::CLIENT_PROBE_BYTES_MAX, response::BufferedResponse,
+    Client, ClientError, WriteOutcome,
+    limits::CLIENT_PROBE_BYTES_MAX,
+    response::{AcceptedStatus, BufferedResponse},
     retries::RetryState,
 };
-
-/// The most memory that is reserved for a body on the basis of its `Content-Length` alone.
-const BODY_PREALLOCATION_BYTES_MAX: u64 = 1 << 20;
-
-/// The statuses other than 2xx that a call accepts as a valid result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AcceptedStatus {
-    Success,
-    /// A 404 that reports a missing key. Any other 404 indicates a wrong path or a different
-    /// server.
-    KeyNotFound,
-    /// A 503 with a health document.
-    Unhealthy,
-    /// A 503 with the plain-text state of a readiness probe.
-    Unready,
-}
 
 impl AcceptedStatus {
     /// Returns the body size limit. A probe's response should be a single word, so its limit is
@@ -38,6 +24,9 @@ impl AcceptedStatus {
         }
     }
 }
+
+/// The most memory that is reserved for a body on the basis of its `Content-Length` alone.
+const BODY_PREALLOCATION_BYTES_MAX: u64 = 1 << 20;
 
 impl Client {
     /// Sends a request with retries and converts error responses into errors. `build` creates the

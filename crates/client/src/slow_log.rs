@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 /// The latest slow requests of one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]

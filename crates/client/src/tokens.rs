@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 /// The settings for a new token.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]

@@ -2,10 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    Client, ClientError,
-    send::{AcceptedStatus, RetrySafety},
-};
+use crate::{Client, ClientError, response::AcceptedStatus, send::RetrySafety};
 
 /// The space that one page of keys uses.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

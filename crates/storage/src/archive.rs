@@ -48,6 +48,15 @@ pub enum ArchiveRole {
     Unknown,
 }
 
+/// A checkpoint, and the place in the log at which it was taken.
+#[derive(Debug)]
+pub struct LogCheckpoint {
+    pub checkpoint: Checkpoint,
+    /// The last record that the checkpoint contains.
+    pub last: RecordId,
+    pub position: Position,
+}
+
 /// The archiver's view of a running store. Methods may block on disk I/O, but they hold locks that
 /// block writes only briefly.
 ///
@@ -91,13 +100,12 @@ pub trait ArchiveSource: Send + Sync {
     /// this log. Returns [`EngineError::Corrupt`] if the log is corrupt.
     fn read_after(&self, after: RecordId, bytes_max: u64) -> Result<Vec<LogRecord>, EngineError>;
 
-    /// Creates a checkpoint of the storage engine and returns it with its last record and its
-    /// position.
+    /// Creates a checkpoint of the storage engine.
     ///
     /// # Errors
     /// Fails if the disk is full, the storage engine is corrupt, or the checkpoint cannot be
     /// written.
-    fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError>;
+    fn checkpoint(&self) -> Result<LogCheckpoint, StoreError>;
 
     /// Returns whether free disk space has dropped to the free-space threshold.
     fn is_low_on_space(&self) -> bool;

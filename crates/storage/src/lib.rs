@@ -40,8 +40,8 @@ mod time_limits;
 mod write_size;
 
 pub use archive::{
-    ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogRecord, RecordId, RestorePoint,
-    RestoreSink,
+    ArchiveControl, ArchiveHealth, ArchiveRole, ArchiveSource, LogCheckpoint, LogRecord, RecordId,
+    RestorePoint, RestoreSink,
 };
 pub use backing_store::{
     BackingStore, CacheWriteGuard, FIRST_EPOCH, Fence, FenceAgreement, FenceNode, FenceOperation,

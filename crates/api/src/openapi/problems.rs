@@ -83,7 +83,7 @@ fn kinds(openapi_operation: &OpenApiOperation, route: &Route) -> Vec<ProblemKind
 pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: &Route) {
     let mut by_status: BTreeMap<u16, Vec<ProblemKind>> = BTreeMap::new();
     for kind in kinds(openapi_operation, route) {
-        let (status, _, _) = kind.definition();
+        let status = kind.status();
         by_status.entry(status.as_u16()).or_default().push(kind);
     }
 
@@ -169,7 +169,8 @@ fn status_description(status: u16) -> &'static str {
 /// Returns the name of a problem's example. Writes have separate 5xx examples because those include
 /// `outcome`.
 fn example_name(kind: ProblemKind, is_write: bool) -> String {
-    let (status, slug, _) = kind.definition();
+    let status = kind.status();
+    let slug = kind.slug();
     let suffix = if is_write && status.is_server_error() { "-of-a-write" } else { "" };
     format!("{slug}{suffix}")
 }
@@ -186,7 +187,7 @@ pub(super) fn add_components(components: &mut Components) {
 }
 
 fn add_example(components: &mut Components, kind: ProblemKind, is_write: bool) {
-    let (_, _, title) = kind.definition();
+    let title = kind.title();
     let mut example = Example::new();
     example.summary = title.to_owned();
     example.value = Some(example_document(kind, is_write));
@@ -195,7 +196,9 @@ fn add_example(components: &mut Components, kind: ProblemKind, is_write: bool) {
 }
 
 fn example_document(kind: ProblemKind, is_write: bool) -> Value {
-    let (status, slug, title) = kind.definition();
+    let status = kind.status();
+    let slug = kind.slug();
+    let title = kind.title();
     let mut fields = Map::new();
     fields.insert("type".to_owned(), format!("{TYPE_PREFIX}{slug}").into());
     fields.insert("title".to_owned(), title.into());
@@ -308,7 +311,9 @@ fn example_errors(kind: ProblemKind) -> Option<Value> {
 pub(super) fn table() -> String {
     let mut table = String::from("| Type | Status | Meaning |\n|---|---|---|\n");
     for &kind in ProblemKind::ALL {
-        let (status, slug, title) = kind.definition();
+        let status = kind.status();
+        let slug = kind.slug();
+        let title = kind.title();
         // Writing to a `String` cannot fail.
         let _ = writeln!(table, "| `{TYPE_PREFIX}{slug}` | {} | {title} |", status.as_u16());
     }

@@ -43,7 +43,8 @@ pub(super) fn page() -> String {
 }
 
 fn type_row(kind: ProblemKind) -> String {
-    let (status, name, _) = kind.definition();
+    let status = kind.status();
+    let name = kind.slug();
     let meaning = single_line(kind.documentation());
     format!("| `{name}` | {} | {meaning} |\n", status.as_u16())
 }

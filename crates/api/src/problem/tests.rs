@@ -10,7 +10,7 @@ use super::{conversions::from_rejection, *};
 
 #[test]
 fn problem_types_are_unique() {
-    let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|kind| kind.definition().1).collect();
+    let slugs: BTreeSet<_> = ProblemKind::ALL.iter().map(|kind| kind.slug()).collect();
     assert_eq!(slugs.len(), ProblemKind::ALL.len(), "{slugs:?}");
 }
 

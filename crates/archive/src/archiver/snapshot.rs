@@ -8,7 +8,7 @@
 use std::{path::Path, pin::pin, sync::Arc};
 
 use kvstore_storage::{
-    CheckFinding,
+    CheckFinding, LogCheckpoint,
     background::{IoThrottle, first_finding, run_in_background_thread},
 };
 use kvstore_types::Timestamp;
@@ -132,7 +132,7 @@ fn upload_files(
     stop: &CancellationToken,
 ) -> Result<UploadedSnapshot, ArchiveError> {
     let taken_at = context.options.clock.wall();
-    let (checkpoint, last, mut position) =
+    let LogCheckpoint { checkpoint, last, mut position } =
         context.source.checkpoint().map_err(ArchiveError::local)?;
     if position.stamp == Timestamp::ZERO {
         // A store that has never been written has no timestamp, so use the time of the snapshot.

@@ -22,8 +22,8 @@ use kvstore_embedded::{
 };
 use kvstore_storage::{
     ArchiveHealth, ArchiveRole, ArchiveSource, Budget, CheckFinding, CheckObserver, CheckProgress,
-    Checkpoint, Clock as _, EngineError, LogRecord, ManualClock, MemoryPlan, OpenError, Position,
-    RecordId, Store, StoreError,
+    Clock as _, EngineError, LogCheckpoint, LogRecord, ManualClock, MemoryPlan, OpenError,
+    Position, RecordId, Store, StoreError,
 };
 use kvstore_testkit::until;
 use kvstore_types::{
@@ -308,7 +308,7 @@ impl ArchiveSource for LowDiskSource {
         self.inner.read_after(after, bytes_max)
     }
 
-    fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
+    fn checkpoint(&self) -> Result<LogCheckpoint, StoreError> {
         self.inner.checkpoint()
     }
 

@@ -9,10 +9,7 @@ use kvstore_types::{
     limits::{ELEMENTS_MAX, INLINE_VALUE_BYTES_MAX},
 };
 
-use super::{
-    reply_limit::ReplyLimit,
-    scan::{ScanOptions, parse_cursor},
-};
+use super::scan::{ScanOptions, parse_cursor};
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
     handler::{
@@ -65,15 +62,6 @@ pub(super) enum PopMode {
     Immediate,
     /// The arguments start with a timeout.
     Blocking,
-}
-
-impl PopMode {
-    pub(super) fn reply_limit(self, context: &CommandContext<'_>) -> ReplyLimit {
-        match self {
-            Self::Immediate => ReplyLimit::NONE,
-            Self::Blocking => ReplyLimit::large(context),
-        }
-    }
 }
 
 pub(super) fn open(

@@ -27,8 +27,9 @@ mod slow_log;
 mod sorted_algebra;
 mod sorted_ranges;
 mod sorted_sets;
-mod stream_options;
-pub(crate) mod streams;
+mod stream_ids;
+pub(crate) mod stream_options;
+mod streams;
 mod strings;
 mod values;
 
@@ -280,9 +281,9 @@ const SPECS: &[CommandSpec] = commands! {
     "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, Forward, arguments);
     "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, Reverse, arguments);
     "xread"            -4 Blocking Streams      Value [] streams::xread,
-        waits: |arguments| streams::StreamRead::parse(arguments, false).ok()?.wait();
+        waits: |arguments| stream_options::StreamRead::parse(arguments, false).ok()?.wait();
     "xreadgroup"       -7 Blocking GroupStreams Value [] groups::read::xreadgroup,
-        waits: |arguments| streams::StreamRead::parse(arguments, true).ok()?.wait();
+        waits: |arguments| stream_options::StreamRead::parse(arguments, true).ok()?.wait();
     "xack"             -4 Write    First        Value [OnlyRemoves] groups::read::xack;
     "xclaim"           -6 Write    First        Value [] groups::claim::xclaim;
     "xautoclaim"       -6 Write    First        Value [] groups::claim::xautoclaim;

@@ -5,7 +5,7 @@ use std::{ops::Range, time::Instant};
 
 use kvstore_service::{Collection, Element};
 
-use super::collections::{Direction, replies_while};
+use super::collections::{Direction, PopMode, replies_while};
 use crate::{
     error::CommandError,
     handler::command::CommandContext,
@@ -98,5 +98,14 @@ impl ReplyLimit {
         self.bytes_left == 0
             || self.elements_left == 0
             || self.end.is_some_and(|end| Instant::now() > end)
+    }
+}
+
+impl PopMode {
+    pub(super) fn reply_limit(self, context: &CommandContext<'_>) -> ReplyLimit {
+        match self {
+            Self::Immediate => ReplyLimit::NONE,
+            Self::Blocking => ReplyLimit::large(context),
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_types::CollectionKind::Stream;
 
-use super::{collections::parse_millis, streams::parse_id};
+use super::{collections::parse_millis, stream_ids::parse_id};
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{

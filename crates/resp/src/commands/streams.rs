@@ -3,17 +3,19 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, StreamCounters, format_stream_id, parse_stream_id};
+use kvstore_service::{Collection, Element, StreamCounters, format_stream_id};
 use kvstore_types::CollectionKind::Stream;
 
-pub(crate) use super::stream_options::StreamRead;
 use super::{
     collections::{
         Direction::{self, Forward, Reverse},
         map_range, open, remove_range, take, update,
     },
     reply_limit::ReplyLimit,
-    stream_options::{Block, NewId, SetIdOptions, StreamOptions, TrimThreshold, TrimmingCommand},
+    stream_ids::{parse_end_bound, parse_id, parse_start_bound},
+    stream_options::{
+        Block, NewId, SetIdOptions, StreamOptions, StreamRead, TrimThreshold, TrimmingCommand,
+    },
 };
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
@@ -24,42 +26,6 @@ use crate::{
     limits::APPROXIMATE_TRIM_LIMIT,
     protocol::reply::Reply,
 };
-
-const INVALID_ID: CommandError =
-    CommandError::text("ERR Invalid stream ID specified as stream command argument");
-
-pub(super) fn parse_id(argument: &[u8]) -> Result<u128, CommandError> {
-    parse_stream_id(argument, 0).ok_or(INVALID_ID)
-}
-
-/// Parses the start of a range, and returns the first ID that the range includes.
-pub(super) fn parse_start_bound(argument: &[u8]) -> Result<u128, CommandError> {
-    match argument {
-        b"-" => Ok(0),
-        b"+" => Ok(u128::MAX),
-        [b'(', id @ ..] => parse_id(id)?
-            .checked_add(1)
-            .ok_or(CommandError::text("ERR invalid start ID for the interval")),
-        id => parse_id(id),
-    }
-}
-
-/// Parses the end of a range, and returns the last ID that the range includes.
-pub(super) fn parse_end_bound(argument: &[u8]) -> Result<u128, CommandError> {
-    match argument {
-        b"-" => Ok(0),
-        b"+" => Ok(u128::MAX),
-        [b'(', id @ ..] => parse_end_id(id)?
-            .checked_sub(1)
-            .ok_or(CommandError::text("ERR invalid end ID for the interval")),
-        id => parse_end_id(id),
-    }
-}
-
-/// Like `parse_id`, but an omitted sequence number is the highest one.
-fn parse_end_id(argument: &[u8]) -> Result<u128, CommandError> {
-    parse_stream_id(argument, u64::MAX).ok_or(INVALID_ID)
-}
 
 pub(super) fn id_reply(id: u128) -> Reply {
     Reply::bulk(format_stream_id(id))

@@ -24,7 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    commands::streams::StreamRead,
+    commands::stream_options::StreamRead,
     connection::state::{RespConnection, RespRequest},
     data::databases::DatabaseNumber,
     error::CommandError,

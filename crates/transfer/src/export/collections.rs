@@ -16,9 +16,10 @@ use kvstore_types::{CollectionKind, Key, Revision, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
 use super::{
+    entry_format::ExportEntryFormat,
     line::{INVALID_ENTRY, write_compact},
     salvage::{Salvage, is_unreadable},
-    sink::{CollectionLines, CollectionStatus, ExportEntryFormat, UnresumableError},
+    sink::{CollectionLines, CollectionStatus, UnresumableError},
 };
 use crate::{
     append_line::{AppendField, AppendLine},

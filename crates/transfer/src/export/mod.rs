@@ -13,6 +13,7 @@ mod collections;
 mod columns;
 mod csv_layout;
 mod deferred_keys;
+mod entry_format;
 mod line;
 mod page_item;
 mod paging;
@@ -41,10 +42,11 @@ use self::{
     columns::ExportColumns,
     csv_layout::CsvLayout,
     deferred_keys::DeferredKeys,
+    entry_format::ExportEntryFormat,
     paging::PageFetcher,
     partial_file::{PartialFile, StartMode, StartedFile},
     salvage::Salvage,
-    sink::{ExportEntryFormat, ExportSink, ExportTarget, UnresumableError},
+    sink::{ExportSink, ExportTarget, UnresumableError},
     state::{ExportCheckpoint, ExportPlan},
 };
 use crate::{

@@ -5,7 +5,7 @@ use kvstore_client::{Client, ClientError, PageEntry, PageValue};
 use kvstore_types::{Key, limits::HASH_CONVERTED_FIELDS_MAX};
 use tokio::runtime::Handle;
 
-use super::sink::ExportEntryFormat;
+use super::entry_format::ExportEntryFormat;
 use crate::paged_hash::HashLine;
 
 /// An entry of a page that can be exported.

@@ -18,17 +18,13 @@ use kvstore_types::Key;
 use parking_lot::Mutex;
 
 use super::{
-    csv_layout::CsvLayout,
     deferred_keys::DeferredKeys,
-    line::{is_paged_collection, write_compact},
+    entry_format::{ExportEntryFormat, last_line},
+    line::is_paged_collection,
     page_item::{PageItem, PagedHashDetector},
-    redis_commands::RedisCommandWriter,
     state::ExportCheckpoint,
 };
-use crate::{
-    compression::Compression, import::DataLosses, json, large_line::end_line,
-    paged_hash::mark_as_paged,
-};
+use crate::{compression::Compression, import::DataLosses, json, paged_hash::mark_as_paged};
 
 /// Buffered lines are written once they reach this size.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -38,55 +34,6 @@ const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 const NAME_DROPPED: &str = "had a long Redis name, of which CSV keeps only the shortened form";
 const WRITE_FAILED: &str =
     "cannot write the entries; free up disk space, or export to another location";
-
-/// The output format of an entry.
-pub(super) enum ExportEntryFormat {
-    /// NDJSON with the fields needed to store the same value under the same key in another store.
-    Values,
-    /// Like `Values`, but multi-line documents are written on one line instead of as base64.
-    CompactValues,
-    /// NDJSON with all metadata.
-    WithMetadata,
-    /// CSV with the same fields as `Values`.
-    Csv(CsvLayout),
-    /// Commands for `redis-cli --pipe`.
-    Resp(Mutex<RedisCommandWriter>),
-}
-
-impl ExportEntryFormat {
-    /// Converts the last NDJSON line in `lines` to this format. That line begins at `start`.
-    fn finish_line(
-        &self,
-        lines: &mut Vec<u8>,
-        start: usize,
-        scratch: &mut Vec<u8>,
-    ) -> anyhow::Result<()> {
-        if matches!(self, Self::CompactValues | Self::Csv(_) | Self::Resp(_)) {
-            scratch.clear();
-            scratch.extend_from_slice(last_line(lines, start)?);
-            lines.truncate(start);
-        }
-
-        match self {
-            Self::Csv(table) => return table.write_row(scratch, lines),
-            Self::Resp(writer) => return writer.lock().write_line(scratch, lines),
-            Self::CompactValues => write_compact(scratch, lines)?,
-            Self::Values | Self::WithMetadata => {}
-        }
-        end_line(lines, start);
-        Ok(())
-    }
-
-    /// Converts the NDJSON lines of a large collection to this format.
-    fn convert_collection(&self, lines: Vec<u8>) -> anyhow::Result<Vec<u8>> {
-        let Self::Resp(writer) = self else { return Ok(lines) };
-        let mut commands = Vec::with_capacity(lines.len());
-        for line in lines.split_inclusive(|byte| *byte == b'\n') {
-            writer.lock().write_line(line, &mut commands)?;
-        }
-        Ok(commands)
-    }
-}
 
 /// The export cannot be completed with its options, so resuming it would not help.
 #[derive(Debug, thiserror::Error)]
@@ -415,9 +362,4 @@ impl ExportSink {
             ExportTarget::Discard => Ok(()),
         }
     }
-}
-
-/// Returns the last line of the buffer, which begins at `start`.
-fn last_line(lines: &[u8], start: usize) -> anyhow::Result<&[u8]> {
-    lines.get(start..).context("internal error: an exported line starts outside the buffer")
 }

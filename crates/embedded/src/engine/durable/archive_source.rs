@@ -10,7 +10,7 @@ use std::{io, sync::Arc};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, Checkpoint, EngineError, LogRecord, Position, StoreError,
+    ArchiveRole, ArchiveSource, EngineError, LogCheckpoint, LogRecord, Position, StoreError,
 };
 use kvstore_types::FeedCursor;
 use parking_lot::Mutex;
@@ -199,11 +199,12 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
         Ok(records)
     }
 
-    fn checkpoint(&self) -> Result<(Checkpoint, RecordId, Position), StoreError> {
+    fn checkpoint(&self) -> Result<LogCheckpoint, StoreError> {
         let checkpoint = checkpoint::create(&*self.engine)?;
         let tip = read_only::tip::<T>(checkpoint.path())
             .map_err(|error| StoreError::Checkpoint(error.to_string()))?;
-        Ok((checkpoint, self.id_mapper()(tip.record), tip.position))
+        let last = self.id_mapper()(tip.record);
+        Ok(LogCheckpoint { checkpoint, last, position: tip.position })
     }
 
     fn is_low_on_space(&self) -> bool {

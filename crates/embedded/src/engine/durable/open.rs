@@ -1,7 +1,7 @@
 //! Opens a [`DurableEngine`]. This locks the data directory, opens the database in it, and starts
 //! the background threads.
 
-use std::{io, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use arc_swap::ArcSwap;
 use kvstore_storage::OpenError;
@@ -16,7 +16,9 @@ use super::{
 use crate::{
     config::EmbeddedConfig,
     data_dir::{
-        data_directory::DataDirectory, identity::DirectoryOwner, open_errors::startup_error,
+        data_directory::DataDirectory,
+        identity::DirectoryOwner,
+        open_errors::{startup_error, unusable},
     },
     disk::{free_space::FreeSpaceMonitor, reserve, usage::used_bytes_at},
     log::{
@@ -94,11 +96,6 @@ impl<T: StorageEngine> DurableEngine<T> {
             used_bytes,
         })
     }
-}
-
-/// Returns the error for a data directory that an I/O error has made unusable.
-pub(super) fn unusable(data_dir: &Path, error: &io::Error) -> OpenError {
-    OpenError::Unusable { path: data_dir.to_owned(), reason: error.to_string() }
 }
 
 fn open_context(

@@ -7,7 +7,6 @@ use kvstore_storage::{EngineError, OpenError, Position};
 
 use super::{
     database::{DatabaseGeneration, EngineContext},
-    open::unusable,
     recover::{RecoveredDatabase, recover},
 };
 use crate::{
@@ -16,7 +15,7 @@ use crate::{
         data_directory::DataDirectory,
         format_1_mark,
         identity::allow_collections,
-        open_errors::{file_error, startup_error},
+        open_errors::{file_error, startup_error, unusable},
     },
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
     log::wal::mark::{self, AppliedPosition, HighWaterMark, StoredHighWaterMark},

@@ -1,7 +1,7 @@
 //! Defines `Segment`, a run of consecutive commits from the change log, and the cursors that point
 //! into the log.
 
-use kvstore_types::{ChangeEvent, FeedCursor, Key, Revision};
+use kvstore_types::{ChangeEvent, FeedCursor, Revision};
 
 /// Identifies a commit. The position alone is not enough, because it can be assigned to another
 /// commit after a restore or a failover. That commit then has a different timestamp.
@@ -56,7 +56,7 @@ impl LoggedChange {
 
     /// Returns the key by which the changes of a commit are ordered. An expiry has the revision of
     /// the expired entry, so it precedes any later change of that key.
-    pub(super) const fn order(&self) -> (Revision, bool, &Key) {
+    pub(super) fn order(&self) -> impl Ord {
         (self.revision(), matches!(self.event, ChangeEvent::Expired { .. }), self.event.key())
     }
 }

@@ -6,7 +6,7 @@ use kvstore_types::CollectionKind::Stream;
 
 use super::common::{no_such_group, now, subcommand_syntax};
 use crate::{
-    commands::{collections::update, streams::parse_id},
+    commands::{collections::update, stream_ids::parse_id},
     error::CommandError,
     handler::{
         arguments::{keyword, parse_integer, split},

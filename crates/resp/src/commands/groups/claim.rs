@@ -11,7 +11,8 @@ use crate::{
     commands::{
         collections::update,
         reply_limit::ReplyLimit,
-        streams::{id_reply, parse_id, parse_start_bound},
+        stream_ids::{parse_id, parse_start_bound},
+        streams::id_reply,
     },
     error::{CommandError, SYNTAX, display_bytes},
     handler::{

@@ -13,7 +13,8 @@ use crate::{
             Direction::{self, Forward, Reverse},
             open, take,
         },
-        streams::{entries, id_reply, parse_end_bound, parse_start_bound},
+        stream_ids::{parse_end_bound, parse_start_bound},
+        streams::{entries, id_reply},
     },
     error::{CommandError, NO_KEY, SYNTAX},
     handler::{

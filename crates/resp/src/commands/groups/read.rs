@@ -6,9 +6,8 @@ use kvstore_types::CollectionKind::Stream;
 use super::{common::find_group, delivery::Delivery};
 use crate::{
     commands::{
-        collections::update,
-        reply_limit::ReplyLimit,
-        streams::{StreamRead, parse_id},
+        collections::update, reply_limit::ReplyLimit, stream_ids::parse_id,
+        stream_options::StreamRead,
     },
     error::CommandError,
     handler::{

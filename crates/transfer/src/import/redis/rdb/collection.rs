@@ -6,7 +6,6 @@ use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 
 use super::{
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor},
-    RdbDialect,
     packed::{
         PackedFormat::{self, Intset, Listpack, Ziplist},
         PackedString,
@@ -27,6 +26,14 @@ const SCORE_NEGATIVE_INFINITY: u8 = 255;
 // The expiry time of a hash field that does not expire, which depends on the layout.
 const LISTPACK_NO_EXPIRY: i64 = 0;
 const VALKEY_NO_EXPIRY: i64 = -1;
+
+/// The variant of the format. Some record type codes have different meanings in each.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RdbDialect {
+    Redis,
+    /// The format that Valkey 9 introduced.
+    Valkey,
+}
 
 /// The way in which the elements of a collection are stored.
 #[derive(Clone, Copy)]

@@ -15,7 +15,7 @@ use std::{io::BufRead, ops::RangeInclusive};
 use anyhow::{Result, anyhow, bail, ensure};
 
 use self::{
-    collection::RdbLayout,
+    collection::{RdbDialect, RdbLayout},
     reader::{LimitedString, RdbReader, corrupt},
 };
 use super::visitor::{RedisKey, RedisVisitor};
@@ -48,14 +48,6 @@ const EXPIRY_MILLIS: u8 = 252;
 const EXPIRY_SECONDS: u8 = 253;
 const SELECT_DATABASE: u8 = 254;
 const END: u8 = 255;
-
-/// The variant of the format. Some record type codes have different meanings in each.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RdbDialect {
-    Redis,
-    /// The format that Valkey 9 introduced.
-    Valkey,
-}
 
 /// The properties that earlier records have set for the next key.
 #[derive(Default)]
