@@ -38,9 +38,10 @@ pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
 pub use change_feed::messages::Channel;
 pub use collections::{
     AppendElements, AppendExtras, AppendOutcome, AppendStage, Collection, CollectionSettings,
-    Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, GroupsSize, MemberFilter,
-    MemberUse, PendingEntry, StreamCounters, StreamGroups, format_double, format_stream_id,
-    parse_score, parse_stream_id, score_key,
+    Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, ElementsQuery, FieldDeadline,
+    FieldExpiry, FieldTtl, GroupsSize, MemberFilter, MemberUse, PendingEntry, StreamCounters,
+    StreamGroups, format_double, format_stream_id, has_field_ttls, parse_score, parse_stream_id,
+    score_key,
 };
 pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome};
 pub use entries::delete_range::DeletedRange;

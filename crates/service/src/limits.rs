@@ -134,6 +134,22 @@ pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;
 pub(crate) const COLLECTED_PARTS_MAX: usize = 1_000;
 /// The maximum number of trees that the garbage collector works on at the same time.
 pub(crate) const COLLECTED_TREES_MAX: usize = 4;
+
+/// The time between two searches for hashes with expired fields.
+pub(crate) const RECLAIM_INTERVAL_MS: u64 = 400;
+/// Each search repeats this much of the previous one, because a reminder is committed a little
+/// later than it is written.
+pub(crate) const RECLAIM_OVERLAP_MS: u64 = 2_000;
+/// The maximum number of reminders in one listing.
+pub(crate) const REMINDERS_PER_PAGE: usize = 1_000;
+/// The maximum number of hashes whose expired fields are removed concurrently.
+pub(crate) const RECLAIMED_HASHES_MAX: usize = 128;
+/// The maximum number of expired fields that one transaction removes from a hash that stays.
+pub(crate) const RECLAIMED_FIELDS_MAX: u64 = 1_000;
+/// A reminder is due after at most this time, and is then renewed if its hash still needs it.
+pub(crate) const REMINDER_HORIZON_MINUTES: u64 = 360;
+/// A command relies on an existing reminder only if that is due in at least this time.
+pub(crate) const REMINDER_TRUSTED_MS_MIN: u64 = 500;
 /// Below the free-space floor, a write that removes a key or an element may add this much.
 pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
 /// Below the floor, the other records of workers may add this much more than removals have freed.

@@ -225,6 +225,15 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Checks that no node of an earlier version can use the store, so that the fields of hashes
+    /// may get TTLs. This does not wait, and it never fails again once it has succeeded.
+    ///
+    /// # Errors
+    /// Fails with a message that says how to enable field TTLs.
+    fn check_field_ttls(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Returns the operations on the store's files, unless an external database keeps the data.
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         None
@@ -239,6 +248,10 @@ impl dyn Store {
 
     pub fn supports_collections(&self) -> bool {
         self.cluster().is_none_or(ClusterNode::supports_collections)
+    }
+
+    pub fn supports_field_ttls(&self) -> bool {
+        self.check_field_ttls().is_ok()
     }
 
     pub fn may_collect_garbage(&self) -> bool {

@@ -6,7 +6,7 @@ use axum_core::{body::Body, extract::Request};
 use bytes::Bytes;
 use futures_util::stream;
 use http::StatusCode;
-use kvstore_service::{AppendOutcome, ElementsOutcome, ElementsPage};
+use kvstore_service::{AppendOutcome, ElementsOutcome, ElementsPage, ElementsQuery};
 use kvstore_types::{CollectionKind, Key, RequestHash};
 
 use super::{put_value::with_key_header, read_range::parse_limit, read_value::not_found};
@@ -60,10 +60,11 @@ pub(crate) async fn read_elements(
     let (key, query) =
         key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor", "reverse"])?;
     let limit = query.get("limit").map_or(Ok(ELEMENTS_DEFAULT), parse_limit)?;
-    let cursor = query.non_empty("cursor");
-    let reverse = query.flag("reverse")?;
+    let mut elements = ElementsQuery::new(limit);
+    elements.cursor = query.non_empty("cursor").map(str::to_owned);
+    elements.reverse = query.flag("reverse")?;
 
-    let page = match api.session.read_elements(&key, cursor, limit, reverse).await? {
+    let page = match api.session.read_elements(&key, elements).await? {
         ElementsOutcome::Page(page) => page,
         ElementsOutcome::NotFound => return Err(not_found()),
         ElementsOutcome::WrongType => {

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, ops::Range};
 
 use bytes::Bytes;
-use kvstore_service::{Collection, MemberUse, Permission, TransactionView};
+use kvstore_service::{Collection, FieldTtl, MemberUse, Permission, TransactionView};
 use kvstore_types::{CollectionKind, Key, Projection, limits::INLINE_VALUE_BYTES_MAX};
 
 use super::{
@@ -92,7 +92,7 @@ impl HashEditor<'_> {
     fn set(&mut self, field: &[u8], value: &[u8]) -> Result<bool, CommandError> {
         match self {
             Self::Document(hash) => Ok(hash.set(field, value)),
-            Self::Paged(hash, view) => Ok(hash.set_field(view, field, value)?),
+            Self::Paged(hash, view) => Ok(hash.set_field(view, field, value, FieldTtl::Persist)?),
         }
     }
 
@@ -107,7 +107,7 @@ impl HashEditor<'_> {
     fn remove(&mut self, field: &[u8]) -> Result<bool, CommandError> {
         match self {
             Self::Document(hash) => Ok(hash.remove(field)),
-            Self::Paged(hash, view) => Ok(hash.remove_member(view, field)?),
+            Self::Paged(hash, view) => Ok(hash.remove_field(view, field)?),
         }
     }
 }

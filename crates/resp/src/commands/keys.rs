@@ -88,9 +88,9 @@ fn transfer(
         return Ok(TransferOutcome::DestinationKept);
     }
 
-    // The parts of a paged collection belong to exactly one key.
-    let paged =
-        Collection::paged_kind(&content).map(|kind| Collection::open(view, from.clone(), kind));
+    // The parts of a paged collection, and the reminder of a hash, belong to exactly one key.
+    let paged = Collection::kind_bound_to_key(&content)
+        .map(|kind| Collection::open(view, from.clone(), kind));
     match (paged.transpose()?, mode) {
         (Some(paged), TransferMode::Move) => {
             view.put(to, content)?;

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 use super::{
     collection::Collection,
     element::{Element, format_stream_id, has_members, parse_stream_id},
+    fields::FieldTtl,
     part_keys::{idempotency_record_key, staged_head_key},
     prefetch::MemberUse,
     staging::{self, AppendStage},
@@ -217,6 +218,12 @@ impl AppendStep {
         let _reservation = view.reserve(self.elements.get().len())?;
         let elements = self.decode_elements(json_elements)?;
 
+        let has_field_ttls =
+            self.kind == CollectionKind::Hash && elements.iter().any(|it| it.deadline().is_some());
+        if has_field_ttls && !collection.exists() {
+            collection = Collection::empty_with_field_ttls(collection.key, None);
+        }
+
         for (index, element) in elements.iter().enumerate() {
             if has_members(self.kind) {
                 collection.prefetch(view, (&elements, index), |it| self.member_use(it))?;
@@ -228,7 +235,7 @@ impl AppendStep {
         collection.groups(view).import(&self.groups)?;
         self.set_expiry(&mut collection)?;
 
-        let length = collection.len();
+        let length = collection.field_count(view)?;
         collection.save(view)?;
         Ok(length)
     }
@@ -252,7 +259,7 @@ impl AppendStep {
             view.delete(&key)?;
         }
 
-        Collection::open(view, key, self.kind)
+        Collection::open_for_write(view, key, self.kind)
     }
 
     /// Splits the array, without collecting more elements than the limit allows.
@@ -318,7 +325,8 @@ impl AppendStep {
                 let (field, value) = element
                     .field_and_value()
                     .ok_or_else(|| invalid("each element must be a field and its value".into()))?;
-                collection.set_field(view, field, value).map(drop)
+                let ttl = element.deadline().map_or(FieldTtl::Persist, FieldTtl::Until);
+                collection.set_field(view, field, value, ttl).map(drop)
             }
             CollectionKind::Stream => add_stream_entry(view, collection, element),
             _ => collection.insert(view, if self.at_front { 0 } else { collection.len() }, element),

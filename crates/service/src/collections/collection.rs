@@ -12,6 +12,7 @@ use super::{
     head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
     paged::{LeafCell, PagedElements},
     part_keys::{TreeId, hash},
+    reminders::{ReminderState, write_reminder},
 };
 use crate::{
     Permission, ServiceError, TransactionValue, TransactionView, ViewError,
@@ -28,7 +29,7 @@ pub struct Collection {
     pub(super) kind: CollectionKind,
     pub(super) head: CollectionHead,
     pub(super) ttl: Option<Ttl>,
-    exists: bool,
+    pub(super) exists: bool,
     pub(super) is_changed: bool,
 }
 
@@ -67,7 +68,14 @@ impl Collection {
         kind: CollectionKind,
     ) -> Result<Self, ViewError> {
         view.caller().check_key(Permission::Write, &key)?;
-        Self::open(view, key, kind)
+        let collection = Self::open(view, key, kind)?;
+
+        // The key ends with its last field, so a new field must not inherit the key's TTL.
+        if collection.has_only_expired_fields(view)? {
+            view.delete(&collection.key)?;
+            return Ok(Self::empty_with_field_ttls(collection.key, None));
+        }
+        Ok(collection)
     }
 
     /// Starts a collection that replaces the key's value when it is saved.
@@ -83,6 +91,17 @@ impl Collection {
         is_paged_head(value.media_type.as_ref(), &value.bytes).then_some(kind)
     }
 
+    /// Returns the kind of a collection if hidden entries refer to its key. Such a value can only
+    /// get another key through [`Self::transfer_to`] or [`Self::copy_to`].
+    #[must_use]
+    pub fn kind_bound_to_key(value: &TransactionValue) -> Option<CollectionKind> {
+        match CollectionKind::of(value.media_type.as_ref())? {
+            CollectionKind::Hash => Some(CollectionKind::Hash),
+            _ => Self::paged_kind(value),
+        }
+    }
+
+    /// Returns the number of elements. For a hash, this includes the expired fields.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.head.len()
@@ -227,7 +246,8 @@ impl Collection {
         sort_key.checked_add(1).map_or(Ok(self.len()), |next| self.rank_of(view, next))
     }
 
-    /// Inserts an element. The caller must keep sort keys in order and members distinct.
+    /// Inserts an element, except into a hash. The caller must keep sort keys in order and members
+    /// distinct.
     pub fn insert(
         &mut self,
         view: &mut TransactionView,
@@ -283,37 +303,12 @@ impl Collection {
         }
     }
 
-    /// Writes the head if the collection has changed. Deletes the key if no element remains, unless
-    /// it is a stream.
-    pub fn save(mut self, view: &mut TransactionView) -> Result<(), ViewError> {
-        if !self.is_changed {
-            return Ok(());
-        }
-        if self.is_empty() && self.kind != CollectionKind::Stream {
-            return view.delete(&self.key);
-        }
-
-        if !self.exists && !view.supports_collections() {
-            return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
-        }
-
-        if self.head.groups.is_some() {
-            self.make_paged(view)?;
-        }
-        let mut bytes = self.head.encode(self.kind);
-        if !self.fits_inline(view, bytes.len()) && !self.is_empty() && self.head.paged().is_none() {
-            self.make_paged(view)?;
-            bytes = self.head.encode(self.kind);
-        }
-
-        view.parts.split_heads.insert(&bytes, &self.head);
-        let media_type = Some(self.kind.media_type());
-        view.put(&self.key, TransactionValue { bytes, media_type, ttl: self.ttl })
-    }
-
-    /// Makes the key `to` the owner of the tree. The caller must store the same head under that
-    /// key.
+    /// Makes the key `to` the owner of the trees, and gives it the reminder of a hash. The caller
+    /// must store the same head under that key.
     pub fn transfer_to(&self, view: &mut TransactionView, to: &Key) -> Result<(), ViewError> {
+        if let ReminderState::Written(time) = self.head.reminder {
+            write_reminder(view, to, time)?;
+        }
         self.head.trees().try_for_each(|tree| set_owner(view, tree, to))
     }
 
@@ -327,7 +322,11 @@ impl Collection {
 
     /// Applies the limit on the size of a value to each string of an element.
     #[inline]
-    fn check_size(&self, view: &TransactionView, element: &Element) -> Result<(), ServiceError> {
+    pub(super) fn check_size(
+        &self,
+        view: &TransactionView,
+        element: &Element,
+    ) -> Result<(), ServiceError> {
         match self.kind {
             CollectionKind::Hash | CollectionKind::Stream => {
                 element.fields().try_for_each(|field| view.check_value_size(field.len()))
@@ -339,25 +338,15 @@ impl Collection {
     /// Returns whether the collection must be paged before `element` replaces a range. Other
     /// collections that outgrow their head become paged when they are saved.
     #[inline]
-    fn needs_tree_for(&self, range: &Range<u64>, element: &Element) -> bool {
+    pub(super) fn needs_tree_for(&self, range: &Range<u64>, element: &Element) -> bool {
         let inline_bytes = match &self.head.body {
             HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
             _ => 0,
         };
 
-        self.kind == CollectionKind::Hash
+        (self.kind == CollectionKind::Hash && !self.uses_field_ttls())
             || self.len() >= INLINE_ELEMENTS_MAX as u64
             || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
-    }
-
-    /// Returns whether an inline head of this size may be stored.
-    #[inline]
-    fn fits_inline(&self, view: &TransactionView, head_bytes: usize) -> bool {
-        // A collection with a single element, such as a job's result, has a higher inline limit so
-        // that it does not need a tree.
-        let limit =
-            if self.len() == 1 { INLINE_HEAD_BYTES_MAX } else { view.collections().inline_bytes() };
-        head_bytes <= limit && view.check_value_size(head_bytes).is_ok()
     }
 
     /// Removes all elements of a paged collection.
@@ -382,7 +371,7 @@ impl Collection {
         Ok(())
     }
 
-    fn edit(
+    pub(super) fn edit(
         &mut self,
         view: &mut TransactionView,
         range: Range<u64>,
@@ -411,7 +400,7 @@ impl Collection {
     }
 
     /// Moves inline elements into a new tree.
-    fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+    pub(super) fn make_paged(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
         let HeadBody::Inline(elements) = &mut self.head.body else { return Ok(()) };
         let elements = std::mem::take(elements);
 
@@ -421,12 +410,17 @@ impl Collection {
 
         for index in 0..elements.len() {
             let element = elements.get(self.kind, index).ok_or_else(|| self.corruption())?;
-            self.edit(view, self.len()..self.len(), Some(element))?;
+            if self.kind == CollectionKind::Hash {
+                let deadline = element.deadline();
+                self.insert_field(view, element, deadline)?;
+            } else {
+                self.edit(view, self.len()..self.len(), Some(element))?;
+            }
         }
         Ok(())
     }
 
-    fn corruption(&self) -> ViewError {
+    pub(super) fn corruption(&self) -> ViewError {
         let problem = format!("the head of {:?} has an invalid element", self.key);
         ServiceError::from(StoreError::Corrupt(problem)).into()
     }

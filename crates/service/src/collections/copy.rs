@@ -2,10 +2,11 @@
 
 use std::ops::Range;
 
-use kvstore_types::{Key, limits::TRANSACTION_ITEMS_MAX};
+use kvstore_types::{CollectionKind, Key, limits::TRANSACTION_ITEMS_MAX};
 
 use super::{
     collection::Collection, element::has_members, group_records::GroupCursor, head::PagedHead,
+    reminders::ReminderState,
 };
 use crate::{
     Permission, TransactionView, ViewError,
@@ -86,13 +87,21 @@ impl Collection {
         ranges: &[Range<u64>],
     ) -> Result<Self, ViewError> {
         let mut copy = Self::empty(to, self.kind, self.ttl);
+        if self.uses_field_ttls() {
+            copy.head.reminder = ReminderState::Missing;
+        }
+
         for range in ranges {
             self.visit(view, range.clone(), false, |view, element| {
-                copy.insert(view, copy.len(), element).map(|()| true)
+                match self.kind {
+                    CollectionKind::Hash => copy.copy_field(view, element)?,
+                    _ => copy.insert(view, copy.len(), element)?,
+                }
+                Ok::<_, ViewError>(true)
             })?;
         }
 
-        copy.head.last_key = self.head.last_key;
+        copy.head.last_key = copy.head.last_key.max(self.head.last_key);
         copy.is_changed = true;
         Ok(copy)
     }

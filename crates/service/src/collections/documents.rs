@@ -1,6 +1,8 @@
 //! Makes a paged hash look like the JSON object that it was before it grew, because programs
 //! already read and patch hashes over HTTP. If the object would exceed `max_value_bytes`, a read
 //! returns the hash's head instead.
+//!
+//! A hash with field TTLs has a head even if it is small. Here and in the callers, it counts as paged.
 
 use std::{
     sync::Arc,
@@ -164,8 +166,7 @@ impl Service {
             return None;
         }
 
-        let size =
-            CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.paged()?.document_bytes();
+        let size = CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.document_bytes()?;
         (size <= self.limits().value_bytes_max as u64).then_some(size)
     }
 }

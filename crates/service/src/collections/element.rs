@@ -7,17 +7,20 @@
 //! | Sorted set | the score | the member | `["a","1.5"]` |
 //! | Stream | the ID | packed fields and values | `["1-0","field","value"]` |
 //! | Hash | an insertion counter | the packed field and value | `["field","value"]` |
+//! | Hash, with a TTL | the [deadline](super::field_deadline) | the same | `["field","value","1800000000000"]` |
 
 use std::{borrow::Cow, io};
 
 use bytes::Bytes;
 use kvstore_types::{
-    CollectionKind,
+    CollectionKind, Timestamp,
     encoding::{Reader as _, Writer as _},
     escape,
 };
 use serde::Deserialize;
 use serde_json::value::RawValue;
+
+use super::field_deadline::FieldDeadline;
 
 const SIGN_BIT: u64 = 1 << 63;
 /// The length from which a text is not a stream ID, even if it only has many leading zeros.
@@ -62,6 +65,18 @@ impl Element {
         unpack(&self.payload).map(|field| self.payload.slice_ref(field))
     }
 
+    /// Returns the deadline of a hash's field, if it has a TTL.
+    #[must_use]
+    pub const fn deadline(&self) -> Option<FieldDeadline> {
+        FieldDeadline::of_sort_key(self.sort_key)
+    }
+
+    /// Returns whether a hash's field has expired.
+    #[must_use]
+    pub fn has_expired(&self, now: Timestamp) -> bool {
+        self.deadline().is_some_and(|deadline| deadline.has_passed(now))
+    }
+
     /// Returns the score of a member of a sorted set.
     #[must_use]
     pub const fn score(&self) -> f64 {
@@ -96,7 +111,7 @@ impl Element {
     }
 
     /// Parses the JSON form. The sort key is left at 0 if it is assigned later, which is the case
-    /// for sets, hashes and the stream ID `*`.
+    /// for sets, fields without a TTL and the stream ID `*`.
     pub(super) fn from_json(kind: CollectionKind, json: &str) -> Result<Self, &'static str> {
         if matches!(kind, CollectionKind::List | CollectionKind::Set) {
             let text: JsonText<'_> = serde_json::from_str(json).map_err(|_| "must be a string")?;
@@ -123,6 +138,12 @@ impl Element {
             }
             (CollectionKind::SortedSet, _) => Err("must be a member and its score"),
             (CollectionKind::Hash, [_, _]) => Ok(Self::packed(0, strings)),
+            (CollectionKind::Hash, [field, value, deadline]) => {
+                let deadline = FieldDeadline::parse(deadline).ok_or(
+                    "has a third string, which must be an expiry time in Unix milliseconds",
+                )?;
+                Ok(Self::packed(deadline.first_sort_key(), &[field, value]))
+            }
             (CollectionKind::Hash, _) => Err("must be a field and its value"),
             (_, [id, fields @ ..]) if !fields.is_empty() && fields.len().is_multiple_of(2) => {
                 let id = match &**id {
@@ -159,7 +180,11 @@ impl Element {
                 let id = format_stream_id(self.sort_key);
                 write_json_array([id.as_bytes()].into_iter().chain(unpack(&self.payload)), out);
             }
-            CollectionKind::Hash => write_json_array(unpack(&self.payload), out),
+            CollectionKind::Hash => {
+                let mut digits = itoa::Buffer::new();
+                let deadline = self.deadline().map(|it| digits.format(it.as_millis()).as_bytes());
+                write_json_array(unpack(&self.payload).chain(deadline), out);
+            }
             _ => write_json_string(&self.payload, out),
         }
     }

@@ -21,7 +21,10 @@ pub(super) fn json_chunks(
         CollectionKind::Stream => {
             iter::once(format_stream_id(element.sort_key).into()).chain(element.fields()).collect()
         }
-        CollectionKind::Hash => element.fields().collect(),
+        CollectionKind::Hash => {
+            let deadline = element.deadline().map(|deadline| deadline.to_string().into());
+            element.fields().chain(deadline).collect()
+        }
         _ => vec![element.payload.clone()],
     };
 

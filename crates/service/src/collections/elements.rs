@@ -8,6 +8,9 @@
 //! the count to identify the tree, because another tree has other sort keys for the same members.
 //! Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
 //!
+//! A change of a field's TTL changes its sort key. A hash with field TTLs is therefore read in the
+//! order of a [scan](super::scan), so that no field is missed. Its cursors start with `s`.
+//!
 //! The cursor `@N` starts at position N, and continues by position.
 //!
 //! In a reverse read, positions count from the end, and cursors start with `r`.
@@ -21,8 +24,29 @@ use super::{
     element_chunks::json_chunks,
     group_records::GroupCursor,
     part_keys::hash,
+    scan::cursor_of,
 };
 use crate::{TransactionView, ViewError, limits::ELEMENTS_PAGE_BYTES_MAX};
+
+/// A request for a page of elements.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ElementsQuery {
+    pub cursor: Option<String>,
+    pub limit: usize,
+    /// Whether to read from the end of the collection.
+    pub reverse: bool,
+    /// Whether a hash's field that has a TTL includes its deadline.
+    pub with_field_ttls: bool,
+}
+
+impl ElementsQuery {
+    /// Asks for the first elements.
+    #[must_use]
+    pub const fn new(limit: usize) -> Self {
+        Self { cursor: None, limit, reverse: false, with_field_ttls: false }
+    }
+}
 
 /// The result of reading elements.
 #[derive(Debug)]
@@ -81,12 +105,15 @@ enum ElementCursor {
     Start,
     Position(u64),
     SortKey { sort_key: u128, skipped: u64 },
+    Scan { cursor: u64, tree_tag: u64 },
 }
 
 /// Reads a collection in one direction. Its positions count from the end at which it starts.
 struct PageReader<'a> {
     collection: &'a Collection,
     reverse: bool,
+    /// Whether the deadlines of a hash's fields are left out.
+    omits_deadlines: bool,
     /// The count that identifies the tree in a cursor, if this is a paged set or hash.
     tree_tag: Option<u64>,
 }
@@ -105,10 +132,10 @@ struct PageContents {
 pub(super) fn read_page(
     view: &mut TransactionView,
     key: &Key,
-    cursor: Option<&str>,
-    limit: usize,
-    reverse: bool,
+    query: &ElementsQuery,
 ) -> Result<ElementsOutcome, ViewError> {
+    let ElementsQuery { limit, reverse, .. } = *query;
+    let cursor = query.cursor.as_deref();
     if let Some(cursor) = cursor.and_then(GroupCursor::parse) {
         return read_groups(view, key, cursor, limit);
     }
@@ -124,15 +151,12 @@ pub(super) fn read_page(
     };
 
     let collection = Collection::open(view, key.clone(), kind)?;
-    let reader = PageReader::new(&collection, reverse);
+    let reader = PageReader::new(&collection, query);
     if reader.is_for_another_tree(cursor) {
         return Ok(ElementsOutcome::BadCursor);
     }
 
-    let start = reader.start_position(view, cursor)?;
-    let contents = reader.read(view, start, limit)?;
-    let next = reader.next_cursor(view, cursor, &contents)?;
-
+    let (contents, next) = reader.read_from(view, cursor, limit)?;
     Ok(ElementsOutcome::Page(ElementsPage {
         kind,
         revision: stored_revision(view, key)?,
@@ -180,6 +204,15 @@ impl ElementCursor {
             return position.parse().ok().map(Self::Position);
         }
 
+        if let Some(scan) = text.strip_prefix('s')
+            && !reverse
+        {
+            let (cursor, tree_tag) = scan.split_once('-')?;
+            let cursor = u64::from_str_radix(cursor, 16).ok()?;
+            let tree_tag = u64::from_str_radix(tree_tag, 16).ok()?;
+            return Some(Self::Scan { cursor, tree_tag });
+        }
+
         let (sort_key, skipped) = text.strip_prefix(cursor_prefix(reverse))?.split_once('-')?;
         let sort_key = u128::from_str_radix(sort_key, 16).ok()?;
         let skipped = u64::from_str_radix(skipped, 16).ok()?;
@@ -187,8 +220,14 @@ impl ElementCursor {
     }
 }
 
+impl PageContents {
+    fn starting_at(position: u64) -> Self {
+        Self { json: vec![b'['], large_element: None, end: position, last_key: 0 }
+    }
+}
+
 impl<'a> PageReader<'a> {
-    fn new(collection: &'a Collection, reverse: bool) -> Self {
+    fn new(collection: &'a Collection, query: &ElementsQuery) -> Self {
         // The tag has its second bit set, so that it differs from the counts 0 and 1.
         let tree_tag = match collection.head.paged() {
             Some(head) if has_counters(collection.kind) => {
@@ -196,37 +235,113 @@ impl<'a> PageReader<'a> {
             }
             _ => None,
         };
-        Self { collection, reverse, tree_tag }
+        let omits_deadlines = collection.uses_field_ttls() && !query.with_field_ttls;
+        Self { collection, reverse: query.reverse, omits_deadlines, tree_tag }
     }
 
     fn is_for_another_tree(&self, cursor: ElementCursor) -> bool {
-        let ElementCursor::SortKey { skipped, .. } = cursor else { return false };
-        has_counters(self.collection.kind) && skipped > 1 && self.tree_tag != Some(skipped)
+        match cursor {
+            ElementCursor::Start | ElementCursor::Position(_) => false,
+            // Fields may have moved since the hash got its first field TTL.
+            ElementCursor::SortKey { .. } if self.collection.uses_field_ttls() => true,
+            ElementCursor::SortKey { skipped, .. } => {
+                has_counters(self.collection.kind) && skipped > 1 && self.tree_tag != Some(skipped)
+            }
+            ElementCursor::Scan { tree_tag, .. } => self.tree_tag != Some(tree_tag),
+        }
     }
 
-    /// An inline set is returned whole. Its head does not store the insertion counters, so removing
-    /// a member would shift the position of a cursor.
-    fn is_read_whole(&self) -> bool {
-        self.collection.kind == CollectionKind::Set && self.collection.paged_bytes().is_none()
-    }
-
-    fn start_position(
+    /// Returns a page and the cursor that follows it.
+    fn read_from(
         &self,
         view: &mut TransactionView,
         cursor: ElementCursor,
-    ) -> Result<u64, ViewError> {
-        let length = self.collection.len();
-        let (sort_key, skipped) = match cursor {
-            ElementCursor::Start => return Ok(0),
-            ElementCursor::Position(position) => return Ok(position.min(length)),
-            ElementCursor::SortKey { sort_key, skipped } => (sort_key, skipped),
+        limit: usize,
+    ) -> Result<(PageContents, Option<String>), ViewError> {
+        let may_move = self.collection.uses_field_ttls() && !self.is_read_whole();
+        let (start, cursor) = match cursor {
+            ElementCursor::Scan { cursor, .. } => return self.scan(view, cursor, limit),
+            ElementCursor::Start if may_move && !self.reverse => return self.scan(view, 0, limit),
+            // A scan has only one direction, so a reverse read continues by position.
+            ElementCursor::Start if may_move => (0, ElementCursor::Position(0)),
+            ElementCursor::Start => (0, cursor),
+            ElementCursor::Position(position) => (position.min(self.collection.len()), cursor),
+            ElementCursor::SortKey { sort_key, skipped } => {
+                (self.position_of(view, sort_key, skipped)?, cursor)
+            }
         };
 
+        let contents = self.read(view, start, limit)?;
+        let next = self.next_cursor(view, cursor, &contents)?;
+        Ok((contents, next))
+    }
+
+    /// Like [`Self::read_from`], for a paged collection in the order of a scan.
+    fn scan(
+        &self,
+        view: &mut TransactionView,
+        cursor: u64,
+        limit: usize,
+    ) -> Result<(PageContents, Option<String>), ViewError> {
+        let collection = self.collection;
+        let (Some(head), Some(tree_tag)) = (collection.head.paged(), self.tree_tag) else {
+            return Err(view.inconsistent_parts(&collection.key));
+        };
+        let (elements, mut next) = collection.paged(view, *head).scan(cursor, limit.max(1))?;
+
+        let mut page = PageContents::starting_at(0);
+        let mut has_room = true;
+        for element in elements {
+            if !has_room {
+                let member =
+                    element.member(collection.kind).ok_or_else(|| collection.corruption())?;
+                next = cursor_of(hash(member));
+                break;
+            }
+            has_room = self.push(&mut page, element);
+        }
+
+        Ok((page, (next != 0).then(|| format!("s{next:x}-{tree_tag:x}"))))
+    }
+
+    /// Adds an element to a page, and returns whether the page has room for another one.
+    fn push(&self, page: &mut PageContents, mut element: Element) -> bool {
+        if page.json.len() > 1 {
+            page.json.push(b',');
+        }
+        page.end += 1;
+        page.last_key = element.sort_key;
+
+        if self.omits_deadlines {
+            element.sort_key = 0;
+        }
+        if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
+            page.large_element = Some(Box::new(element));
+            return false;
+        }
+
+        element.write_json(self.collection.kind, &mut page.json);
+        page.json.len() < ELEMENTS_PAGE_BYTES_MAX
+    }
+
+    /// An inline set or hash is returned whole. Its head does not store the insertion counters, so
+    /// removing a member would shift the position of a cursor.
+    fn is_read_whole(&self) -> bool {
+        has_counters(self.collection.kind) && self.collection.paged_bytes().is_none()
+    }
+
+    /// Returns the position that a cursor with a sort key points to.
+    fn position_of(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+        skipped: u64,
+    ) -> Result<u64, ViewError> {
         if self.is_read_whole() {
             return Ok(0);
         }
         if self.collection.kind == CollectionKind::List {
-            return Ok(skipped.min(length));
+            return Ok(skipped.min(self.collection.len()));
         }
 
         let first = self.position_before(view, sort_key)?;
@@ -250,21 +365,9 @@ impl<'a> PageReader<'a> {
             start..end
         };
 
-        let mut page =
-            PageContents { json: vec![b'['], large_element: None, end: start, last_key: 0 };
+        let mut page = PageContents::starting_at(start);
         self.collection.visit(view, ranks, self.reverse, |_, element| {
-            if page.end > start {
-                page.json.push(b',');
-            }
-            page.end += 1;
-            page.last_key = element.sort_key;
-
-            if element.payload.len() > ELEMENTS_PAGE_BYTES_MAX / 4 {
-                page.large_element = Some(Box::new(element));
-                return Ok(false);
-            }
-            element.write_json(self.collection.kind, &mut page.json);
-            Ok::<_, ViewError>(page.json.len() < ELEMENTS_PAGE_BYTES_MAX)
+            Ok::<_, ViewError>(self.push(&mut page, element))
         })?;
         Ok(page)
     }

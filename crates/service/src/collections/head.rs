@@ -7,6 +7,9 @@
 //! A stream that has had a consumer group is always paged. Its head has `groups`, and `parts` in
 //! place of `last_part`. A version without consumer groups cannot decode that head, so it neither
 //! rewrites it without the groups nor collects its trees.
+//!
+//! The head of a hash with field TTLs ends with `reminder`, and may be inline. It is only ever written
+//! by the server, and a version without field TTLs cannot decode it either.
 
 use std::{collections::HashSet, io::Write as _};
 
@@ -17,12 +20,15 @@ use serde_json::value::RawValue;
 
 use super::{
     element::{Element, format_stream_id, parse_stream_id},
+    field_deadline::FieldDeadline,
     inline::InlineElements,
     part_keys::TreeId,
+    reminders::ReminderState,
 };
 use crate::limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX};
 
 const PAGED_START: &str = "{\"tree\":\"";
+const REMINDER_START: &str = ",\"reminder\":";
 
 #[derive(Debug, Clone)]
 pub(super) struct CollectionHead {
@@ -30,6 +36,7 @@ pub(super) struct CollectionHead {
     /// The highest stream ID or insertion counter that has been used.
     pub(super) last_key: u128,
     pub(super) groups: Option<GroupsHead>,
+    pub(super) reminder: ReminderState,
 }
 
 /// Names the parts that hold a stream's consumer groups. They have a separate tree ID, because a
@@ -66,14 +73,6 @@ pub(super) struct PagedHead {
     pub(super) last_part: u64,
 }
 
-impl PagedHead {
-    /// Returns the size of a hash as a JSON object. The size of each element includes a comma, of
-    /// which the last one stands for the closing brace, so only the opening brace is missing.
-    pub(super) const fn document_bytes(&self) -> u64 {
-        self.bytes.saturating_add(1)
-    }
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct InlineJson<'a> {
@@ -99,16 +98,9 @@ impl CollectionSize {
 
     pub(crate) fn of_head(kind: CollectionKind, head: &[u8]) -> Option<Self> {
         let head = CollectionHead::decode(kind, &Bytes::copy_from_slice(head)).ok()?;
-        let bytes = match &head.body {
-            HeadBody::Inline(elements) => (0..elements.len())
-                .map(|index| Some(elements.get(kind, index)?.size(kind)))
-                .sum::<Option<_>>()?,
-            HeadBody::Paged(paged) => paged.bytes,
-        };
-
         Some(Self {
             length: head.len(),
-            bytes,
+            bytes: head.element_bytes(kind)?,
             is_paged: head.paged().is_some(),
             grouped_last_id: head.groups.map(|_| head.last_key),
         })
@@ -120,6 +112,14 @@ pub(crate) fn is_paged_head(media_type: Option<&MediaType>, bytes: &[u8]) -> boo
     CollectionKind::of(media_type).is_some() && bytes.starts_with(PAGED_START.as_bytes())
 }
 
+/// Returns whether a stored value is the head of a hash that uses field TTLs.
+#[must_use]
+pub fn has_field_ttls(media_type: Option<&MediaType>, bytes: &Bytes) -> bool {
+    CollectionKind::of(media_type) == Some(CollectionKind::Hash)
+        && CollectionHead::decode(CollectionKind::Hash, bytes)
+            .is_ok_and(|head| head.uses_field_ttls())
+}
+
 /// Checks a head that a client wants to store.
 pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<(), String> {
     if bytes.len() > INLINE_HEAD_BYTES_MAX {
@@ -129,10 +129,11 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
         return Err("it refers to stored elements instead of containing them".into());
     }
 
-    let (elements, last_key) = parse_inline(kind, bytes)?;
     if kind == CollectionKind::Hash {
         return Err("a hash must be stored as a JSON object".into());
     }
+
+    let (elements, last_key) = parse_inline(kind, bytes)?;
     if elements.len() > INLINE_ELEMENTS_MAX {
         return Err(format!("it has more than {INLINE_ELEMENTS_MAX} elements"));
     }
@@ -174,8 +175,12 @@ fn check_members(elements: &[Element]) -> Result<(), &'static str> {
 }
 
 impl CollectionHead {
-    pub(super) const EMPTY: Self =
-        Self { body: HeadBody::Inline(InlineElements::EMPTY), last_key: 0, groups: None };
+    pub(super) const EMPTY: Self = Self {
+        body: HeadBody::Inline(InlineElements::EMPTY),
+        last_key: 0,
+        groups: None,
+        reminder: ReminderState::Unused,
+    };
 
     pub(super) fn decode(kind: CollectionKind, bytes: &Bytes) -> Result<Self, String> {
         if let Some(rest) = bytes.strip_prefix(PAGED_START.as_bytes()) {
@@ -187,7 +192,7 @@ impl CollectionHead {
 
         let (elements, last_key) = parse_inline(kind, bytes)?;
         let body = HeadBody::Inline(InlineElements::new(kind, &elements));
-        Ok(Self { body, last_key, groups: None })
+        Ok(Self { body, last_key, ..Self::EMPTY })
     }
 
     /// Every version has written paged heads in the layout of [`Self::encode`].
@@ -217,8 +222,13 @@ impl CollectionHead {
             None => None,
         };
 
+        let reminder = match kind {
+            CollectionKind::Hash if *rest != b"}" => take_reminder(rest)?,
+            _ => ReminderState::Unused,
+        };
+
         let body = HeadBody::Paged(PagedHead { tree, length, bytes, last_part });
-        (json == b"}").then_some(Self { body, last_key, groups })
+        (json == b"}").then_some(Self { body, last_key, groups, reminder })
     }
 
     /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
@@ -232,7 +242,7 @@ impl CollectionHead {
         let length = usize::from(u8::try_from(take_number(&mut rest, b"{\"length\":")?).ok()?);
         let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
 
-        let (elements, rest) = match known {
+        let (elements, mut rest) = match known {
             Some(known) => {
                 let rest = array.strip_prefix(known.text())?.strip_prefix(b"]")?;
                 (known, rest)
@@ -240,17 +250,26 @@ impl CollectionHead {
             None => InlineElements::split(&array, length)?,
         };
 
+        let reminder = match kind {
+            CollectionKind::Hash => take_reminder(&mut rest)?,
+            _ => ReminderState::Unused,
+        };
         let last_key = match (kind, rest) {
             (CollectionKind::Stream, _) => {
                 parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?
             }
-            (CollectionKind::Set, b"}") => length as u128,
+            (CollectionKind::Set | CollectionKind::Hash, b"}") => length as u128,
             (_, b"}") => 0,
             _ => return None,
         };
 
         let is_complete = elements.len() == length;
-        is_complete.then_some(Self { body: HeadBody::Inline(elements), last_key, groups: None })
+        is_complete.then_some(Self {
+            body: HeadBody::Inline(elements),
+            last_key,
+            groups: None,
+            reminder,
+        })
     }
 
     pub(super) fn encode(&self, kind: CollectionKind) -> Bytes {
@@ -286,6 +305,9 @@ impl CollectionHead {
             let deleted = format_stream_id(counters.max_deleted_id);
             let _ = write!(out, r#","groups":[{count},"{tree}",{last_part},{added},"{deleted}"]"#);
         }
+        if let ReminderState::Written(time) = self.reminder {
+            put_number(&mut out, REMINDER_START, time.as_millis());
+        }
 
         out.push(b'}');
         out.into()
@@ -296,6 +318,26 @@ impl CollectionHead {
             HeadBody::Inline(elements) => elements.len() as u64,
             HeadBody::Paged(paged) => paged.length,
         }
+    }
+
+    /// Returns the sum of the elements' sizes, or `None` if an inline element is corrupt.
+    pub(super) fn element_bytes(&self, kind: CollectionKind) -> Option<u64> {
+        match &self.body {
+            HeadBody::Inline(elements) => {
+                (0..elements.len()).map(|index| Some(elements.get(kind, index)?.size(kind))).sum()
+            }
+            HeadBody::Paged(paged) => Some(paged.bytes),
+        }
+    }
+
+    /// Returns the size of a hash as a JSON object. The size of each element includes a comma, of
+    /// which the last one stands for the closing brace, so only the opening brace is missing.
+    pub(super) fn document_bytes(&self) -> Option<u64> {
+        Some(self.element_bytes(CollectionKind::Hash)?.saturating_add(1))
+    }
+
+    pub(super) const fn uses_field_ttls(&self) -> bool {
+        !matches!(self.reminder, ReminderState::Unused)
     }
 
     /// Returns the trees that belong to the collection.
@@ -322,6 +364,11 @@ impl GroupsHead {
         let counters = StreamCounters { entries_added, max_deleted_id };
         Some(Self { tree, count, last_part, counters })
     }
+}
+
+fn take_reminder(rest: &mut &[u8]) -> Option<ReminderState> {
+    let millis = take_number(rest, REMINDER_START.as_bytes())?;
+    FieldDeadline::from_millis(millis).map(ReminderState::Written)
 }
 
 #[inline(always)]

@@ -6,7 +6,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
-use super::element::{Element, parse_score, score_key, write_json_string};
+use super::{
+    element::{Element, parse_score, score_key, write_json_string},
+    field_deadline::FieldDeadline,
+};
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct InlineElements {
@@ -71,16 +74,37 @@ impl InlineElements {
                 let score = parse_score(rest.strip_prefix(b"\",\"")?)?;
                 Element::new(score_key(score), Bytes::copy_from_slice(member))
             }
+            (CollectionKind::Hash, [b'[', b'"', text @ ..]) if is_plain => {
+                let (field, rest) = text.split_at(find_quote_or_escape(text)?);
+                let rest = rest.strip_prefix(b"\",\"")?;
+                let value = rest.get(..find_quote_or_escape(rest)?)?;
+                Element::packed(0, &[field, value])
+            }
             _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
         };
 
-        if kind == CollectionKind::Set {
-            element.sort_key = index as u128 + 1;
+        match kind {
+            CollectionKind::Set => element.sort_key = index as u128 + 1,
+            CollectionKind::Hash => element.sort_key = self.sort_key_of_field(index)?,
+            _ => {}
         }
         Some(element)
     }
 
-    /// Returns the index of a member of a set or a sorted set, or that of a corrupt element.
+    /// Returns the sort key of a hash's element without decoding its field and value.
+    pub(super) fn sort_key_of_field(&self, index: usize) -> Option<u128> {
+        let field = self.slice(index..index + 1)?.strip_prefix(b"[")?;
+        let value = skip_string(field)?.strip_prefix(b",")?;
+        match skip_string(value)? {
+            b"]" => Some(index as u128 + 1),
+            [b',', b'"', digits @ .., b'"', b']'] => {
+                FieldDeadline::parse(digits).map(FieldDeadline::first_sort_key)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the index of a member or of a hash's field, or that of a corrupt element.
     pub(super) fn position(&self, kind: CollectionKind, member: &[u8]) -> Option<usize> {
         if member.len() > self.text.len() {
             return None;
@@ -118,7 +142,12 @@ impl InlineElements {
         let mut range = 0..self.len();
         while !range.is_empty() {
             let middle = range.start.midpoint(range.end);
-            if self.get(kind, middle)?.sort_key < sort_key {
+            let middle_key = match kind {
+                CollectionKind::Hash => self.sort_key_of_field(middle)?,
+                _ => self.get(kind, middle)?.sort_key,
+            };
+
+            if middle_key < sort_key {
                 range.start = middle + 1;
             } else {
                 range.end = middle;

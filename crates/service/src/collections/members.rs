@@ -1,4 +1,4 @@
-//! Operations by member on sets, sorted sets and paged hashes.
+//! Operations by member on sets and sorted sets. Hashes share the lookups (`fields.rs`).
 //!
 //! The index maps a member to its sort key, and the tree maps the sort key to a rank. Members with
 //! equal scores are ordered by a binary search that compares them, so members never appear in inner
@@ -86,10 +86,16 @@ impl Collection {
         member: &[u8],
     ) -> Result<Option<u128>, ViewError> {
         match &self.head.body {
-            HeadBody::Inline(elements) => elements
-                .position(self.kind, member)
-                .map(|rank| Ok(self.get(view, rank as u64)?.sort_key))
-                .transpose(),
+            HeadBody::Inline(elements) => {
+                let Some(rank) = elements.position(self.kind, member) else { return Ok(None) };
+                if self.kind == CollectionKind::Hash {
+                    return elements
+                        .sort_key_of_field(rank)
+                        .map(Some)
+                        .ok_or_else(|| self.corruption());
+                }
+                Ok(Some(self.get(view, rank as u64)?.sort_key))
+            }
             HeadBody::Paged(head) => self.paged(view, *head).sort_key_of(member),
         }
     }
@@ -138,13 +144,16 @@ impl Collection {
     }
 
     /// Returns the cell with this rank, without reading its overflow value.
-    fn cell_at(&self, view: &mut TransactionView, rank: u64) -> Result<LeafCell, ViewError> {
+    pub(super) fn cell_at(
+        &self,
+        view: &mut TransactionView,
+        rank: u64,
+    ) -> Result<LeafCell, ViewError> {
         let Some(head) = self.head.paged() else {
             return Ok(LeafCell::InPage(self.get(view, rank)?));
         };
 
-        let cell = self.paged(view, *head).next_cells(&mut (rank..rank + 1), false)?.pop();
-        cell.ok_or_else(|| view.inconsistent_parts(&self.key))
+        self.paged(view, *head).cell_at(rank)
     }
 
     /// Returns the rank of the first member in a range for which `is_before` returns `false`. The
@@ -213,7 +222,7 @@ impl Collection {
         self.insert(view, rank, element)
     }
 
-    /// Removes a member or a field, and returns whether it existed.
+    /// Removes a member of a set or a sorted set, and returns whether it existed.
     pub fn remove_member(
         &mut self,
         view: &mut TransactionView,
@@ -224,57 +233,11 @@ impl Collection {
         self.remove(view, rank..rank + 1).map(|()| true)
     }
 
-    /// Returns the value of a hash's field.
-    pub fn field(
-        &self,
-        view: &mut TransactionView,
-        field: &[u8],
-    ) -> Result<Option<Bytes>, ViewError> {
-        let Some(sort_key) = self.sort_key_of(view, field)? else { return Ok(None) };
-        let element = match self.head.paged() {
-            Some(head) => self.paged(view, *head).element_at(sort_key)?,
-            None => {
-                let rank = self.rank_of(view, sort_key)?;
-                self.get(view, rank)?
-            }
-        };
-
-        match element.field_and_value() {
-            Some((stored, value)) if stored == field => Ok(Some(element.payload.slice_ref(value))),
-            _ => Err(view.inconsistent_parts(&self.key)),
-        }
-    }
-
-    /// Sets a hash's field, and returns whether it is new.
-    pub fn set_field(
-        &mut self,
-        view: &mut TransactionView,
-        field: &[u8],
-        value: &[u8],
-    ) -> Result<bool, ViewError> {
-        let Some(sort_key) = self.sort_key_of(view, field)? else {
-            return self.append_field(view, field, value).map(|()| true);
-        };
-
-        let rank = self.rank_of(view, sort_key)?;
-        self.splice(view, rank..rank + 1, Element::packed(sort_key, &[field, value]))?;
-        Ok(false)
-    }
-
-    /// Adds a field that the hash is known not to have.
-    pub fn append_field(
-        &mut self,
-        view: &mut TransactionView,
-        field: &[u8],
-        value: &[u8],
-    ) -> Result<(), ViewError> {
-        self.insert(view, self.len(), Element::packed(self.head.last_key + 1, &[field, value]))
-    }
-
-    /// Returns a paged hash as a JSON object, or `None` if that would exceed `max_value_bytes`.
+    /// Returns a hash as a JSON object, or `None` if that would exceed `max_value_bytes`. It includes
+    /// the expired fields that have not been reclaimed, so that it depends only on the revision.
     pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
-        let head = self.head.paged().ok_or_else(|| view.inconsistent_parts(&self.key))?;
-        let size = usize::try_from(head.document_bytes()).unwrap_or(usize::MAX);
+        let size = self.head.document_bytes().ok_or_else(|| view.inconsistent_parts(&self.key))?;
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
         if view.check_value_size(size).is_err() {
             return Ok(None);
         }

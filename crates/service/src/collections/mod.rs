@@ -1,4 +1,5 @@
-//! Lists, sets, sorted sets, streams and large hashes, built from ordinary entries.
+//! Lists, sets, sorted sets, streams, large hashes and hashes with field TTLs, built from ordinary
+//! entries.
 //!
 //! The entry under a collection's key is its *head*. It holds the expiry, and its media type names
 //! the kind of collection. A small collection is stored *inline*, as JSON in its head. A large one
@@ -25,6 +26,9 @@ mod documents;
 mod element;
 mod element_chunks;
 mod elements;
+mod expired_fields;
+mod field_deadline;
+mod fields;
 mod forwarded_merges;
 mod group_records;
 mod group_size;
@@ -39,7 +43,9 @@ mod paged;
 mod part_keys;
 mod patches;
 mod prefetch;
+mod reminders;
 mod requests;
+mod save;
 mod scan;
 mod settings;
 mod shared_pages;
@@ -54,11 +60,13 @@ pub use self::{
     append::{AppendElements, AppendExtras, AppendOutcome},
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
-    elements::{ElementsOutcome, ElementsPage},
+    elements::{ElementsOutcome, ElementsPage, ElementsQuery},
+    field_deadline::FieldDeadline,
+    fields::{FieldExpiry, FieldTtl},
     group_size::GroupsSize,
     group_tables::StreamGroups,
     groups::{Consumer, ConsumerGroup, PendingEntry},
-    head::StreamCounters,
+    head::{StreamCounters, has_field_ttls},
     members::MemberFilter,
     prefetch::MemberUse,
     settings::CollectionSettings,

@@ -199,6 +199,11 @@ impl PagedElements<'_> {
 
     /// See [`CountedTree::seek`].
     pub(super) fn seek(&mut self, sort_key: u128) -> Result<(u64, Option<LeafCell>), ViewError> {
+        // A client's cursor can contain any number.
+        if self.is_too_wide(sort_key) {
+            return Ok((self.head.length, None));
+        }
+
         let key = sort_key.to_be_bytes();
         let (_, key) = key.split_at(self.unused_key_bytes());
         let (rank, cell) = self.tree().seek(self, key)?;
@@ -242,6 +247,73 @@ impl PagedElements<'_> {
         }
         tree.splice(self, from..from + 1, None)?;
         tree.splice(self, to..to, Some(&cell))
+    }
+
+    /// Returns the rank that a member has or would have, if equal sort keys are in the order of
+    /// their members' hashes.
+    pub(super) fn rank_by_hash(
+        &mut self,
+        sort_key: u128,
+        member_hash: u128,
+    ) -> Result<u64, ViewError> {
+        let (start, first) = self.seek(sort_key)?;
+        if let Some(first) = first
+            && (first.sort_key() != sort_key || self.member_hash(&first)? >= member_hash)
+        {
+            return Ok(start);
+        }
+
+        let mut ranks = start..self.seek(sort_key + 1)?.0;
+        while !ranks.is_empty() {
+            let middle = ranks.start.midpoint(ranks.end);
+            let cell = self.cell_at(middle)?;
+            if self.member_hash(&cell)? < member_hash {
+                ranks.start = middle + 1;
+            } else {
+                ranks.end = middle;
+            }
+        }
+        Ok(ranks.start)
+    }
+
+    pub(super) fn cell_at(&mut self, rank: u64) -> Result<LeafCell, ViewError> {
+        let cell = self.next_cells(&mut (rank..rank + 1), false)?.pop();
+        cell.ok_or_else(|| self.inconsistency())
+    }
+
+    /// Removes a cell from the tree but keeps its overflow value, for [`Self::put_cell`].
+    pub(super) fn take_cell(&mut self, rank: u64) -> Result<LeafCell, ViewError> {
+        let cell = self.cell_at(rank)?;
+
+        let mut tree = self.tree();
+        tree.splice(self, rank..rank + 1, None)?;
+        self.head.length = tree.length;
+        Ok(cell)
+    }
+
+    /// Inserts the result of [`Self::take_cell`] with another sort key.
+    pub(super) fn put_cell(
+        &mut self,
+        rank: u64,
+        sort_key: u128,
+        member_hash: u128,
+        cell: &LeafCell,
+    ) -> Result<(), ViewError> {
+        let mut bytes = self.encode_sort_key(sort_key);
+        let index_key = self.head.tree.index_key(member_hash);
+        self.view.write_part(&index_key, Some(bytes.clone().into()), None)?;
+
+        match *cell {
+            LeafCell::InPage(ref element) => put_payload(&mut bytes, &element.payload),
+            LeafCell::Overflow { part, size, .. } => {
+                put_overflow_reference(&mut bytes, member_hash, part, size)
+            }
+        }
+
+        let mut tree = self.tree();
+        tree.splice(self, rank..rank, Some(&bytes))?;
+        self.head.length = tree.length;
+        Ok(())
     }
 
     /// Looks up a member in the index.
@@ -309,9 +381,7 @@ impl PagedElements<'_> {
     /// Writes an element's overflow value and index entry, and returns its cell. A value keeps the
     /// number of the one that it replaces, so that a reader who retries knows which parts it needs.
     fn store(&mut self, element: Element, freed: Option<u64>) -> Result<Vec<u8>, ViewError> {
-        let is_key_too_wide =
-            element.sort_key.leading_zeros() as usize / 8 < self.unused_key_bytes();
-        if is_key_too_wide {
+        if self.is_too_wide(element.sort_key) {
             return Err(self.inconsistency());
         }
 
@@ -415,6 +485,10 @@ impl PagedElements<'_> {
 
     fn encode_sort_key(&self, sort_key: u128) -> Vec<u8> {
         sort_key.to_be_bytes().split_at(self.unused_key_bytes()).1.to_vec()
+    }
+
+    const fn is_too_wide(&self, sort_key: u128) -> bool {
+        sort_key.leading_zeros() as usize / 8 < self.unused_key_bytes()
     }
 
     /// Returns the number of high bytes of a sort key that a cell omits.

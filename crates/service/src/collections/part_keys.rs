@@ -2,6 +2,7 @@
 //!
 //! They share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
+//! - `eTIMEHASH` for the [reminder](super::reminders) of a hash with field TTLs,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
@@ -138,6 +139,24 @@ pub(super) fn member_hash_of(index_key: &Key) -> Option<u128> {
 /// Returns the range of the owner records of all trees.
 pub(super) fn owner_keys() -> KeyRange {
     KeyRange::prefix(&[PREFIX, "o"].concat())
+}
+
+/// Returns the key of a reminder. Reminders sort by the time at which they are due.
+pub(super) fn reminder_key(due_ms: u64, key_hash: u128) -> Key {
+    let mut text = ArrayString::<{ PREFIX.len() + 45 }>::new();
+    text.push_str(PREFIX);
+    text.push('e');
+    push_hex(&mut text, due_ms.into(), 12);
+    push_hex(&mut text, key_hash, 32);
+
+    key(&text)
+}
+
+/// Returns the range of the reminders that are due at this time.
+pub(super) fn reminder_keys_until(now_ms: u64) -> KeyRange {
+    let all = KeyRange::prefix(&[PREFIX, "e"].concat());
+    // The range is never empty, because the last key has its prefix.
+    all.up_to(&reminder_key(now_ms, u128::MAX)).unwrap_or(all)
 }
 
 pub(super) fn idempotency_record_key(idempotency_key: &str) -> Key {

@@ -2,7 +2,8 @@
 //!
 //! The patch is computed here, and written on the condition that the hash has not changed. A patch
 //! that sets strings or removes fields changes only their parts. Any other patch stores the result
-//! as one JSON document, because a paged hash can hold only strings.
+//! as one JSON document, because a paged hash can hold only strings. A document cannot have field
+//! TTLs, so such a patch is rejected if it would drop any.
 
 use std::{sync::Arc, time::Instant};
 
@@ -15,7 +16,10 @@ use kvstore_types::{
     limits::BATCH_ITEMS_MAX,
 };
 
-use super::{collection::Collection, documents::is_hash_head, prefetch::MemberUse};
+use super::{
+    collection::Collection, documents::is_hash_head, fields::FieldTtl, prefetch::MemberUse,
+    save::SavedForm,
+};
 use crate::{
     Service, ServiceError, Session, TransactionManager, TransactionView, ViewError,
     service::BatchWriteOutcome, transactions::leader_locks::LeaderLocks,
@@ -26,6 +30,8 @@ struct PatchedHash {
     document: Value,
     /// The changes to the tree, if the hash can stay paged.
     paged: Option<PagedWrites>,
+    /// Whether any field has a TTL afterward, so that the hash must not be stored as `document`.
+    has_field_ttls: bool,
 }
 
 struct PagedWrites {
@@ -181,6 +187,12 @@ impl Service {
     }
 }
 
+impl PatchedHash {
+    const fn of_document(document: Value) -> Self {
+        Self { document, paged: None, has_field_ttls: false }
+    }
+}
+
 impl MergedBatch {
     /// Replaces the patch at `index` with a write that requires the head to still have `revision`.
     /// If the changed parts do not fit into the batch, it stores the hash as one JSON document.
@@ -196,6 +208,7 @@ impl MergedBatch {
                 self.items.extend(paged.parts);
                 paged.head
             }
+            _ if patched.has_field_ttls => return Err(would_drop_field_ttls(index)),
             _ => patched.document.clone(),
         };
 
@@ -240,8 +253,8 @@ fn patch_hash(
 ) -> Result<Result<PatchedHash, PatchError>, ViewError> {
     let mut hash = Collection::open(view, key, CollectionKind::Hash)?;
     let Some(current) = hash.document(view)? else {
-        let head = hash.head.paged().ok_or_else(|| view.inconsistent_parts(&hash.key))?;
-        return Ok(Err(PatchError::TooLarge { bytes: head.document_bytes() as usize }));
+        let bytes = hash.head.document_bytes().ok_or_else(|| hash.corruption())?;
+        return Ok(Err(PatchError::TooLarge { bytes: bytes as usize }));
     };
 
     let reservation = view.reserve(patch.memory_bytes(current.len() as u64) as usize)?;
@@ -252,21 +265,48 @@ fn patch_hash(
     };
 
     let Some(fields) = string_fields(patch) else {
-        return Ok(Ok(PatchedHash { document, paged: None }));
+        let has_field_ttls = hash.has_deadlines(view)?;
+        return Ok(Ok(PatchedHash { document, paged: None, has_field_ttls }));
     };
+
+    let uses_field_ttls = hash.uses_field_ttls();
     for (index, (field, value)) in fields.iter().enumerate() {
         hash.prefetch(view, (&fields, index), |(field, _)| (field, MemberUse::Edit))?;
         match value {
-            Some(value) => hash.set_field(view, field, value)?,
-            None => hash.remove_member(view, field)?,
+            Some(value) => hash.set_field(view, field, value, FieldTtl::Persist)?,
+            None => hash.remove_field(view, field)?,
         };
     }
 
-    let paged = match Value::new(hash.head.encode(hash.kind), Some(hash.kind.media_type())) {
-        Ok(head) if !hash.is_empty() => Some(PagedWrites { head, parts: view.part_writes() }),
-        _ => None,
+    let patched = match hash.saved_form(view)? {
+        SavedForm::Nothing => PatchedHash::of_document(json_value("{}".into())?),
+        SavedForm::Document(json) => PatchedHash::of_document(json_value(json)?),
+        SavedForm::Head(head) => {
+            // A field that has lost its TTL has moved, so the patched object has another order.
+            let reordered = if uses_field_ttls { hash.document(view)? } else { None };
+            let head = Value::new(head, Some(hash.kind.media_type()))
+                .map_err(|_| ServiceError::unexpected_outcome())?;
+
+            PatchedHash {
+                document: reordered.map_or(Ok(document), json_value)?,
+                has_field_ttls: hash.has_deadlines(view)?,
+                paged: Some(PagedWrites { head, parts: view.part_writes() }),
+            }
+        }
     };
-    Ok(Ok(PatchedHash { document, paged }))
+    Ok(Ok(patched))
+}
+
+fn json_value(json: Bytes) -> Result<Value, ServiceError> {
+    Value::new(json, Some(MediaType::json())).map_err(|_| ServiceError::unexpected_outcome())
+}
+
+fn would_drop_field_ttls(index: usize) -> ServiceError {
+    let reason = String::from(
+        "the hash has fields with TTLs, which this patch would remove; use a merge patch that sets \
+         strings or removes fields, and send at most a few hundred fields at a time",
+    );
+    ServiceError::InvalidCollection { reason, item: Some(index) }
 }
 
 /// Returns the fields of a merge patch, if a paged hash would show the same JSON for them.

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use self::CollectionRequest::{Append, AppendWithGroups, AppendWithReserve};
 use super::{
     append::{AppendElements, AppendExtras, AppendOutcome, AppendStep},
-    elements::{ElementsOutcome, read_page},
+    elements::{ElementsOutcome, ElementsQuery, read_page},
     head::CollectionHead,
 };
 use crate::{Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView};
@@ -34,16 +34,14 @@ enum CollectionRequest {
 }
 
 impl Session<'_> {
-    /// Reads up to `limit` elements of a collection, from its end if `reverse` is set.
+    /// Reads a page of the elements of a collection.
     ///
     /// # Errors
     /// Fails if the permission is missing, the memory budget is exhausted, or the store fails.
     pub async fn read_elements(
         &self,
         key: &Key,
-        cursor: Option<&str>,
-        limit: usize,
-        reverse: bool,
+        query: ElementsQuery,
     ) -> Result<ElementsOutcome, ServiceError> {
         self.caller.check_key(Permission::Read, key)?;
 
@@ -53,10 +51,7 @@ impl Session<'_> {
         };
 
         let read_key = key.clone();
-        let cursor = cursor.map(str::to_owned);
-        let read = move |view: &mut TransactionView| {
-            read_page(view, &read_key, cursor.as_deref(), limit, reverse)
-        };
+        let read = move |view: &mut TransactionView| read_page(view, &read_key, &query);
         if let Some(outcome) = self.read_parts_of(head, read.clone()).await? {
             return Ok(outcome);
         }
@@ -128,7 +123,9 @@ impl Service {
         let serve = self.serve_forwarded(ForwardTopic::Collections, &shutdown, |request| {
             self.clone().respond(request)
         });
-        let collect = async { tokio::join!(self.run_collector(), self.run_name_collector()) };
+        let collect = async {
+            tokio::join!(self.run_collector(), self.run_name_collector(), self.run_field_expiry())
+        };
 
         tokio::join!(
             serve,

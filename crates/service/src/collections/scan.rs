@@ -39,7 +39,7 @@ struct IndexEntry {
 
 impl Collection {
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
-    /// An inline collection is returned whole, as in Redis.
+    /// An inline collection is returned whole, as in Redis. Expired fields are included.
     pub fn scan(
         &self,
         view: &mut TransactionView,
@@ -49,10 +49,7 @@ impl Collection {
         if let Some(head) = self.head.paged()
             && (cursor != 0 || head.length > count as u64 || head.bytes > SCAN_BYTES_MAX)
         {
-            let position =
-                cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
-            let start = u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS);
-            return self.paged(view, *head).scan(start, count.min(SCAN_MEMBERS_MAX));
+            return self.paged(view, *head).scan(cursor, count);
         }
 
         let mut elements = Vec::new();
@@ -65,7 +62,16 @@ impl Collection {
 }
 
 impl PagedElements<'_> {
-    fn scan(&mut self, start: u128, mut count: usize) -> Result<(Vec<Element>, u64), ViewError> {
+    /// Like [`Collection::scan`], but the elements are always in the order of their cursors.
+    pub(super) fn scan(
+        &mut self,
+        cursor: u64,
+        count: usize,
+    ) -> Result<(Vec<Element>, u64), ViewError> {
+        let position = cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
+        let start = u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS);
+
+        let mut count = count.min(SCAN_MEMBERS_MAX);
         let average_bytes = (self.head.bytes / self.head.length.max(1)).max(1);
         let count_max = SCAN_TIED_MEMBERS_MAX.min((SCAN_BYTES_MAX / average_bytes) as usize);
 
@@ -212,6 +218,7 @@ fn distinct_sort_keys(entries: &[IndexEntry]) -> Vec<u128> {
     sort_keys
 }
 
-const fn cursor_of(member_hash: u128) -> u64 {
+/// Returns the cursor at which a scan continues with this member.
+pub(super) const fn cursor_of(member_hash: u128) -> u64 {
     FIRST_CURSOR + (member_hash >> (u128::BITS - POSITION_BITS)) as u64
 }

@@ -45,7 +45,12 @@ impl TwoNodes {
         let write = move |view: &mut TransactionView| {
             let mut hash = Collection::open(view, key(), CollectionKind::Hash)?;
             for field in fields.clone() {
-                hash.set_field(view, field.to_string().as_bytes(), value.as_bytes())?;
+                hash.set_field(
+                    view,
+                    field.to_string().as_bytes(),
+                    value.as_bytes(),
+                    crate::FieldTtl::Persist,
+                )?;
             }
             hash.save(view)
         };

@@ -3,7 +3,7 @@
 
 use anyhow::{Context as _, ensure};
 use kvstore_client::{AppendOptions, Client};
-use kvstore_service::{ElementsOutcome, Session};
+use kvstore_service::{ElementsOutcome, ElementsQuery, Session};
 use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
 use kvstore_types::{CollectionKind, Entry, Expiry, IdempotencyKey, Ttl};
 
@@ -24,8 +24,10 @@ pub(super) async fn copy_collection(
 
     let mut cursor = None;
     loop {
-        let page =
-            source.read_elements(&head.key, cursor.as_deref(), IMPORT_BATCH_ITEMS_MAX, false);
+        let mut query = ElementsQuery::new(IMPORT_BATCH_ITEMS_MAX);
+        query.cursor = cursor;
+        query.with_field_ttls = true;
+        let page = source.read_elements(&head.key, query);
         let ElementsOutcome::Page(page) = page.await? else { return Ok(false) };
         let elements = Vec::from_iter(page.json_chunks()).concat();
         cursor = page.next.or(page.groups_cursor);

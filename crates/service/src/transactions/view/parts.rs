@@ -38,6 +38,14 @@ impl TransactionView {
         self.resources.store.supports_collections()
     }
 
+    /// Checks that fields may get TTLs. They may not while any node may run an older version.
+    ///
+    /// # Errors
+    /// Fails with a message that says how to enable them.
+    pub fn check_field_ttls(&self) -> Result<(), ViewError> {
+        Ok(self.resources.store.check_field_ttls().map_err(ServiceError::from)?)
+    }
+
     /// Returns whether the transaction can do optional work that writes this many entries and
     /// bytes, and still leave enough of its limits and of the memory budget for its other work.
     #[must_use]

@@ -1,0 +1,127 @@
+//! Reminders, which tell the task in `expired_fields.rs` when to look at a hash.
+//!
+//! A reminder is a hidden entry whose key starts with a time, and whose value is the key of a hash.
+//! Every hash with field TTLs has a reminder that is due no later than its earliest deadline. A
+//! reminder for a hash that has changed or no longer exists is harmless, so commands never delete
+//! one.
+//!
+//! A head records the deadline for which it last wrote a reminder. A command that sets a later
+//! deadline, as most do, therefore writes nothing but the hash. If a reminder turns out to be too
+//! early, the task replaces it without changing the head, so no client notices.
+
+use bytes::Bytes;
+use kvstore_types::{Key, Timestamp};
+
+use super::{
+    collection::Collection,
+    field_deadline::FieldDeadline,
+    part_keys::{hash, reminder_key},
+};
+use crate::{
+    TransactionView, ViewError,
+    limits::{REMINDER_HORIZON_MINUTES, REMINDER_TRUSTED_MS_MIN},
+};
+
+const MINUTE_MS: u64 = 60_000;
+
+/// What a head knows about the reminders of its collection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ReminderState {
+    /// The collection is not a hash with field TTLs.
+    Unused,
+    /// A reminder must be written when the hash is saved. This state is never stored.
+    Missing,
+    /// A reminder has been written for this time. No field has an earlier deadline.
+    Written(FieldDeadline),
+}
+
+impl ReminderState {
+    /// Records that a field gets this deadline.
+    pub(super) fn admit(&mut self, deadline: FieldDeadline) {
+        if !matches!(*self, Self::Written(written) if written <= deadline) {
+            *self = Self::Missing;
+        }
+    }
+
+    pub(super) fn may_have_expired_fields(self, now: Timestamp) -> bool {
+        match self {
+            Self::Unused => false,
+            Self::Missing => true,
+            Self::Written(written) => written.has_passed(now),
+        }
+    }
+
+    /// Returns the time of a reminder that is still far enough away for a command to rely on it.
+    /// One that is nearly due may already have been handled by a node whose clock is ahead.
+    pub(super) fn pending(self, now: Timestamp) -> Option<FieldDeadline> {
+        let Self::Written(written) = self else { return None };
+        let trusted_from = FieldDeadline::at(now).as_millis() + REMINDER_TRUSTED_MS_MIN;
+        (written.as_millis() >= trusted_from).then_some(written)
+    }
+}
+
+impl Collection {
+    /// Makes sure that a changed hash has a reminder if it needs one.
+    ///
+    /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
+    /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
+    pub(super) fn update_reminder(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        if self.head.reminder.pending(view.now()).is_some() {
+            return Ok(());
+        }
+
+        let Some(earliest) = self.earliest_deadline(view)? else {
+            self.head.reminder = ReminderState::Unused;
+            return Ok(());
+        };
+        if self.head.reminder != ReminderState::Written(earliest) {
+            write_reminder(view, &self.key, earliest)?;
+            self.head.reminder = ReminderState::Written(earliest);
+        }
+        Ok(())
+    }
+}
+
+/// Writes a reminder that is due no later than `deadline`, and returns the reminder's key.
+pub(super) fn write_reminder(
+    view: &mut TransactionView,
+    key: &Key,
+    deadline: FieldDeadline,
+) -> Result<Key, ViewError> {
+    let key_hash = hash(key.as_bytes());
+    let now_ms = FieldDeadline::at(view.now()).as_millis();
+    let due_ms = deadline.as_millis().clamp(now_ms, next_renewal_ms(key_hash, now_ms));
+
+    let reminder = reminder_key(due_ms, key_hash);
+    view.write_part(&reminder, Some(Bytes::copy_from_slice(key.as_bytes())), None)?;
+    Ok(reminder)
+}
+
+/// Returns the latest time at which a new reminder for a key may be due. Without this limit, the
+/// reminder of a deleted hash could stay for years.
+///
+/// Each key has fixed times, so that its distant reminders overwrite each other. They are whole
+/// minutes, so that the renewals of many keys share their commits.
+const fn next_renewal_ms(key_hash: u128, now_ms: u64) -> u64 {
+    let phase = key_hash as u64 % REMINDER_HORIZON_MINUTES;
+    let minute = now_ms / MINUTE_MS;
+    let minutes_left = REMINDER_HORIZON_MINUTES - (minute + phase) % REMINDER_HORIZON_MINUTES;
+    (minute + minutes_left) * MINUTE_MS
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewal_is_in_the_future_within_the_horizon_and_stable_until_then() {
+        for key_hash in [0, 1, 359, 360, u128::MAX] {
+            for now_ms in (0..2 * REMINDER_HORIZON_MINUTES * MINUTE_MS).step_by(59_999) {
+                let renewal = next_renewal_ms(key_hash, now_ms);
+                assert!(renewal > now_ms);
+                assert!(renewal <= now_ms + REMINDER_HORIZON_MINUTES * MINUTE_MS);
+                assert_eq!(next_renewal_ms(key_hash, renewal - 1), renewal);
+            }
+        }
+    }
+}
