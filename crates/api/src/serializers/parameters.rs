@@ -44,6 +44,10 @@ pub(crate) struct ElementsOptions {
     /// entry. Send the same value for every page.
     #[param(default = false, required = false, nullable = false)]
     reverse: Option<bool>,
+    /// Set to true to add a third string to each field of a hash that has a TTL. The string is the
+    /// field's expiry time in Unix milliseconds.
+    #[param(default = false, required = false, nullable = false)]
+    field_ttls: Option<bool>,
 }
 
 #[derive(IntoParams)]

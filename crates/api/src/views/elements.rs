@@ -25,14 +25,18 @@ use crate::{
     state::RequestContext,
 };
 
+const READ_PARAMETERS: &[&str] = &["limit", "cursor", "reverse", "field_ttls"];
+
 /// Read the elements of a collection
 ///
-/// Returns one page of a list, set, sorted set, stream or large hash. A page also ends after about
-/// 1 MiB, so continue with `next_cursor` until it is null.
+/// Returns one page of a list, set, sorted set, stream, large hash or hash with field TTLs. A page
+/// also ends after about 1 MiB, so continue with `next_cursor` until it is null.
 ///
 /// If `revision` differs between two pages of a list or sorted set, elements may have been skipped
 /// or repeated. For the other types, the pages contain every element that exists from the first
-/// request to the last. If a set or hash is replaced, its cursors get 400, and you must start again.
+/// request to the last. If a set or hash is replaced, or if a hash gets its first field TTL, its
+/// cursors get 400, and you must start again. A reverse read of a hash with field TTLs continues by
+/// position, like a read of a list.
 #[cfg_attr(test, utoipa::path(
     get,
     path = "/kv-store/v1/elements/{key}/",
@@ -46,6 +50,10 @@ use crate::{
             ("scores" = (summary = "A sorted set", value = json!({
                 "key": "scores", "type": "zset", "length": 1, "revision": 43, "elements": [["Ada", "1.5"]], "next_cursor": null,
             }))),
+            ("field_ttls" = (summary = "A hash, with `field_ttls=true`", value = json!({
+                "key": "session", "type": "hash", "length": 2, "revision": 45,
+                "elements": [["user", "Ada"], ["code", "4711", "1800000000000"]], "next_cursor": null,
+            }))),
             ("stream" = (summary = "A stream", value = json!({
                 "key": "events", "type": "stream", "length": 1, "revision": 44, "last_id": "1795381200000-0",
                 "elements": [["1795381200000-0", "state", "paid"]], "next_cursor": null,
@@ -57,12 +65,12 @@ pub(crate) async fn read_elements(
     api: &RequestContext<'_>,
     request: Request,
 ) -> Result<Response, ApiProblem> {
-    let (key, query) =
-        key::key_and_query_under(ELEMENTS, request.uri(), &["limit", "cursor", "reverse"])?;
+    let (key, query) = key::key_and_query_under(ELEMENTS, request.uri(), READ_PARAMETERS)?;
     let limit = query.get("limit").map_or(Ok(ELEMENTS_DEFAULT), parse_limit)?;
     let mut elements = ElementsQuery::new(limit);
     elements.cursor = query.non_empty("cursor").map(str::to_owned);
     elements.reverse = query.flag("reverse")?;
+    elements.with_field_ttls = query.flag("field_ttls")?;
 
     let page = match api.session.read_elements(&key, elements).await? {
         ElementsOutcome::Page(page) => page,
@@ -113,6 +121,9 @@ fn page_response(
 /// that is already in a sorted set gets the new score, and a field that is already in a hash gets
 /// the new value. The token needs both the read and the write permission.
 ///
+/// A hash's field expires at the time in its third string, and has no TTL without one. If that time
+/// has passed, the field is removed.
+///
 /// Send an `Idempotency-Key` so that a retry cannot append the elements twice.
 #[cfg_attr(test, utoipa::path(
     post,
@@ -123,6 +134,9 @@ fn page_response(
         ("a_job" = (summary = "Add two elements to the end of a list", value = json!({ "type": "list", "elements": ["resize 17", "resize 18"] }))),
         ("scores" = (summary = "Replace the key with a sorted set that expires in one hour", value = json!({
             "type": "zset", "elements": [["Ada", "1.5"]], "replace": true, "ttl": 3600,
+        }))),
+        ("field_ttls" = (summary = "Set two fields of a hash, one of which expires", value = json!({
+            "type": "hash", "elements": [["user", "Ada"], ["code", "4711", "1800000000000"]],
         }))),
     )),
     responses(

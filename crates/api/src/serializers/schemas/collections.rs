@@ -20,6 +20,9 @@ pub(crate) enum CollectionType {
 /// a hash, and `[ID, field, value, ...]` in a stream. Scores are strings. NUL and each byte that is
 /// not valid UTF-8 are mapped to a private-use character. Its code point is the sum of 0x10FE00 and
 /// the byte, so 0x81 becomes U+10FE81.
+///
+/// With `field_ttls=true`, a field that has a TTL is `[field, value, time]`. The time is when the
+/// field expires, as a string of Unix milliseconds.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum CollectionElement {
@@ -27,7 +30,9 @@ pub(crate) enum CollectionElement {
     Strings(Vec<String>),
 }
 
-/// An element to add. It has the form of `CollectionElement`, but a score may also be a number.
+/// An element to add. It has the form of `CollectionElement`, but a score may also be a number. A
+/// hash's field may have a third string, which is its expiry time in Unix milliseconds. The latest
+/// time is 70368744177663.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 pub(crate) enum AppendedElement {
