@@ -28,6 +28,8 @@ mod element_chunks;
 mod elements;
 mod expired_fields;
 mod field_deadline;
+#[cfg(test)]
+mod field_ttl_tests;
 mod fields;
 mod forwarded_merges;
 mod group_records;

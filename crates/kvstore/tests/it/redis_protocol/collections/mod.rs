@@ -6,6 +6,7 @@ mod access;
 mod backlogs;
 mod blocking;
 mod collector;
+mod expired_fields;
 mod groups;
 mod hash_encoding;
 mod limits;

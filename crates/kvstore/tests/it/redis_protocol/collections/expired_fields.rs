@@ -1,0 +1,166 @@
+//! Tests that expired fields are reclaimed without a read, and that HTTP patches keep field TTLs.
+
+#![expect(
+    clippy::indexing_slicing,
+    reason = "indexing a JSON value returns null instead of panicking"
+)]
+
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::nodes::{on_a_cluster, on_postgres};
+use crate::{
+    server::collections::{call, get, request},
+    support::{
+        backend::{Backend, test_each_backend},
+        collections::{PAGED_LENGTH, add, element, flags, metric, succeed},
+        resp_client::{LISTEN, RespClient},
+        running::{ServerProcess, eventually, free_address},
+    },
+};
+
+const EXPIRED_FIELDS: &str = "kvstore_expired_fields_total";
+const FAR_MS: &str = "4000000000000";
+/// With the default settings, hashes of these lengths are inline and paged.
+const LENGTHS: [usize; 2] = [2, 300];
+
+test_each_backend!(
+    fields_that_expire_after_a_crash_are_reclaimed,
+    patch_keeps_the_ttls_of_other_fields_or_is_rejected,
+);
+
+/// Returns the `FIELDS` argument for the first elements of a hash.
+fn first_fields(count: usize) -> String {
+    format!("FIELDS {count} {}", Vec::from_iter((0..count).map(element)).join(" "))
+}
+
+/// Returns the commands that create a hash, all of whose fields expire after `millis`.
+fn expiring(key: &str, length: usize, millis: u64) -> String {
+    format!("{}; HPEXPIRE {key} {millis} {}", add("hash", key, 0..length), first_fields(length))
+}
+
+/// One transaction gives every hash its TTLs and its final key, so none expires before that.
+fn reclaims_hashes_under_every_key(nodes: &[&ServerProcess]) {
+    let last = nodes.last().expect("a node");
+    let mut wire = RespClient::connect(last);
+    let reclaimed = || nodes.iter().map(|node| metric(node, EXPIRED_FIELDS)).sum::<u64>();
+
+    for length in [2, PAGED_LENGTH] {
+        let before = reclaimed();
+        let commands = [
+            expiring("whole", length, 50),
+            "COPY whole copied".into(),
+            expiring("old", length, 50),
+            "RENAME old renamed".into(),
+            expiring("moved", length, 50),
+            "MOVE moved 1".into(),
+            expiring("partly", length, 50),
+            "HSET partly kept 1".into(),
+        ];
+        succeed(&mut wire, &format!("MULTI; {}; EXEC", commands.join("; ")));
+
+        eventually("the fields are reclaimed", || reclaimed() >= before + 5 * length as u64);
+        eventually("only one key remains", || {
+            wire.query("KEYS *; SELECT 1; DBSIZE; SELECT 0") == "[partly]; +OK; :0; +OK"
+        });
+        eventually("HTTP shows the rest", || {
+            get(last, "kv/partly/")["value"] == json!({"kept": "1"})
+        });
+        succeed(&mut wire, "DEL partly");
+    }
+}
+
+#[test]
+fn single_node_reclaims_hashes_under_every_key() {
+    let (server, _storage) = Backend::Embedded.start(&flags("200"));
+    reclaims_hashes_under_every_key(&[&server]);
+}
+
+#[test]
+fn cluster_reclaims_hashes_under_every_key() {
+    on_a_cluster(&[reclaims_hashes_under_every_key]);
+}
+
+#[test]
+fn postgres_nodes_reclaim_hashes_under_every_key() {
+    on_postgres(&[reclaims_hashes_under_every_key]);
+}
+
+fn fields_that_expire_after_a_crash_are_reclaimed(backend: Backend) {
+    let (mut server, storage) = backend.start(&LISTEN);
+    let mut wire = RespClient::connect(&server);
+    for length in LENGTHS {
+        succeed(&mut wire, &expiring(&format!("soon{length}"), length, 1_000));
+        succeed(&mut wire, &add("hash", &format!("later{length}"), 0..length));
+        succeed(&mut wire, &format!("HPEXPIREAT later{length} {FAR_MS} {}", first_fields(1)));
+    }
+    server.signal(Signal::KILL);
+    server.wait();
+
+    let server = storage.start_at(&free_address(), &LISTEN);
+    let mut wire = RespClient::connect(&server);
+    eventually("the expired hashes are deleted", || wire.query("DBSIZE") == ":2");
+    for length in LENGTHS {
+        let times = wire.query(&format!("HPEXPIRETIME later{length} {}", first_fields(2)));
+        assert_eq!(times, format!("[:{FAR_MS} :-1]"));
+    }
+}
+
+#[test]
+fn full_disk_does_not_stop_the_reclaiming() {
+    let (server, storage) = Backend::Embedded.start(&LISTEN);
+    let mut wire = RespClient::connect(&server);
+    for length in LENGTHS {
+        for key in [format!("whole{length}"), format!("partly{length}")] {
+            succeed(&mut wire, &expiring(&key, length, 3_600_000));
+        }
+        succeed(&mut wire, &format!("HSET partly{length} kept 1"));
+    }
+    server.stop();
+
+    let full = [&LISTEN[..], &["--free-space-floor-mb", "1000000000"]].concat();
+    let server = storage.start_at(&free_address(), &full);
+    let mut wire = RespClient::connect(&server);
+    assert!(wire.query("HSET new a 1").starts_with("-OOM"));
+    for length in LENGTHS {
+        for key in ["whole", "partly"] {
+            succeed(&mut wire, &format!("HPEXPIRE {key}{length} 50 {}", first_fields(length)));
+        }
+    }
+
+    let fields = 2 * LENGTHS.iter().sum::<usize>() as u64;
+    eventually("the fields are reclaimed", || metric(&server, EXPIRED_FIELDS) == fields);
+    assert_eq!(wire.query("DBSIZE; HGETALL partly2; HGETALL partly300"), ":2; [kept 1]; [kept 1]");
+}
+
+fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
+    let mut wire = RespClient::connect(&server);
+    let read_times = format!("HPEXPIRETIME h {}", first_fields(3));
+
+    for length in [3, 300] {
+        succeed(&mut wire, &format!("DEL h; {}", add("hash", "h", 0..length)));
+        succeed(&mut wire, &format!("HPEXPIREAT h {FAR_MS} {}", first_fields(3)));
+
+        let many: serde_json::Map<_, _> = (0..2_000).map(|n| (n.to_string(), "v".into())).collect();
+        for patch in
+            [json!({"merge": {"number": 1}}), json!({"merge": "text"}), json!({"merge": many})]
+        {
+            let response = request(&server, "PATCH kv/h/", "", &patch);
+            assert!(response.starts_with("HTTP/1.1 4") && response.contains("TTLs"), "{response}");
+        }
+        call(&server, "PATCH kv/h/", &json!({"ttl": 3_600}));
+        assert_eq!(wire.query(&read_times), format!("[:{FAR_MS} :{FAR_MS} :{FAR_MS}]"));
+
+        let merge = json!({element(1): "changed", element(2): null, "new": "é"});
+        let patched = call(&server, "PATCH kv/h/", &json!({ "merge": merge }));
+        assert_eq!(patched, get(&server, "kv/h/"));
+        assert_eq!(wire.query(&read_times), format!("[:{FAR_MS} :-1 :-2]"));
+        assert_eq!(wire.query("HGET h new; PERSIST h"), "é; :1");
+
+        // Without a field TTL, the hash accepts any patch again.
+        call(&server, "PATCH kv/h/", &json!({"merge": {element(0): null}}));
+        call(&server, "PATCH kv/h/", &json!({"merge": {"number": 1}}));
+        assert_eq!(get(&server, "kv/h/")["value"]["number"], 1);
+    }
+}
