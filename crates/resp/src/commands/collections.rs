@@ -9,7 +9,7 @@ use kvstore_types::{
     limits::{ELEMENTS_MAX, INLINE_VALUE_BYTES_MAX},
 };
 
-use super::scan::{ScanOptions, parse_cursor};
+use super::scan::{ScanOptions, ScanTarget, parse_cursor};
 use crate::{
     error::{CommandError, REPLY_TOO_LARGE, SYNTAX},
     handler::{
@@ -323,7 +323,7 @@ pub(super) fn read_members(
     replies.collect::<Result<_, _>>().map(Reply::Array)
 }
 
-/// Implements `SSCAN`, `ZSCAN`, and `HSCAN` for a paged hash.
+/// Implements `SSCAN`, `ZSCAN`, and `HSCAN` for a hash that is a collection.
 pub(super) fn scan(
     context: &mut CommandContext<'_>,
     kind: CollectionKind,
@@ -332,17 +332,24 @@ pub(super) fn scan(
     let [name, cursor, options @ ..] = arguments else { return Err(SYNTAX) };
     let cursor = parse_cursor(cursor)?;
     let collection = open(context, name, kind)?;
-    let options = ScanOptions::parse(if collection.exists() { options } else { &[] })?;
-    if options.type_name.is_some() {
-        return Err(SYNTAX);
-    }
+
+    let is_hash = kind == CollectionKind::Hash;
+    let target = if is_hash { ScanTarget::Fields } else { ScanTarget::Members };
+    let options = ScanOptions::parse(if collection.exists() { options } else { &[] }, target)?;
 
     let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
     let (elements, next) = collection.scan(context.view, cursor, count)?;
 
     let mut replies = Vec::new();
     for element in elements {
-        let strings = scanned_strings(kind, &element);
+        if is_hash && element.has_expired(context.view.now()) {
+            continue;
+        }
+
+        let mut strings = scanned_strings(kind, &element);
+        if !options.has_values {
+            strings.truncate(1);
+        }
         if let Some(member) = strings.first()
             && options.pattern.matches_with_deadline(member, context.deadline)?
         {
@@ -498,9 +505,13 @@ impl RandomSample {
         collection: &Collection,
         columns: impl Fn(Element) -> R,
     ) -> CommandResult {
+        let expired = collection.expired_ranks(context.view)?;
+        let expired_count = expired.end - expired.start;
+
         let mut replies = Vec::new();
-        for rank in self.ranks(context, collection.len())? {
+        for rank in self.ranks(context, collection.len() - expired_count)? {
             context.check_deadline()?;
+            let rank = if rank < expired.start { rank } else { rank + expired_count };
             let element = collection.get(context.view, rank)?;
             for reply in columns(element).into_iter().take(self.columns) {
                 context.charge(reply.memory_bytes())?;

@@ -1,8 +1,8 @@
 //! `EXPIRE` and related commands, `TTL`, `PERSIST`, and the expiration options of `SET` and
-//! `GETEX`.
+//! `GETEX`. The commands for field TTLs share the units of time.
 
 use bytes::Bytes;
-use kvstore_service::KeyExpiry;
+use kvstore_service::{FieldDeadline, KeyExpiry};
 use kvstore_types::{Edit, Expiry, Key, Projection, Timestamp, Ttl};
 
 use crate::{
@@ -25,6 +25,32 @@ pub(super) const EX: TimeUnit = TimeUnit { millis: 1_000, is_absolute: false };
 pub(super) const PX: TimeUnit = TimeUnit { millis: 1, is_absolute: false };
 pub(super) const EXAT: TimeUnit = TimeUnit { millis: 1_000, is_absolute: true };
 pub(super) const PXAT: TimeUnit = TimeUnit { millis: 1, is_absolute: true };
+
+impl TimeUnit {
+    /// Parses the time at which a hash's field expires.
+    pub(super) fn parse_field_deadline(
+        self,
+        context: &CommandContext<'_>,
+        command: &str,
+        argument: &[u8],
+    ) -> Result<FieldDeadline, CommandError> {
+        let number = parse_integer(argument)?;
+        if number < 0 {
+            return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
+        }
+
+        let expiration = Expiration::new(command, self, number, context.now_ms())?;
+        expiration.check_clock(context)?;
+        FieldDeadline::from_millis(expiration.at_ms.unsigned_abs())
+            .ok_or_else(|| invalid_expire_time(command))
+    }
+
+    /// Expresses a field's deadline in this unit. Redis rounds it up, unlike the TTL of a key.
+    pub(super) const fn express(self, deadline: FieldDeadline, now_ms: i64) -> u64 {
+        let origin_ms = if self.is_absolute { 0 } else { now_ms.unsigned_abs() };
+        deadline.as_millis().saturating_sub(origin_ms).div_ceil(self.millis.unsigned_abs())
+    }
+}
 
 /// An expiration time parsed from a command argument.
 #[derive(Debug, Clone, Copy)]
@@ -72,11 +98,17 @@ impl Expiration {
 
     /// Returns the TTL, or `None` if the time has passed and the key must be deleted.
     pub(super) fn ttl(self, context: &CommandContext<'_>) -> Result<Option<Ttl>, CommandError> {
+        self.check_clock(context)?;
+        Ok(self.ttl)
+    }
+
+    /// Fails if the time has passed only because the store clock is ahead of the system clock.
+    fn check_clock(self, context: &CommandContext<'_>) -> Result<(), CommandError> {
         if self.ttl.is_none() && self.is_absolute {
             let checked = context.node.service.check_ttl(Some(ttl_until(self.at_ms)), None);
             checked.map_err(|error| format!("ERR {error}"))?;
         }
-        Ok(self.ttl)
+        Ok(())
     }
 
     /// Sets the key's expiration, or deletes the key if the time has passed.

@@ -8,7 +8,10 @@ mod client;
 mod collections;
 mod counters;
 mod expiry;
+mod field_options;
+mod field_ttls;
 mod groups;
+mod hash_access;
 mod hashes;
 mod hyperloglogs;
 mod info;
@@ -179,6 +182,30 @@ const SPECS: &[CommandSpec] = commands! {
     "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::hincrbyfloat, member: (1, MemberUse::Edit);
     "hscan"        -3 Read     First    Value   [Hash] hashes::hscan,
         steps: collections::scan_steps, is_slow: collections::has_long_pattern;
+
+    "hexpire"      -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpire", expiry::EX, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
+    "hpexpire"     -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpire", expiry::PX, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
+    "hexpireat"    -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpireat", expiry::EXAT, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
+    "hpexpireat"   -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpireat", expiry::PXAT, arguments),
+        member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
+    "httl"         -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::EX, arguments),
+        member: (3, MemberUse::Lookup);
+    "hpttl"        -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::PX, arguments),
+        member: (3, MemberUse::Lookup);
+    "hexpiretime"  -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::EXAT, arguments),
+        member: (3, MemberUse::Lookup);
+    "hpexpiretime" -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::PXAT, arguments),
+        member: (3, MemberUse::Lookup);
+    "hpersist"     -5 Write    First    Value   [Hash] field_ttls::hpersist,
+        member: (3, MemberUse::Edit), steps: field_ttls::move_steps;
+    "hsetex"       -6 Write    First    Value   [Hash] field_ttls::hsetex,
+        member: (5, MemberUse::Edit), steps: field_ttls::move_steps;
+    "hgetex"       -5 Write    First    Value   [Hash] field_ttls::hgetex,
+        member: (5, MemberUse::Read), steps: field_ttls::move_steps;
+    "hgetdel"      -5 Write    First    Value   [Hash OnlyRemoves] field_ttls::hgetdel, member: (3, MemberUse::Read);
 
     "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Create, arguments);
     "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Create, arguments);

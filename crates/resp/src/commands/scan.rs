@@ -23,6 +23,8 @@ const UNKNOWN_CURSOR: CommandError = CommandError::text(
     "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
      cursor 0",
 );
+const NOVALUES_ONLY_IN_HSCAN: CommandError =
+    CommandError::text("ERR NOVALUES option can only be used in HSCAN");
 /// This error uses the `Limit` variant so that it rolls back the whole transaction, just like a
 /// permission error. A `Text` error would fail only this command.
 const DB0_PROTECTED: CommandError = CommandError::Limit(
@@ -30,26 +32,39 @@ const DB0_PROTECTED: CommandError = CommandError::Limit(
      delete the keys of the REST API; select another database and use FLUSHDB there",
 );
 
+/// What a scan returns, which determines the options that it accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanTarget {
+    Keys,
+    Members,
+    Fields,
+}
+
 /// The options of `SCAN` and of the scans of collections.
 pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Glob<'a>,
     pub(super) count: usize,
     pub(super) type_name: Option<String>,
+    /// `NOVALUES` clears this.
+    pub(super) has_values: bool,
 }
 
 impl<'a> ScanOptions<'a> {
-    pub(super) fn parse(arguments: &'a [Bytes]) -> Result<Self, CommandError> {
-        let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None };
+    pub(super) fn parse(arguments: &'a [Bytes], target: ScanTarget) -> Result<Self, CommandError> {
+        let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None, has_values: true };
 
-        for pair in arguments.chunks(2) {
-            let ([option, value], _) = split(pair)?;
+        let mut arguments = arguments.iter();
+        while let Some(option) = arguments.next() {
+            let mut value = || arguments.next().ok_or(SYNTAX);
             match keyword(option).as_str() {
-                "match" => options.pattern = Glob::new(value)?,
+                "match" => options.pattern = Glob::new(value()?)?,
                 "count" => {
-                    let count = usize::try_from(parse_integer(value)?).ok();
+                    let count = usize::try_from(parse_integer(value()?)?).ok();
                     options.count = count.filter(|count| *count > 0).ok_or(SYNTAX)?
                 }
-                "type" => options.type_name = Some(keyword(value)),
+                "type" if target == ScanTarget::Keys => options.type_name = Some(keyword(value()?)),
+                "novalues" if target == ScanTarget::Fields => options.has_values = false,
+                "novalues" => return Err(NOVALUES_ONLY_IN_HSCAN),
                 _ => return Err(SYNTAX),
             }
         }
@@ -90,7 +105,7 @@ const KEYS_ONLY: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([cursor], options) = split(arguments)?;
     let cursor = parse_cursor(cursor)?;
-    let options = ScanOptions::parse(options)?;
+    let options = ScanOptions::parse(options, ScanTarget::Keys)?;
 
     let node = context.node;
     let now = node.service.store_clock();

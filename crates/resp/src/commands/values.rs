@@ -44,8 +44,8 @@ pub(super) fn edited_string(previous: &TransactionValue, bytes: Vec<u8>) -> Tran
     TransactionValue { bytes: bytes.into(), media_type, ttl: previous.ttl }
 }
 
-/// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, and for a
-/// hash whose text would exceed `max_value_bytes`.
+/// Reads a string, or the JSON text of a hash. Fails with `WRONGTYPE` for any other type, for a
+/// hash with field TTLs, and for a hash whose text would exceed `max_value_bytes`.
 pub(super) fn read_text(
     context: &mut CommandContext<'_>,
     key: &Key,
@@ -56,6 +56,10 @@ pub(super) fn read_text(
         None => Ok(Some(content)),
         Some(kind @ CollectionKind::Hash) => {
             let hash = Collection::open(context.view, key.clone(), kind)?;
+            if hash.uses_field_ttls() {
+                return Err(WRONG_TYPE);
+            }
+
             let bytes = hash.document(context.view)?.ok_or(WRONG_TYPE)?;
             Ok(Some(TransactionValue { bytes, ..content }))
         }

@@ -7,6 +7,7 @@
 //!
 //! A small hash is stored as one JSON object. If it is large when it is written back (see
 //! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
+//! A hash of any size also becomes a collection when one of its fields gets a TTL.
 
 use foldhash::HashMap;
 use kvstore_service::{
@@ -19,6 +20,11 @@ use crate::{data::hash::RedisHash, error::CommandError, limits::DEFERRED_FIELDS_
 
 /// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
 const CACHED_BYTES_MIN: usize = 512;
+
+const NOT_ONLY_STRINGS: CommandError = CommandError::text(
+    "ERR this hash has JSON values that are not plain strings, so its fields cannot get a TTL; \
+     overwrite those values with HSET first",
+);
 
 #[derive(Default)]
 pub(crate) struct HashCache(HashMap<Key, OpenHash>);
@@ -109,7 +115,12 @@ impl HashCache {
 
     /// Writes all changes to the view.
     pub(crate) fn write_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
-        self.0.iter_mut().try_for_each(|(key, open)| open.write_if_present(view, key))
+        let result = self.0.iter_mut().try_for_each(|(key, open)| open.write_if_present(view, key));
+
+        // A hash that has become a collection is changed without this cache, and may then become a
+        // JSON object again.
+        self.0.retain(|_, open| open.stored_bytes > 0);
+        result
     }
 
     /// Writes the changes of one hash to the view and forgets the hash.
@@ -250,22 +261,53 @@ impl OpenHash {
         }
 
         let ttl = view.expiry_before_write(key)?.ttl();
-        let result = view.atomically(|view| {
-            let mut paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
-            for [field, value] in self.hash.pairs() {
-                paged.append_field(view, &field.bytes(), &value.bytes())?;
-            }
-
-            let result = edit(&mut paged, view)?;
-            paged.save(view)?;
-            Ok(Some(result))
-        });
-
-        match result {
+        let paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
+        match self.convert(view, paged, edit) {
             // The JSON object may still fit into the transaction.
             Err(CommandError::Rejected(error)) if needs_too_much(&error) => Ok(None),
-            result => result,
+            result => result.map(Some),
         }
+    }
+
+    /// Stores the hash as a collection, after `edit` has given some of its fields a TTL.
+    pub(crate) fn write_with_field_ttls<T>(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        if self.hash.len() > HASH_CONVERTED_FIELDS_MAX {
+            let text = format!(
+                "ERR this hash is stored as one JSON object with more than \
+                 {HASH_CONVERTED_FIELDS_MAX} fields, so they cannot get a TTL; split the hash"
+            );
+            return Err(CommandError::over_limit("fields of a converted hash", text));
+        }
+        if !self.hash.has_only_strings() {
+            return Err(NOT_ONLY_STRINGS);
+        }
+
+        let ttl = view.expiry_before_write(key)?.ttl();
+        self.convert(view, Collection::empty_with_field_ttls(key.clone(), ttl), edit)
+    }
+
+    /// Copies the fields into an empty collection, applies `edit` and saves it. Changes nothing if
+    /// any step fails.
+    fn convert<T>(
+        &self,
+        view: &mut TransactionView,
+        mut collection: Collection,
+        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        view.atomically(|view| {
+            for [field, value] in self.hash.pairs() {
+                collection.append_field(view, &field.bytes(), &value.bytes())?;
+            }
+
+            let result = edit(&mut collection, view)?;
+            collection.save(view)?;
+            Ok(result)
+        })
     }
 }
 
