@@ -10,8 +10,15 @@ pub const IMPORT_BATCH_ITEMS_MAX: usize = 1_000;
 /// The maximum total size of the items in an import batch. A larger item is sent in a separate
 /// batch.
 pub const IMPORT_BATCH_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of import batches in flight.
+/// The maximum number of import batches in flight, unless they are small.
 pub(crate) const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// The maximum number of import batches in flight, including the small ones. Each hash with field
+/// TTLs needs its own request, and the server commits concurrent requests together.
+pub(crate) const IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX: usize = 32;
+/// The size up to which an import batch is small. A full batch of items is always larger.
+pub(crate) const IMPORT_SMALL_BATCH_BYTES_MAX: usize = 16 << 10;
+/// The latest deadline that the server accepts for a hash's field, in Unix milliseconds.
+pub(crate) const FIELD_DEADLINE_MILLIS_MAX: i64 = (1 << 46) - 1;
 /// The maximum number of invalid lines that an import prints. The rest are only counted.
 pub(crate) const IMPORT_ERRORS_SHOWN_MAX: u64 = 20;
 /// The maximum number of keys that an import lists for each kind of data loss. The rest are only

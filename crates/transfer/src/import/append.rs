@@ -8,6 +8,7 @@ use kvstore_types::{
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use super::field_ttls::FieldTtls;
 use crate::{
     append_line::AppendLine,
     json::RawFields,
@@ -28,6 +29,7 @@ pub(super) struct AppendRequest {
     pub(super) options: AppendOptions,
     /// Whether the collection has expired, in which case the request is not sent.
     pub(super) has_expired: bool,
+    pub(super) field_ttls: FieldTtls,
 }
 
 impl AppendRequest {
@@ -43,6 +45,7 @@ impl AppendRequest {
             arrays: vec![elements],
             options,
             has_expired: false,
+            field_ttls: FieldTtls::Absent,
         })
     }
 }
@@ -68,12 +71,18 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
         return Err(format!("it has {count} elements, but the limit for a line is {ELEMENTS_MAX}"));
     }
 
+    let field_ttls = match append.kind {
+        CollectionKind::Hash => FieldTtls::of(&append.elements, now)?,
+        _ => FieldTtls::Absent,
+    };
+
     let mut request =
         replacing_request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     if redis_name.as_ref().is_some_and(|name| !is_original_name(&key, &escape::to_bytes(name))) {
         return Err("the key is not the shortened form of its redis_name".into());
     }
 
+    request.field_ttls = field_ttls;
     request.options.replace = append.replace;
     request.options.last_id = append.last_id;
     request.options.redis_name = redis_name;
@@ -128,7 +137,7 @@ fn replacing_request(
     }
 
     let has_expired = deadline.is_some_and(|deadline| deadline <= now);
-    Ok(AppendRequest { key, kind, arrays, options, has_expired })
+    Ok(AppendRequest { key, kind, arrays, options, has_expired, field_ttls: FieldTtls::Absent })
 }
 
 fn parse_time(time: &str) -> Result<Timestamp, &'static str> {

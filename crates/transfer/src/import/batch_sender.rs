@@ -17,7 +17,10 @@ use super::{
 use crate::{
     amount::ProgressAmount,
     frontend::{Frontend, ProgressReporter},
-    limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_ERRORS_SHOWN_MAX, REQUEST_JSON_BYTES_MAX},
+    limits::{
+        IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_ERRORS_SHOWN_MAX, IMPORT_SMALL_BATCH_BYTES_MAX,
+        IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX, REQUEST_JSON_BYTES_MAX,
+    },
     resume_file::ResumeFile,
     retry::OutageTracker,
 };
@@ -40,7 +43,10 @@ pub(super) struct BatchSender {
     file: Option<ResumeFile>,
     progress: Box<dyn ProgressReporter>,
     in_flight: JoinSet<FinishedSend>,
-    in_flight_max: usize,
+    /// The number of batches in flight that are not small.
+    large_in_flight: usize,
+    /// Whether a batch is in flight that restores entries with their metadata.
+    is_restoring: bool,
     /// The key hashes of the batches in flight.
     keys: HashSet<u64>,
     /// Batches that completed before an earlier batch, by sequence number.
@@ -77,10 +83,6 @@ impl BatchSender {
         progress: Box<dyn ProgressReporter>,
     ) -> Self {
         let restores_metadata = state.restores_metadata();
-        // With `--with-metadata`, send one batch at a time, because each request must include the
-        // revision from the previous response.
-        let in_flight_max = if restores_metadata { 1 } else { IMPORT_BATCHES_IN_FLIGHT_MAX };
-
         let sender = RetryingSender::new(
             client,
             outage,
@@ -96,7 +98,8 @@ impl BatchSender {
             file,
             progress,
             in_flight: JoinSet::new(),
-            in_flight_max,
+            large_in_flight: 0,
+            is_restoring: false,
             keys: HashSet::default(),
             completed_early: BTreeMap::new(),
             next_sequence: 0,
@@ -213,19 +216,29 @@ impl BatchSender {
     }
 
     fn can_start(&self, batch: &ImportBatch) -> bool {
+        // A restore must include the revision from the previous response.
+        let needs_revision = self.is_restoring || self.is_restore(batch);
         // Several large values at once could displace each other from the server's memory.
-        let bytes = match &batch.append {
-            Some(append) => append.arrays.iter().map(|array| array.get().len()).sum(),
-            None => batch.items.bytes(),
-        };
-        let in_flight_max = if bytes > REQUEST_JSON_BYTES_MAX { 1 } else { self.in_flight_max };
+        let is_huge = batch.bytes() > REQUEST_JSON_BYTES_MAX;
+        if needs_revision || is_huge {
+            return self.in_flight.is_empty();
+        }
 
-        self.in_flight.len() < in_flight_max
+        self.in_flight.len() < IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX
+            && (!is_large(batch) || self.large_in_flight < IMPORT_BATCHES_IN_FLIGHT_MAX)
             && batch.keys.iter().all(|key| !self.keys.contains(key))
+    }
+
+    /// Returns whether a batch restores entries with their metadata. An append never does.
+    const fn is_restore(&self, batch: &ImportBatch) -> bool {
+        self.state.restores_metadata() && batch.append.is_none()
     }
 
     fn start(&mut self, batch: Box<ImportBatch>) {
         self.keys.extend(&batch.keys);
+        self.large_in_flight += usize::from(is_large(&batch));
+        self.is_restoring = self.is_restore(&batch);
+
         let sequence = self.next_sequence;
         self.next_sequence += 1;
         self.send(sequence, batch);
@@ -263,6 +276,8 @@ impl BatchSender {
         for key in &batch.keys {
             self.keys.remove(key);
         }
+        self.large_in_flight -= usize::from(is_large(&batch));
+        self.is_restoring = false;
 
         match result {
             Ok(sent) => {
@@ -329,4 +344,8 @@ impl BatchSender {
             self.progress.message_sink().show(&format!("{location}: {reason}"));
         }
     }
+}
+
+fn is_large(batch: &ImportBatch) -> bool {
+    batch.bytes() > IMPORT_SMALL_BATCH_BYTES_MAX
 }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::Sender;
 use super::{
     append::AppendRequest,
     documents::convert_to_document,
+    field_ttls::FieldTtls,
     key_prefix::KeyPrefix,
     losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
     pending_batch::PendingBatch,
@@ -39,6 +40,16 @@ pub(super) struct ImportBatch {
     pub(super) totals: ImportTotals,
     /// The number of bytes that had been read from the input file when the batch was completed.
     pub(super) bytes_read: u64,
+}
+
+impl ImportBatch {
+    /// Returns the size of the items or elements as JSON.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.append {
+            Some(append) => append.arrays.iter().map(|array| array.get().len()).sum(),
+            None => self.items.bytes(),
+        }
+    }
 }
 
 /// A message from the reader thread.
@@ -88,6 +99,8 @@ pub(super) struct Batcher {
     pending: PendingBatch,
     /// The key of the last line that appended to a collection.
     collection: Option<Key>,
+    /// Whether that collection is a hash whose fields have all expired so far.
+    has_only_expired_fields: bool,
     previous_line: PreviousLine,
     /// The input offset at which the pending batch starts. `offset` is the end of the last line.
     batch_start: u64,
@@ -167,6 +180,7 @@ impl Batcher {
             detects_documents: false,
             pending: PendingBatch::new(),
             collection: None,
+            has_only_expired_fields: false,
             previous_line: PreviousLine::Other,
             batch_start: 0,
             offset: 0,
@@ -411,12 +425,7 @@ impl Batcher {
         }
         self.flush()?;
 
-        if is_first_line && request.has_expired {
-            self.totals.expired += 1;
-        } else if is_first_line {
-            self.totals.entries += 1;
-        }
-
+        self.count_collection(&request, is_first_line);
         if !request.has_expired {
             self.pending.record_key(request.key.clone(), None);
             self.pending.lines.push(self.next_line());
@@ -426,6 +435,24 @@ impl Batcher {
         self.totals.lines += 1;
         self.advance(raw);
         self.flush()
+    }
+
+    /// Counts a collection as stored or expired. A hash has expired if all its lines have.
+    fn count_collection(&mut self, request: &AppendRequest, is_first_line: bool) {
+        let fields_have_expired = request.field_ttls == FieldTtls::AllExpired;
+
+        if is_first_line {
+            self.has_only_expired_fields = fields_have_expired;
+            if request.has_expired || fields_have_expired {
+                self.totals.expired += 1;
+            } else {
+                self.totals.entries += 1;
+            }
+        } else if self.has_only_expired_fields && !fields_have_expired && !request.has_expired {
+            self.has_only_expired_fields = false;
+            self.totals.expired -= 1;
+            self.totals.entries += 1;
+        }
     }
 
     /// Marks the current collection as complete, so that an invalid item after it can be skipped.

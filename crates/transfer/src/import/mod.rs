@@ -13,6 +13,7 @@ mod binary_input;
 mod detect;
 mod documents;
 mod dry_run;
+mod field_ttls;
 mod foreign;
 mod input;
 mod item;

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     append::AppendRequest,
     batcher::{ImportBatch, OnInvalid},
+    field_ttls::{OLDER_SERVER, is_rejected_by_older_server},
     key_display::display_key,
     skipped_collections::AppendPlan,
 };
@@ -174,9 +175,7 @@ impl RetryingSender {
         let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
         let has_written = AtomicBool::new(false);
         match self.append(batch, request, 0, &has_written).await {
-            Err(SendError::Server(error, lines))
-                if may_skip && matches!(error.status(), Some(BAD_REQUEST | CONTENT_TOO_LARGE)) =>
-            {
+            Err(SendError::Server(error, lines)) if may_skip && is_invalid(request, &error) => {
                 if !request.options.replace || has_written.load(Ordering::Relaxed) {
                     let deletion = request.deletion().map_err(|error| {
                         SendError::Server(ClientError::BadAnswer(error.to_string()), lines.clone())
@@ -280,6 +279,12 @@ impl RetryingSender {
     }
 }
 
+/// Returns whether an append was rejected because of its elements, so that it may be skipped.
+fn is_invalid(request: &AppendRequest, error: &ClientError) -> bool {
+    matches!(error.status(), Some(BAD_REQUEST | CONTENT_TOO_LARGE))
+        && !is_rejected_by_older_server(request.field_ttls, error)
+}
+
 fn parse_key(key: &str) -> Result<IdempotencyKey, ClientError> {
     IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
@@ -346,7 +351,12 @@ impl SendError {
             WriteOutcome::NotApplied => "and was not stored",
             WriteOutcome::Unknown => "and may or may not have been stored",
         };
-        let explained = frontend.describe(&error);
+        let explained = match &batch.append {
+            Some(append) if is_rejected_by_older_server(append.field_ttls, &error) => {
+                OLDER_SERVER.to_owned()
+            }
+            _ => frontend.describe(&error),
+        };
         let request = match &batch.append {
             Some(append) => format!("the append to the collection {:?}", append.key),
             None => format!("the batch of {} items starting", lines.len()),

@@ -7,6 +7,7 @@ mod export;
 mod import;
 mod import_ambiguity;
 mod import_errors;
+mod import_field_ttls;
 pub(crate) mod import_foreign;
 mod import_formats;
 mod import_losses;

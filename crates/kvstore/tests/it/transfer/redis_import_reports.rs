@@ -103,7 +103,7 @@ fn wrong_kind_of_server_is_named() {
 }
 
 /// Serves one connection and returns its URL. Each reply is chosen by the start of the command.
-fn mock_redis(replies: &[(&'static str, &str)]) -> String {
+pub(super) fn mock_redis(replies: &[(&'static str, &str)]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("redis://{}", listener.local_addr().expect("an address"));
     let replies: Vec<_> = replies.iter().map(|&(start, reply)| (start, reply.to_owned())).collect();

@@ -12,6 +12,7 @@ use redis::{Cmd, Value, cmd, pipe};
 use super::{
     connection::{RedisConnection, parse_reply},
     elements::format_id,
+    field_deadlines::FieldDeadlines,
     groups::copy_groups,
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor, StreamEntryId},
     writer::RedisWriter,
@@ -53,12 +54,17 @@ fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usiz
     command
 }
 
-struct RedisPage {
-    elements: Vec<RedisElement>,
+pub(super) struct RedisPage {
+    pub(super) elements: Vec<RedisElement>,
     next: Option<PagePosition>,
 }
 
 impl RedisPage {
+    /// Parses the reply to [`first_request`].
+    pub(super) fn parse_first(kind: CollectionKind, reply: Value) -> Result<Self, String> {
+        Self::parse(kind, reply, FIRST_POSITION, FIRST_PAGE_ELEMENTS)
+    }
+
     /// Parses the reply to [`request`].
     fn parse(
         kind: CollectionKind,
@@ -167,24 +173,20 @@ pub(super) struct CollectionCopy<'a, 'w> {
     pub(super) writer: &'a mut RedisWriter<'w>,
     pub(super) key: &'a RedisKey,
     pub(super) kind: CollectionKind,
-    /// Whether to run HPTTL on the fields of a hash, to find out if any of them has a TTL.
-    pub(super) checks_field_ttls: bool,
+    pub(super) field_deadlines: &'a mut FieldDeadlines,
 }
 
 impl CollectionCopy<'_, '_> {
-    /// Copies the collection, given the reply to [`first_request`]. Returns the bytes read.
-    pub(super) fn run(mut self, first_reply: Value) -> anyhow::Result<u64> {
+    /// Copies the collection, given its first page with any deadlines. Returns the bytes read.
+    pub(super) fn run(mut self, first_page: Result<RedisPage, String>) -> anyhow::Result<u64> {
         self.writer.begin(self.key, self.kind)?;
 
-        let mut trailer = CollectionTrailer::default();
         let mut bytes = 0;
-        let first_page =
-            RedisPage::parse(self.kind, first_reply, FIRST_POSITION, FIRST_PAGE_ELEMENTS);
         let copied = match first_page {
             Ok(page) if self.kind == CollectionKind::List && page.next.is_some() => {
                 self.copy_long_list(page.next_count(), &mut bytes)?
             }
-            Ok(page) => self.copy_pages(page, &mut trailer, &mut bytes)?,
+            Ok(page) => self.copy_pages(page, &mut bytes)?,
             Err(error) => Err(error),
         };
 
@@ -194,6 +196,7 @@ impl CollectionCopy<'_, '_> {
             return Ok(bytes);
         }
 
+        let mut trailer = CollectionTrailer::default();
         if self.kind == CollectionKind::Stream {
             self.read_stream_info(&mut trailer)?;
         }
@@ -203,22 +206,30 @@ impl CollectionCopy<'_, '_> {
 
     fn fetch(&mut self, from: PagePosition, count: usize) -> CopyResult<RedisPage> {
         let reply = self.connection.run(&request(self.key, self.kind, from, count))?;
-        Ok(reply.and_then(|reply| RedisPage::parse(self.kind, reply, from, count)))
+        match reply.and_then(|reply| RedisPage::parse(self.kind, reply, from, count)) {
+            Ok(page) => self.with_deadlines(page),
+            Err(error) => Ok(Err(error)),
+        }
     }
 
-    fn copy_pages(
-        &mut self,
-        mut page: RedisPage,
-        trailer: &mut CollectionTrailer,
-        bytes: &mut u64,
-    ) -> CopyResult<()> {
+    /// Adds the deadlines to a page of a hash's fields.
+    fn with_deadlines(&mut self, mut page: RedisPage) -> CopyResult<RedisPage> {
+        let Some(command) = self.field_deadlines.request(&self.key.name, &page.elements) else {
+            return Ok(Ok(page));
+        };
+
+        let reply = self.connection.run_all(pipe().add_command(command))?.pop();
+        let now = self.writer.now_millis();
+        Ok(self.field_deadlines.apply(&mut page.elements, reply, now).map(|()| page))
+    }
+
+    fn copy_pages(&mut self, mut page: RedisPage, bytes: &mut u64) -> CopyResult<()> {
         let mut pending = Vec::new();
         let mut written_bytes = *bytes;
 
         loop {
             let count = page.next_count();
             *bytes += page.bytes() as u64;
-            trailer.has_field_ttls = trailer.has_field_ttls || self.has_field_ttls(&page)?;
             pending.append(&mut page.elements);
 
             // In the random order of a scan, each member would make the server rewrite a page.
@@ -257,7 +268,7 @@ impl CollectionCopy<'_, '_> {
             };
 
             let is_atomic = page.next.is_none();
-            let copied = self.copy_pages(page, &mut CollectionTrailer::default(), bytes)?;
+            let copied = self.copy_pages(page, bytes)?;
             if copied.is_err() || is_atomic {
                 return Ok(copied);
             }
@@ -273,25 +284,6 @@ impl CollectionCopy<'_, '_> {
             "the list changed during each of {REDIS_LIST_ATTEMPTS_MAX} attempts; stop the programs \
              that write to it, or import an RDB file"
         )))
-    }
-
-    fn has_field_ttls(&mut self, page: &RedisPage) -> anyhow::Result<bool> {
-        if self.kind != CollectionKind::Hash || !self.checks_field_ttls || page.elements.is_empty()
-        {
-            return Ok(false);
-        }
-
-        let mut command = cmd("HPTTL");
-        command.arg(&self.key.name).arg("FIELDS").arg(page.elements.len());
-        for element in &page.elements {
-            if let RedisElement::Field(field, _) = element {
-                command.arg(field);
-            }
-        }
-
-        // A server that does not know the command has no such TTLs.
-        let ttls: Vec<i64> = self.connection.run(&command)?.unwrap_or_default();
-        Ok(ttls.iter().any(|millis| *millis >= 0))
     }
 
     fn read_stream_info(&mut self, trailer: &mut CollectionTrailer) -> anyhow::Result<()> {

@@ -10,6 +10,7 @@ use super::visitor::{RedisElement, StreamEntryId};
 // The approximate number of bytes that the JSON form adds for each part of an element.
 const STRING_OVERHEAD_BYTES: usize = 3;
 const SCORE_OVERHEAD_BYTES: usize = 16;
+const DEADLINE_OVERHEAD_BYTES: usize = 16;
 const ENTRY_ID_OVERHEAD_BYTES: usize = 20;
 
 /// Appends a JSON string with the escaped bytes.
@@ -45,6 +46,9 @@ impl RedisElement {
         match self {
             Self::Member(member) => member.len() + STRING_OVERHEAD_BYTES,
             Self::Field(field, value) => field.len() + value.len() + 2 * STRING_OVERHEAD_BYTES,
+            Self::ExpiringField(field, value, _) => {
+                field.len() + value.len() + 2 * STRING_OVERHEAD_BYTES + DEADLINE_OVERHEAD_BYTES
+            }
             Self::Scored(member, _) => member.len() + SCORE_OVERHEAD_BYTES,
             Self::Entry(_, fields) => {
                 let sizes = fields.iter().map(|field| field.len() + STRING_OVERHEAD_BYTES);
@@ -57,6 +61,10 @@ impl RedisElement {
         match self {
             Self::Member(member) => write_string(member, out),
             Self::Field(field, value) => write_joined(*b"[]", [&**field, value], out, write_string),
+            Self::ExpiringField(field, value, deadline) => {
+                let deadline = deadline.to_string();
+                write_joined(*b"[]", [&**field, value, deadline.as_bytes()], out, write_string);
+            }
             Self::Scored(member, score) => {
                 // Unlike `Display`, `Debug` uses an exponent for very large and small numbers.
                 let score = format!("{score:?}");
@@ -80,7 +88,7 @@ pub(super) fn json_array(elements: &[RedisElement]) -> Vec<u8> {
 }
 
 /// Returns the value of the single entry that holds a whole small collection. For a hash, that is a
-/// JSON object.
+/// JSON object, so its fields must not have TTLs.
 pub(super) fn inline_value(
     kind: CollectionKind,
     mut elements: Vec<RedisElement>,
@@ -111,6 +119,7 @@ fn remove_repeated_members(elements: &mut Vec<RedisElement>) {
         RedisElement::Entry(..) => true,
         RedisElement::Member(member)
         | RedisElement::Field(member, _)
+        | RedisElement::ExpiringField(member, ..)
         | RedisElement::Scored(member, _) => members.insert(member.clone()),
     });
 }

@@ -7,8 +7,9 @@ use kvstore_types::CollectionKind;
 use redis::{Pipeline, Value, pipe};
 
 use super::{
-    collections::{self, CollectionCopy},
+    collections::{self, CollectionCopy, RedisPage},
     connection::{RedisConnection, parse_reply},
+    field_deadlines::FieldDeadlines,
     visitor::{RedisKey, RedisVisitor},
     writer::RedisWriter,
 };
@@ -31,8 +32,7 @@ pub(super) struct KeyCopy<'a, 'w> {
     pub(super) is_kvstore: bool,
     /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
     pub(super) copies_expiry_times: bool,
-    /// Whether any hash may have fields with TTLs.
-    pub(super) checks_field_ttls: bool,
+    pub(super) field_deadlines: &'a mut FieldDeadlines,
 }
 
 /// The type of a key that can be imported.
@@ -40,6 +40,29 @@ pub(super) struct KeyCopy<'a, 'w> {
 enum KeyType {
     String,
     Collection(CollectionKind),
+}
+
+/// The result of the first request for a key.
+enum Fetched {
+    String(Vec<u8>),
+    /// The first page of a collection, or the reason why it cannot be used.
+    Collection(CollectionKind, Result<RedisPage, String>),
+    /// The key was deleted or has expired since the scan.
+    Vanished,
+    /// Redis returned this error.
+    Unreadable(String),
+}
+
+impl Fetched {
+    fn parse(key_type: KeyType, reply: Value) -> Self {
+        match (key_type, reply) {
+            (KeyType::String, Value::BulkString(value)) => Self::String(value),
+            (KeyType::String, _) => Self::Vanished,
+            (KeyType::Collection(kind), reply) => {
+                Self::Collection(kind, RedisPage::parse_first(kind, reply))
+            }
+        }
+    }
 }
 
 impl KeyCopy<'_, '_> {
@@ -130,6 +153,17 @@ impl KeyCopy<'_, '_> {
 
     /// Copies keys of any type.
     fn copy_others(&mut self, keys: &[RedisKey]) -> anyhow::Result<()> {
+        let mut fetched = self.fetch_others(keys)?;
+        self.add_field_deadlines(&mut fetched)?;
+
+        for (key, value) in fetched {
+            self.copy_value(&key, value)?;
+        }
+        Ok(())
+    }
+
+    /// Fetches the expiry time of each key, and its string value or the first page of its elements.
+    fn fetch_others(&mut self, keys: &[RedisKey]) -> anyhow::Result<Vec<(RedisKey, Fetched)>> {
         let types = self.run_for_each_key("TYPE", keys)?;
 
         let mut readable = Vec::new();
@@ -149,13 +183,43 @@ impl KeyCopy<'_, '_> {
         let mut replies = self.connection.run_all(&pipeline)?.into_iter();
         let now = self.writer.now_millis();
 
+        let mut fetched = Vec::new();
         for (mut key, key_type) in readable {
             let value = parse_reply(replies.next());
             let exists = self.set_expiry(&mut key, replies.next(), now);
-            match (exists, value) {
-                (Err(error), _) | (_, Err(error)) => self.report_unreadable(&key, &error)?,
-                (Ok(true), Ok(value)) => self.copy_value(&key, key_type, value)?,
-                (Ok(false), Ok(_)) => self.skip_vanished_key()?,
+            let value = match (exists, value) {
+                (Err(error), _) | (_, Err(error)) => Fetched::Unreadable(error),
+                (Ok(true), Ok(value)) => Fetched::parse(key_type, value),
+                (Ok(false), Ok(_)) => Fetched::Vanished,
+            };
+            fetched.push((key, value));
+        }
+        Ok(fetched)
+    }
+
+    /// Adds the deadlines to the first pages of all hashes, with one pipeline.
+    fn add_field_deadlines(&mut self, fetched: &mut [(RedisKey, Fetched)]) -> anyhow::Result<()> {
+        let mut pipeline = pipe();
+        let mut requested = Vec::new();
+        for (key, value) in fetched {
+            if let Fetched::Collection(_, first_page) = value
+                && let Ok(page) = first_page
+                && let Some(command) = self.field_deadlines.request(&key.name, &page.elements)
+            {
+                pipeline.add_command(command);
+                requested.push(first_page);
+            }
+        }
+
+        let mut replies = self.connection.run_all(&pipeline)?.into_iter();
+        let now = self.writer.now_millis();
+
+        for first_page in requested {
+            let reply = replies.next();
+            if let Ok(page) = first_page
+                && let Err(error) = self.field_deadlines.apply(&mut page.elements, reply, now)
+            {
+                *first_page = Err(error);
             }
         }
         Ok(())
@@ -184,23 +248,18 @@ impl KeyCopy<'_, '_> {
         }
     }
 
-    /// Copies a key, given its string value or the first page of its collection.
-    fn copy_value(
-        &mut self,
-        key: &RedisKey,
-        key_type: KeyType,
-        reply: Value,
-    ) -> anyhow::Result<()> {
-        match (key_type, reply) {
-            (KeyType::String, Value::BulkString(value)) => self.copy_string(key, &value),
-            (KeyType::String, _) => self.skip_vanished_key(),
-            (KeyType::Collection(kind), first_page) => {
+    fn copy_value(&mut self, key: &RedisKey, value: Fetched) -> anyhow::Result<()> {
+        match value {
+            Fetched::String(value) => self.copy_string(key, &value),
+            Fetched::Vanished => self.writer.push(ParsedLine::Blank),
+            Fetched::Unreadable(error) => self.report_unreadable(key, &error),
+            Fetched::Collection(kind, first_page) => {
                 let copy = CollectionCopy {
                     connection: self.connection,
                     writer: self.writer,
                     key,
                     kind,
-                    checks_field_ttls: self.checks_field_ttls,
+                    field_deadlines: self.field_deadlines,
                 };
                 let bytes = copy.run(first_page)?;
                 self.bytes_read.fetch_add(bytes, Ordering::Relaxed);
@@ -212,11 +271,6 @@ impl KeyCopy<'_, '_> {
     fn copy_string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
         self.bytes_read.fetch_add((key.name.len() + value.len()) as u64, Ordering::Relaxed);
         self.writer.string(key, value)
-    }
-
-    /// Skips a key that was deleted or expired after the scan.
-    fn skip_vanished_key(&mut self) -> anyhow::Result<()> {
-        self.writer.push(ParsedLine::Blank)
     }
 
     fn report_unreadable(&mut self, key: &RedisKey, error: &str) -> anyhow::Result<()> {

@@ -6,6 +6,7 @@ mod collections;
 mod compatibility;
 mod connection;
 mod elements;
+mod field_deadlines;
 mod groups;
 mod json_dumps;
 mod keys;

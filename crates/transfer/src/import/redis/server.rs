@@ -18,6 +18,7 @@ use redis::{Value, cmd};
 use super::{
     compatibility,
     connection::{RedisConnection, SENTINEL_HINT},
+    field_deadlines::FieldDeadlines,
     keys::KeyCopy,
     visitor::RedisKey,
     writer::{KeySelection, RedisWriter},
@@ -177,7 +178,7 @@ impl RedisSource {
     ) -> anyhow::Result<()> {
         self.select_if_needed(database)?;
         let is_kvstore = self.is_kvstore();
-        let checks_field_ttls = self.has_field_ttls();
+        let mut field_deadlines = self.field_deadlines();
 
         let mut cursor = 0;
         loop {
@@ -190,7 +191,7 @@ impl RedisSource {
                 bytes_read: &self.bytes_read,
                 is_kvstore,
                 copies_expiry_times: self.copies_expiry_times,
-                checks_field_ttls,
+                field_deadlines: &mut field_deadlines,
             };
             copy.run(keys)?;
             self.keys_seen.fetch_add(count, Ordering::Relaxed);
@@ -222,17 +223,13 @@ impl RedisSource {
         Ok((next_cursor, keys.collect()))
     }
 
-    /// Returns whether any hash may have fields with TTLs. INFO reports the number of such hashes
-    /// as `subexpiry` in Redis and as `keys_with_volatile_items` in Valkey. Older versions report
-    /// neither, because they do not support field TTLs.
-    fn has_field_ttls(&self) -> bool {
-        let Some((_, keyspace)) = self.info.split_once("# Keyspace") else { return true };
-
-        let mut counters =
-            keyspace.split([',', '\r', '\n']).filter_map(|field| field.split_once('='));
-        counters.any(|(name, count)| {
-            matches!(name, "subexpiry" | "keys_with_volatile_items") && count != "0"
-        })
+    fn field_deadlines(&self) -> FieldDeadlines {
+        let keyspace = match self.info.split_once("# Keyspace") {
+            // The counts in kvstore's INFO can be outdated.
+            Some((_, keyspace)) if !self.is_kvstore() => Some(keyspace),
+            _ => None,
+        };
+        FieldDeadlines::new(keyspace, self.copies_expiry_times)
     }
 
     /// Reports every reason why this server or user may not see all keys.

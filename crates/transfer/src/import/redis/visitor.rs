@@ -22,6 +22,8 @@ pub(super) enum RedisElement {
     Member(Vec<u8>),
     /// A field of a hash and its value.
     Field(Vec<u8>, Vec<u8>),
+    /// A field of a hash, its value and its deadline in Unix milliseconds, which may have passed.
+    ExpiringField(Vec<u8>, Vec<u8>, i64),
     /// A member of a sorted set and its score.
     Scored(Vec<u8>, f64),
     /// An entry of a stream, with alternating fields and values.
@@ -33,8 +35,6 @@ pub(super) enum RedisElement {
 pub(super) struct CollectionTrailer {
     /// The highest ID that a stream has ever had.
     pub(super) last_id: Option<StreamEntryId>,
-    /// Whether any field of a hash has its own expiry time.
-    pub(super) has_field_ttls: bool,
 }
 
 /// Receives the keys of a source. An error stops the source.

@@ -1,5 +1,5 @@
 //! Stores Redis keys in the form that the Redis port uses. Strings and small collections become
-//! batch items, and a larger collection becomes a series of appends.
+//! batch items. A larger collection or a hash with field TTLs becomes a series of appends.
 
 use std::io::Write as _;
 
@@ -23,16 +23,17 @@ use crate::{
     import::{
         append::AppendRequest,
         batcher::{Batcher, ParsedLine, SourceRecord},
+        field_ttls::FieldTtls,
         key_display::display_key,
     },
     limits::{
-        IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, REDIS_INLINE_BYTES_MAX,
-        REDIS_INLINE_ELEMENTS_MAX, REDIS_INLINE_HASH_BYTES_MAX,
+        FIELD_DEADLINE_MILLIS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX,
+        REDIS_INLINE_BYTES_MAX, REDIS_INLINE_ELEMENTS_MAX, REDIS_INLINE_HASH_BYTES_MAX,
     },
 };
 
-const FIELD_TTLS_DROPPED: &str =
-    "had fields with their own TTLs, which were dropped, so these fields no longer expire";
+const FIELD_TTLS_CLAMPED: &str =
+    "had fields with an expiry time after 4199-11-24, which will expire on that day";
 
 /// Which keys to import, and how to name them.
 #[derive(Debug, Clone, Default)]
@@ -66,6 +67,9 @@ struct OpenCollection {
     replaces: bool,
     /// Whether any elements have been sent, possibly before a restart.
     has_sent: bool,
+    field_ttls: FieldTtls,
+    /// Whether the deadline of any field was reduced to the maximum.
+    has_clamped_deadline: bool,
 }
 
 pub(super) struct RedisWriter<'a> {
@@ -224,7 +228,7 @@ impl<'a> RedisWriter<'a> {
 
 impl OpenCollection {
     fn fits_in_one_entry(&self) -> bool {
-        if self.has_sent || !self.groups.is_empty() {
+        if self.has_sent || !self.groups.is_empty() || self.field_ttls != FieldTtls::Absent {
             return false;
         }
 
@@ -267,6 +271,7 @@ impl OpenCollection {
             arrays: vec![elements],
             options,
             has_expired: false,
+            field_ttls: self.field_ttls,
         };
         batcher.push(SourceRecord::from_entry(ParsedLine::Append(Box::new(request)), None))
     }
@@ -295,12 +300,25 @@ impl RedisVisitor for RedisWriter<'_> {
             last_id: (0, 0),
             replaces: true,
             has_sent: false,
+            field_ttls: FieldTtls::Absent,
+            has_clamped_deadline: false,
         });
         Ok(())
     }
 
-    fn element(&mut self, element: RedisElement) -> anyhow::Result<()> {
+    fn element(&mut self, mut element: RedisElement) -> anyhow::Result<()> {
+        if matches!(element, RedisElement::ExpiringField(_, _, at) if at <= self.now_millis()) {
+            return Ok(());
+        }
         let Some(collection) = &mut self.collection else { return Ok(()) };
+
+        if let RedisElement::ExpiringField(_, _, deadline) = &mut element {
+            collection.field_ttls = FieldTtls::Present;
+            if *deadline > FIELD_DEADLINE_MILLIS_MAX {
+                *deadline = FIELD_DEADLINE_MILLIS_MAX;
+                collection.has_clamped_deadline = true;
+            }
+        }
 
         let is_full = collection.elements.len() >= IMPORT_BATCH_ITEMS_MAX
             || collection.bytes + element.bytes() > IMPORT_BATCH_BYTES_MAX;
@@ -327,8 +345,8 @@ impl RedisVisitor for RedisWriter<'_> {
 
     fn end(&mut self, trailer: CollectionTrailer) -> anyhow::Result<()> {
         let Some(mut collection) = self.collection.take() else { return Ok(()) };
-        if trailer.has_field_ttls {
-            self.batcher.report_data_loss(FIELD_TTLS_DROPPED, &collection.target.key);
+        if collection.has_clamped_deadline {
+            self.batcher.report_data_loss(FIELD_TTLS_CLAMPED, &collection.target.key);
         }
 
         let last_id = (collection.kind == CollectionKind::Stream)

@@ -1,7 +1,6 @@
 //! Maps RDB type codes to collections, and reads lists, sets, sorted sets and hashes.
 
 use anyhow::Result;
-use kvstore_storage::{Clock, SystemClock};
 use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 
 use super::{
@@ -105,8 +104,6 @@ impl RdbLayout {
         kind: CollectionKind,
         visitor: &mut dyn RedisVisitor,
     ) -> Result<CollectionTrailer> {
-        let mut trailer = CollectionTrailer::default();
-
         match self {
             Self::Counted(format) => {
                 reader.repeat(|reader| visitor.element(format.read(reader)?))?;
@@ -116,13 +113,13 @@ impl RdbLayout {
                 reader.repeat(|reader| read_packed(reader, Ziplist, kind, visitor))?
             }
             Self::ListNodes => reader.repeat(|reader| read_list_node(reader, visitor))?,
-            Self::ExpiringHash => read_expiring_hash(reader, &mut trailer, visitor)?,
-            Self::ExpiringFields => read_expiring_fields(reader, &mut trailer, visitor)?,
-            Self::ExpiringListpack => read_expiring_listpack(reader, &mut trailer, visitor)?,
+            Self::ExpiringHash => read_expiring_hash(reader, visitor)?,
+            Self::ExpiringFields => read_expiring_fields(reader, visitor)?,
+            Self::ExpiringListpack => read_expiring_listpack(reader, visitor)?,
             Self::StreamNodes(revision) => return read_stream(reader, revision, visitor),
         }
 
-        Ok(trailer)
+        Ok(CollectionTrailer::default())
     }
 }
 
@@ -156,11 +153,7 @@ fn read_list_node(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) ->
     }
 }
 
-fn read_expiring_hash(
-    reader: &mut RdbReader<'_>,
-    trailer: &mut CollectionTrailer,
-    visitor: &mut dyn RedisVisitor,
-) -> Result<()> {
+fn read_expiring_hash(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
     let earliest = i64::from_le_bytes(reader.array()?);
 
     reader.repeat(|reader| {
@@ -168,28 +161,25 @@ fn read_expiring_hash(
         let delay = reader.number()?.checked_sub(1);
         let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
 
-        let field = RdbElementFormat::Field.read(reader)?;
-        visit_field(field, expiry, trailer, visitor)
+        let name = reader.string()?;
+        let value = reader.string()?;
+        visitor.element(field(name, value, expiry))
     })
 }
 
-fn read_expiring_fields(
-    reader: &mut RdbReader<'_>,
-    trailer: &mut CollectionTrailer,
-    visitor: &mut dyn RedisVisitor,
-) -> Result<()> {
+fn read_expiring_fields(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
     reader.repeat(|reader| {
-        let field = RdbElementFormat::Field.read(reader)?;
+        let name = reader.string()?;
+        let value = reader.string()?;
         let time = i64::from_le_bytes(reader.array()?);
 
         let expiry = (time != VALKEY_NO_EXPIRY).then_some(time);
-        visit_field(field, expiry, trailer, visitor)
+        visitor.element(field(name, value, expiry))
     })
 }
 
 fn read_expiring_listpack(
     reader: &mut RdbReader<'_>,
-    trailer: &mut CollectionTrailer,
     visitor: &mut dyn RedisVisitor,
 ) -> Result<()> {
     let _earliest_expiry = i64::from_le_bytes(reader.array()?);
@@ -202,24 +192,17 @@ fn read_expiring_listpack(
         let time = entries.integer()?;
 
         let expiry = (time != LISTPACK_NO_EXPIRY).then_some(time);
-        visit_field(RedisElement::Field(name, value), expiry, trailer, visitor)?;
+        visitor.element(field(name, value, expiry))?;
     }
     Ok(())
 }
 
-/// Passes a field to the visitor unless it has expired.
-fn visit_field(
-    field: RedisElement,
-    expires_at_millis: Option<i64>,
-    trailer: &mut CollectionTrailer,
-    visitor: &mut dyn RedisVisitor,
-) -> Result<()> {
-    if expires_at_millis.is_some_and(|at| at <= SystemClock::default().now().as_micros() / 1_000) {
-        return Ok(());
+/// Returns a field of a hash, with its deadline if it has a TTL.
+const fn field(name: Vec<u8>, value: Vec<u8>, expires_at_millis: Option<i64>) -> RedisElement {
+    match expires_at_millis {
+        Some(deadline) => RedisElement::ExpiringField(name, value, deadline),
+        None => RedisElement::Field(name, value),
     }
-
-    trailer.has_field_ttls |= expires_at_millis.is_some();
-    visitor.element(field)
 }
 
 fn read_packed(

@@ -70,7 +70,7 @@ pub(super) fn read_stream(
     if revision >= REVISION_PRODUCERS {
         skip_producers(reader)?;
     }
-    Ok(CollectionTrailer { last_id: Some(last_id), has_field_ttls: false })
+    Ok(CollectionTrailer { last_id: Some(last_id) })
 }
 
 /// Reads a base ID and a listpack of entries whose IDs are relative to the base ID.

@@ -49,6 +49,9 @@ impl RedisVisitor for DescribingVisitor {
         self.collection.as_mut().unwrap().2.push(match element {
             RedisElement::Member(member) => text(&member),
             RedisElement::Field(field, value) => format!("{}={}", text(&field), text(&value)),
+            RedisElement::ExpiringField(field, value, deadline) => {
+                format!("{}={}@{deadline}", text(&field), text(&value))
+            }
             RedisElement::Scored(member, score) => format!("{}={score}", text(&member)),
             RedisElement::Entry((millis, sequence), parts) => {
                 format!("{millis}-{sequence}:{}", text(&parts.join(&b',')))
@@ -70,7 +73,6 @@ impl RedisVisitor for DescribingVisitor {
             elements.sort();
         }
         elements.extend(trailer.last_id.map(|id| format!("+last={}-{}", id.0, id.1)));
-        elements.extend(trailer.has_field_ttls.then(|| "+ttls".to_owned()));
         self.add(&key, format!("{kind:?} {}", elements.join(" ")))
     }
 
@@ -146,8 +148,10 @@ const STREAMS: &[(&str, &str)] = &[
     ),
     ("0/stream:empty", "Stream +last=7-7"),
 ];
-const FIELD_TTLS: &[(&str, &str)] =
-    &[("0/hash:ttl", "Hash a=1 b=2 +ttls"), ("0/big:hash:ttl", "Hash a=1 b=2 +ttls")];
+const FIELD_TTLS: &[(&str, &str)] = &[
+    ("0/hash:ttl", "Hash a=1@4102444800123 b=2"),
+    ("0/big:hash:ttl", "Hash a=1@4102444800123 b=2"),
+];
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("0/vectors", "has the type vectorset, which kvstore does not support"),
     ("0/array", "has the type array, which kvstore does not support"),

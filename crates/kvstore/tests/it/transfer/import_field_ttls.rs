@@ -1,0 +1,261 @@
+//! Tests that an import keeps the TTLs of hash fields from every source, or fails.
+
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    sync::{Arc, Barrier},
+};
+
+use serde_json::{Value, json};
+
+use super::{redis_exact_imports::rdb, redis_import_reports::mock_redis, redis_migration::import};
+use crate::support::{
+    resp_client::{RespClient, port, start},
+    running::{ServerProcess, expect_exit, kvstore, run, text},
+};
+
+/// Deadlines in Unix milliseconds.
+const FUTURE: &str = "4102444800123";
+const PAST: &str = "5";
+
+fn line(key: &str, replace: bool, elements: &Value) -> String {
+    let append = json!({ "type": "hash", "replace": replace, "elements": elements });
+    format!("{}\n", json!({ "key": key, "append": append }))
+}
+
+/// Returns the number of fields, followed by the deadlines of these fields.
+fn deadlines(server: &ServerProcess, key: &str, fields: &str) -> String {
+    let count = fields.split(' ').count();
+    RespClient::connect(server)
+        .query(&format!("HLEN {key}; HPEXPIRETIME {key} FIELDS {count} {fields}"))
+}
+
+fn fixture(server: &str) -> String {
+    format!("{}/../transfer/tests/rdb/{server}.rdb", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Checks the hashes that `field-ttls.txt` creates, after their short TTLs have passed.
+#[track_caller]
+fn assert_has_fixture(server: &ServerProcess) {
+    for (key, fields, expected) in [
+        ("small", "plain expiring latest", ":4; [:-1 :4102444800123 :70368744177663]"),
+        ("persisted", "a", ":1; [:-1]"),
+        ("partly", "kept gone", ":1; [:-1 :-2]"),
+        ("unpacked:partly", "kept later gone", ":2; [:-1 :4102444800123 :-2]"),
+    ] {
+        assert_eq!(deadlines(server, key, fields), expected, "{key}");
+    }
+
+    let fields: Vec<_> = (1..=1_100).map(|field| field.to_string()).collect();
+    let times: Vec<_> = (1..=1_100_i64)
+        .map(|field| format!(":{}", if field % 3 == 0 { 4_102_444_800_000 + field } else { -1 }))
+        .collect();
+    let expected = format!(":1100; [{}]", times.join(" "));
+    assert_eq!(deadlines(server, "large", &fields.join(" ")), expected);
+
+    let mut wire = RespClient::connect(server);
+    let binary = wire.call(&[b"HPEXPIRETIME", b"small", b"FIELDS", b"1", b"bin\xff"]);
+    assert_eq!(binary.to_string(), "[:4102444800456]");
+    assert_eq!(wire.query("PEXPIRETIME small; DBSIZE"), ":4102444900000; :5");
+    // A hash without field TTLs is an ordinary JSON object.
+    assert_eq!(wire.query("GET persisted"), r#"{"a":"1"}"#);
+}
+
+#[test]
+fn rdb_files_and_a_running_kvstore_keep_their_field_ttls() {
+    for name in ["redis-8.8.0-field-ttls", "valkey-9.1.0-field-ttls"] {
+        let (server, _dir) = start(&[]);
+        let file = fixture(name);
+
+        let (stdout, _) = import(&server, &[&file, "--dry-run"], b"", 0);
+        assert_eq!(stdout, "7 read: 5 would be stored, 2 had expired, 0 can't be stored\n");
+        let (stdout, stderr) = import(&server, &[&file], b"", 0);
+        assert_eq!((&*stdout, &*stderr), ("5 entries stored, 2 had expired\n", ""));
+        assert_has_fixture(&server);
+
+        let (copy, _copy_dir) = start(&[]);
+        import(&copy, &["--from-redis", &format!("redis://127.0.0.1:{}", port(&server))], b"", 0);
+        assert_has_fixture(&copy);
+    }
+}
+
+#[test]
+fn rdb_file_of_redis_7_4_keeps_its_field_ttls() {
+    let (server, _dir) = start(&[]);
+    import(&server, &[&fixture("redis-7.4.7"), "--match", "*:ttl"], b"", 0);
+    for key in ["hash:ttl", "big:hash:ttl"] {
+        assert_eq!(deadlines(&server, key, "a b"), format!(":2; [:{FUTURE} :-1]"));
+    }
+}
+
+#[test]
+fn deadline_that_only_valkey_accepts_is_reduced_with_a_warning() {
+    let (server, _dir) = start(&[]);
+    let file = rdb(&[b"VALKEY080\x16\x01h\x01\x01a\x011", &i64::MAX.to_le_bytes()]);
+
+    let (_, stderr) = import(&server, &["-"], &file, 0);
+    assert!(stderr.contains("after 4199-11-24"), "{stderr}");
+    assert_eq!(deadlines(&server, "h", "a"), ":1; [:70368744177663]");
+}
+
+#[test]
+fn running_server_gives_the_deadlines_or_the_hash_is_reported() {
+    let counted = "$30\r\n# Keyspace\ndb0:a=1,subexpiry=1";
+    let none_counted = "$30\r\n# Keyspace\ndb0:a=1,subexpiry=0";
+    let (no_info, unknown) = ("-NOPERM", "-ERR unknown command");
+    let without_ttls = Some("[1 2]; [:-1 :-1]");
+
+    for (info, reply, expected) in [
+        (counted, "*2\r\n:-1\r\n:-2", Some("[1 nil]; [:-1 :-2]")),
+        (none_counted, "*2\r\n:-1\r\n:0", Some("[1 nil]; [:-1 :-2]")),
+        (counted, "*0", Some("[nil nil]; [:-2 :-2]")),
+        (none_counted, "-NOPERM", without_ttls),
+        (no_info, unknown, without_ttls),
+        (no_info, "-NOPERM", None),
+        (counted, "-NOPERM", None),
+        (counted, unknown, None),
+        (counted, "*1\r\n:-1", None),
+    ] {
+        let (server, _dir) = start(&[]);
+        let url = mock_redis(&[
+            ("INFO", info),
+            ("SCAN", "*2\r\n+0\r\n*1\r\n$1\r\nh"),
+            ("TYPE", "+hash"),
+            ("PTTL", ":-1"),
+            ("HSCAN", "*2\r\n+0\r\n*4\r\n+a\r\n+1\r\n+b\r\n+2"),
+            ("HPTTL h FIELDS 2 a b", reply),
+        ]);
+
+        let code = if expected.is_some() { 0 } else { 2 };
+        let (_, stderr) = import(&server, &["--from-redis", &format!("{url}/0")], b"", code);
+        assert_eq!(stderr.contains("its fields may have TTLs"), expected.is_none(), "{stderr}");
+
+        let found = RespClient::connect(&server).query("HMGET h a b; HPTTL h FIELDS 2 a b");
+        assert_eq!(found, expected.unwrap_or("[nil nil]; [:-2 :-2]"), "{info:?} {reply:?}");
+    }
+}
+
+#[test]
+fn append_lines_keep_their_field_ttls_with_every_option() {
+    let attached = "\u{1}".repeat(400_000);
+    let input = [
+        line("small", true, &json!([["a", "1"], ["b", "2", FUTURE], ["c", "3", PAST]])),
+        line("attached", true, &json!([["a", "1"], ["b", attached, FUTURE]])),
+        line("expired", true, &json!([["a", "1", PAST]])),
+        line("expired", false, &json!([["b", "2", PAST]])),
+        line("first-expired", true, &json!([["c", "3", PAST]])),
+        line("first-expired", false, &json!([["a", "1"], ["b", "2", FUTURE]])),
+        line("first-without-ttls", true, &json!([["a", "1"], ["c", "3", PAST]])),
+        line("first-without-ttls", false, &json!([["b", "2", FUTURE]])),
+    ]
+    .concat();
+
+    for options in [&["-"][..], &["-", "--with-metadata"]] {
+        let (server, _dir) = start(&[]);
+        let (stdout, _) = import(&server, &[options, &["--dry-run"]].concat(), input.as_bytes(), 0);
+        assert_eq!(stdout, "5 read: 4 would be stored, 1 had expired, 0 can't be stored\n");
+
+        let (stdout, _) = import(&server, options, input.as_bytes(), 0);
+        assert_eq!(stdout, "4 entries stored, 1 had expired\n");
+        for key in ["small", "attached", "first-expired", "first-without-ttls"] {
+            let expected = format!(":2; [:-1 :{FUTURE} :-2]");
+            assert_eq!(deadlines(&server, key, "a b c"), expected, "{key}");
+        }
+        assert_eq!(RespClient::connect(&server).query("EXISTS expired"), ":0");
+    }
+}
+
+#[test]
+fn invalid_deadline_stops_the_import_which_resumes_inside_the_hash() {
+    let (server, dir) = start(&[]);
+    let path = dir.path().join("hash.ndjson");
+    let file = path.to_str().expect("UTF-8");
+    let write = |deadline: &Value| {
+        let first = line("h", true, &json!([["a", "1", FUTURE]]));
+        let second = line("h", false, &json!([["b", "2", deadline]]));
+        std::fs::write(&path, first + &second).expect("a file");
+    };
+
+    for deadline in [json!(5), json!(""), json!("+5"), json!("-1"), json!("70368744177664")] {
+        write(&deadline);
+        for option in ["--dry-run", "--skip-invalid"] {
+            let (_, stderr) = import(&server, &[file, option], b"", 2);
+            assert!(stderr.contains("line 2: element 0 has an invalid expiry time"), "{stderr}");
+        }
+    }
+
+    write(&json!(FUTURE));
+    let (stdout, stderr) = import(&server, &[file, "--resume"], b"", 0);
+    assert!(stderr.contains("resuming after line 1"), "{stderr}");
+    assert_eq!(stdout, "1 entry stored\n");
+    assert_eq!(deadlines(&server, "h", "a b"), format!(":2; [:{FUTURE} :{FUTURE}]"));
+}
+
+/// Starts an HTTP server that gives the same response to every request, but only once `concurrent`
+/// requests are waiting. Returns its URL.
+fn mock_server(status: u16, body: &Value, concurrent: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    let body = body.to_string();
+    let response = format!(
+        "HTTP/1.1 {status} Status\r\nContent-Type: application/problem+json\r\n\
+         Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+
+    let barrier = Arc::new(Barrier::new(concurrent));
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().map_while(Result::ok) {
+            let barrier = Arc::clone(&barrier);
+            let response = response.clone();
+            std::thread::spawn(move || {
+                skip_request(&stream)?;
+                barrier.wait();
+                stream.write_all(response.as_bytes()).ok()
+            });
+        }
+    });
+    url
+}
+
+fn skip_request(stream: &TcpStream) -> Option<()> {
+    let mut reader = BufReader::new(stream);
+    let mut length = 0;
+    for header in (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()) {
+        if let Some(digits) = header.to_lowercase().strip_prefix("content-length: ") {
+            length = digits.parse().ok()?;
+        }
+    }
+    reader.read_exact(&mut vec![0; length]).ok()
+}
+
+/// The mock server responds only if the import sends all appends at the same time.
+#[test]
+fn small_hashes_are_sent_concurrently_and_a_server_without_field_ttls_stops_the_import() {
+    const HASHES: usize = 16;
+    let input: String = (0..HASHES)
+        .map(|number| line(&format!("h{number}"), true, &json!([["a", "1", FUTURE]])))
+        .collect();
+
+    let older = json!({
+        "status": 400,
+        "detail": "The request body is invalid.",
+        "errors": [{ "pointer": "/elements", "detail": "element 0 must be a field and its value" }],
+    });
+    let disabled = json!({ "status": 501, "detail": "Field TTLs are not enabled yet." });
+
+    for (status, problem, cause) in [
+        (400, &older, "fields with TTLs, which this version of the server does not support"),
+        (501, &disabled, "Field TTLs are not enabled yet"),
+    ] {
+        for options in [&[][..], &["--skip-invalid"], &["--with-metadata"]] {
+            let url = mock_server(status, problem, HASHES);
+            let command = kvstore(&[&["import", "-", "--url", &url], options].concat());
+
+            let output = run(command, input.as_bytes());
+            let stderr = text(&output.stderr);
+            assert!(stderr.contains(cause), "{options:?}: {stderr}");
+            expect_exit(&output, 2);
+        }
+    }
+}

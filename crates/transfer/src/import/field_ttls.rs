@@ -1,0 +1,76 @@
+//! Examines the field TTLs in an append to a hash. A field with a TTL is an array of its name, its
+//! value and its deadline in Unix milliseconds.
+//!
+//! The server leaves out expired fields. If the import removed them from a line, a resumed import
+//! would send another request under the same idempotency key.
+
+use kvstore_client::ClientError;
+use kvstore_types::Timestamp;
+use serde_json::value::RawValue;
+
+use crate::limits::FIELD_DEADLINE_MILLIS_MAX;
+
+/// Explains an error for which [`is_rejected_by_older_server`] holds.
+pub(super) const OLDER_SERVER: &str = "the hash has fields with TTLs, which this version of the \
+    server does not support; upgrade every node, and run the import again";
+
+/// Whether the elements of an append are fields with TTLs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FieldTtls {
+    Absent,
+    Present,
+    /// Every element is a field that has expired.
+    AllExpired,
+}
+
+impl FieldTtls {
+    /// Examines the elements of a hash. Fails if a deadline is invalid. The server reports any other
+    /// mistake.
+    pub(super) fn of(elements: &RawValue, now: Timestamp) -> Result<Self, String> {
+        let Ok(fields) = serde_json::from_str::<Vec<Vec<&RawValue>>>(elements.get()) else {
+            return Ok(Self::Absent);
+        };
+
+        let mut found = Self::Absent;
+        let mut expired = 0;
+        for (index, strings) in fields.iter().enumerate() {
+            match strings.as_slice() {
+                [_, _] => {}
+                [_, _, deadline] => {
+                    let millis = parse_deadline(deadline).ok_or_else(|| invalid_deadline(index))?;
+                    found = Self::Present;
+                    expired += usize::from(millis <= now.as_micros() / 1_000);
+                }
+                _ => return Ok(Self::Absent),
+            }
+        }
+
+        Ok(if expired > 0 && expired == fields.len() { Self::AllExpired } else { found })
+    }
+}
+
+fn parse_deadline(json: &RawValue) -> Option<i64> {
+    let digits: String = serde_json::from_str(json.get()).ok()?;
+    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    let millis = digits.parse().ok()?;
+    (millis <= FIELD_DEADLINE_MILLIS_MAX).then_some(millis)
+}
+
+fn invalid_deadline(index: usize) -> String {
+    format!(
+        "element {index} has an invalid expiry time, which must be a string of Unix milliseconds \
+         up to \"{FIELD_DEADLINE_MILLIS_MAX}\""
+    )
+}
+
+/// Returns whether a server has rejected valid fields with TTLs because it knows only pairs.
+pub(super) fn is_rejected_by_older_server(ttls: FieldTtls, error: &ClientError) -> bool {
+    let ClientError::Refused { problem } = error else { return false };
+    let mut details = problem.errors.iter().map(|error| &error.detail).chain([&problem.detail]);
+
+    ttls != FieldTtls::Absent
+        && details.any(|detail| detail.contains("must be a field and its value"))
+}
