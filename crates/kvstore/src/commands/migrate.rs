@@ -34,6 +34,14 @@ pub(super) struct MigrateCommand {
     /// invalidates all cursors. After turning it on, restart the nodes before you rely on it.
     #[arg(long, value_name = "STATE", conflicts_with = "distribute")]
     changes: Option<FeedState>,
+
+    /// Allow TTLs for the fields of hashes in a database that an earlier version created
+    ///
+    /// Upgrade every node first. An earlier version cannot read a hash with field TTLs, and no
+    /// longer starts after this step, which cannot be undone. Running nodes notice the change
+    /// within seconds. A new database has field TTLs without this flag.
+    #[arg(long, conflicts_with = "distribute")]
+    enable_field_ttls: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -57,6 +65,8 @@ impl MigrateCommand {
         let (ran, distributed) = if self.distribute {
             let (ran, distributed) = database::distribute(&settings)?;
             (ran, Some(distributed))
+        } else if self.enable_field_ttls {
+            (database::enable_field_ttls(&settings)?, None)
         } else {
             (database::migrate(&settings)?, None)
         };
@@ -72,6 +82,9 @@ impl MigrateCommand {
             Some(DistributeOutcome::AlreadySharded) => "the table was distributed before\n",
         };
         output::print((summary + distribution_note).as_bytes())?;
+        if self.enable_field_ttls {
+            output::print(b"field TTLs are enabled\n")?;
+        }
 
         if let Some(state) = self.changes {
             database::switch_feed(&settings, state == FeedState::On)?;

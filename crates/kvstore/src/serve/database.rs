@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Context;
 use kvstore_postgres::{
     CacheConfig, DatabaseFacts, DatabaseParts, DistributeOutcome, MigrationPolicy, PostgresConfig,
-    distribute_postgres, examine_postgres, migrate_postgres, open_cached, open_postgres,
-    switch_postgres_feed,
+    distribute_postgres, enable_postgres_field_ttls, examine_postgres, migrate_postgres,
+    open_cached, open_postgres, switch_postgres_feed,
 };
 use kvstore_storage::{Budget, OpenError, Store};
 
@@ -39,6 +39,11 @@ pub(crate) async fn open(
 /// Creates or upgrades the schema. Returns the number of migrations that ran.
 pub(crate) fn migrate(settings: &ServerSettings) -> anyhow::Result<usize> {
     run_blocking(settings, migrate_postgres(config(settings)?))
+}
+
+/// Like [`migrate`], but also enables field TTLs in an existing store.
+pub(crate) fn enable_field_ttls(settings: &ServerSettings) -> anyhow::Result<usize> {
+    run_blocking(settings, enable_postgres_field_ttls(config(settings)?))
 }
 
 /// Like [`migrate`], but also shards the entries table.

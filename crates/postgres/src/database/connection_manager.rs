@@ -35,7 +35,7 @@ use super::{
     pooling::{BeginStatements, PoolingMode},
     qualifier::SchemaQualifier,
     row_security::RowAccess,
-    schema,
+    schema::{self, SchemaGoal},
     statements::Statements,
     target::{ConnectTarget, ConnectionDriver, EstablishedConnection},
     time::PostgresStoreClock,
@@ -54,6 +54,8 @@ pub(super) struct ConnectionManager {
     pub(super) is_distributed: AtomicBool,
     /// Whether the change feed's triggers existed when this node last checked.
     pub(super) is_feed_on: AtomicBool,
+    /// Set once this node has seen that field TTLs are enabled.
+    pub(super) has_field_ttls: AtomicBool,
     /// Incremented to invalidate all existing connections when they may be connected to the wrong
     /// server.
     generation: AtomicU64,
@@ -73,6 +75,7 @@ impl ConnectionManager {
             availability: DatabaseAvailability::default(),
             is_distributed: AtomicBool::new(false),
             is_feed_on: AtomicBool::new(true),
+            has_field_ttls: AtomicBool::new(false),
             generation: AtomicU64::new(0),
             servers: Mutex::default(),
         }
@@ -128,6 +131,7 @@ impl ConnectionManager {
         if is_distributed {
             self.record_distributed();
         }
+        self.detect_field_ttls(client, &schema).await?;
 
         // Citus would evaluate a guard on its workers, which lack most of the tables.
         let notices_hidden_rows =
@@ -150,12 +154,28 @@ impl ConnectionManager {
         }
 
         let wait = Duration::from_millis(DATABASE_START_WAIT_MS_MAX);
-        let ran = schema::ensure(client, self.migrate, wait).await?;
+        let ran = schema::ensure(client, self.migrate, SchemaGoal::Required, wait).await?;
         if ran > 0 {
             tracing::info!(migrations = ran, "the database schema was created or migrated");
         }
 
         self.is_migrated.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Lets a node support field TTLs from its first request on, if they are enabled.
+    async fn detect_field_ttls(
+        &self,
+        client: &Client,
+        schema: &SchemaQualifier,
+    ) -> Result<(), Error> {
+        if self.has_field_ttls.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let sql = schema.qualify(include_str!("sql/has_field_ttls.sql"));
+        let is_enabled = client.query_typed_one(&sql, &[]).await?.try_get(0)?;
+        self.has_field_ttls.fetch_or(is_enabled, Ordering::AcqRel);
         Ok(())
     }
 

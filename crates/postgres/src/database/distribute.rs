@@ -17,7 +17,7 @@ use super::{
     error::{describe_error, open_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
-    schema::{self, DISABLE_CHANGE_FEED},
+    schema::{self, DISABLE_CHANGE_FEED, SchemaGoal},
     table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
     target::EstablishedConnection,
 };
@@ -86,8 +86,9 @@ async fn try_distribute(client: &Client) -> Result<(usize, DistributeOutcome), O
     }
 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
-    let migrations_run =
-        schema::ensure(client, MigrationPolicy::Run, wait).await.map_err(open_error)?;
+    let migrations_run = schema::ensure(client, MigrationPolicy::Run, SchemaGoal::Required, wait)
+        .await
+        .map_err(open_error)?;
 
     // After a failure, closing the connection rolls back the transaction and releases the lock.
     begin_with_schema_lock(client, Instant::now() + wait).await.map_err(open_error)?;

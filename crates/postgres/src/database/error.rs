@@ -30,10 +30,10 @@ pub(super) enum SchemaError {
     )]
     Newer { found: i32, supported: i32 },
     #[error(
-        "the database has schema version {found}, but this version of kvstore needs {supported}; \
+        "the database has schema version {found}, but this version of kvstore needs {needed}; \
          run kvstore migrate"
     )]
-    Older { found: i32, supported: i32 },
+    Older { found: i32, needed: i32 },
     #[error("the database lacks kvstore's functions, which pg_dump -t omits; run kvstore migrate")]
     MissingFunctions,
     #[error(

@@ -117,6 +117,7 @@ mod examine;
 mod feed;
 mod feed_switch;
 mod fence;
+mod field_ttls;
 mod group_snapshot;
 mod limits;
 mod page_builder;
@@ -160,9 +161,14 @@ pub use self::{
     examine::DatabaseFacts,
     pooling::{PoolingError, PoolingMode},
     row_security::HIDDEN_ROWS_ADVICE,
+    schema::REQUIRED_SCHEMA,
     workers::{CitusWorker, WorkerFacts},
 };
 pub(crate) use self::{
-    distribute::distribute, examine::examine, feed_switch::switch_feed, schema::migrate,
-    store::PostgresStore, time::TimeSource,
+    distribute::distribute,
+    examine::examine,
+    feed_switch::switch_feed,
+    schema::{SchemaGoal, migrate},
+    store::PostgresStore,
+    time::TimeSource,
 };

@@ -144,6 +144,14 @@ impl ConnectionPool {
         self.connections.manager().is_distributed.load(Ordering::Acquire)
     }
 
+    pub(super) fn has_field_ttls(&self) -> bool {
+        self.connections.manager().has_field_ttls.load(Ordering::Acquire)
+    }
+
+    pub(super) fn record_field_ttls(&self) {
+        self.connections.manager().has_field_ttls.store(true, Ordering::Release);
+    }
+
     pub(super) fn is_feed_on(&self) -> bool {
         self.connections.manager().is_feed_on.load(Ordering::Acquire)
     }

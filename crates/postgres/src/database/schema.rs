@@ -1,12 +1,15 @@
 //! Numbered schema migrations, which the first connection runs or checks. All migrations run in one
 //! transaction that also holds an advisory lock, so nodes that start at the same time wait for each
 //! other.
+//!
+//! The last migration enables field TTLs (`field_ttls.rs`). It runs only for a new store or on
+//! request, because nodes of earlier versions may still be using an existing store.
 
 use std::time::{Duration, Instant};
 
 use kvstore_storage::OpenError;
 use refinery_core::{
-    AsyncMigrate, Migration, Runner,
+    AsyncMigrate, Migration, Runner, Target,
     error::Kind,
     traits::r#async::{AsyncQuery, AsyncTransaction},
 };
@@ -33,7 +36,10 @@ const MIGRATIONS: &[(&str, &str)] = &[
     ("V3__media_types", include_str!("migrations/V3__media_types.sql")),
     ("V4__change_feed", CHANGE_FEED),
     ("V5__publications", PUBLICATIONS),
+    ("V6__field_ttls", include_str!("migrations/V6__field_ttls.sql")),
 ];
+/// The oldest schema version on which a node can run. It lacks only field TTLs.
+pub const REQUIRED_SCHEMA: i32 = 5;
 const CHANGE_FEED: &str = include_str!("migrations/V4__change_feed.sql");
 const PUBLICATIONS: &str = include_str!("migrations/V5__publications.sql");
 
@@ -46,6 +52,13 @@ const SERVER_VERSION_MIN: i32 = 130_000;
 pub(super) const DISABLE_CHANGE_FEED: &str = "SELECT pg_advisory_xact_lock(1802920804, \
     'kv_commits'::regclass::oid::int); DROP TRIGGER IF EXISTS kv_inserted ON kv; DROP TRIGGER IF \
     EXISTS kv_updated ON kv; TRUNCATE kv_changes, kv_commits";
+
+/// Whether to enable field TTLs in an existing store. A new store always gets them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SchemaGoal {
+    Required,
+    WithFieldTtls,
+}
 
 fn runner() -> Result<Runner, SchemaError> {
     let migrations = MIGRATIONS
@@ -73,8 +86,8 @@ pub(super) async fn current_version(client: &Client) -> Result<i32, SchemaError>
     }
 }
 
-/// Connects and migrates the schema to this version. Returns the number of migrations that ran.
-pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> {
+/// Connects and migrates the schema. Returns the number of migrations that ran.
+pub(crate) async fn migrate(config: PostgresConfig, goal: SchemaGoal) -> Result<usize, OpenError> {
     let EstablishedConnection { client, driver, .. } =
         config.target.connect().await.map_err(open_error)?;
     let driver_task = tokio::spawn(driver);
@@ -82,7 +95,7 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     let wait = Duration::from_millis(DATABASE_MIGRATION_WAIT_MS_MAX);
     let ran = match RowAccess::check(&client, &SchemaQualifier::default()).await {
         Ok(RowAccess::Hidden(causes)) => Err(SchemaError::HiddenRows(causes)),
-        Ok(_) => ensure(&client, MigrationPolicy::Run, wait).await,
+        Ok(_) => ensure(&client, MigrationPolicy::Run, goal, wait).await,
         Err(error) => Err(schema_error(&error)),
     };
 
@@ -90,30 +103,34 @@ pub(crate) async fn migrate(config: PostgresConfig) -> Result<usize, OpenError> 
     ran.map_err(open_error)
 }
 
-/// Ensures that the schema matches this version, and returns the number of migrations that ran.
+/// Ensures that the schema has reached `goal`, and returns the number of migrations that ran.
 /// Waits for about `wait` for other sessions that are migrating or using the tables.
 pub(super) async fn ensure(
     client: &Client,
     migrate: MigrationPolicy,
+    goal: SchemaGoal,
     wait: Duration,
 ) -> Result<usize, SchemaError> {
-    let runner = runner()?;
-    let supported = newest(&runner);
+    let supported = newest(&runner()?);
+    let needed = match goal {
+        SchemaGoal::Required => REQUIRED_SCHEMA,
+        SchemaGoal::WithFieldTtls => supported,
+    };
 
     match current_version(client).await? {
-        same if same == supported && has_functions(client).await? => return Ok(0),
-        same if same == supported && migrate == MigrationPolicy::Check => {
+        newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
+        recent if recent >= needed && has_functions(client).await? => return Ok(0),
+        recent if recent >= needed && migrate == MigrationPolicy::Check => {
             return Err(SchemaError::MissingFunctions);
         }
-        newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
         older if migrate == MigrationPolicy::Check => {
-            return Err(SchemaError::Older { found: older, supported });
+            return Err(SchemaError::Older { found: older, needed });
         }
         _ => {}
     }
 
     check_server_version(client).await?;
-    change_schema(client, wait, || run_migrations(client, &runner)).await
+    change_schema(client, wait, || run_migrations(client, goal)).await
 }
 
 async fn check_server_version(client: &Client) -> Result<(), SchemaError> {
@@ -192,17 +209,17 @@ async fn lock_out_vacuum(client: &Client, table: &str, lock: &str) -> Result<(),
     Ok(())
 }
 
-async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, SchemaError> {
-    let run = runner.run_async(&mut InTransaction(client)).await;
-    let report = run.map_err(|error| match error.kind() {
-        Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {
-            Some(cause) => schema_error(cause),
-            None => SchemaError::Failed(error.to_string()),
-        },
-        _ => SchemaError::Failed(error.to_string()),
-    })?;
+async fn run_migrations(client: &Client, goal: SchemaGoal) -> Result<usize, SchemaError> {
+    let mut applied = migrate_to(client, Target::Version(REQUIRED_SCHEMA)).await?;
 
-    let ran = report.applied_migrations().len();
+    // The version from before the lock cannot tell this, because a node of an earlier version may
+    // have created the tables since.
+    let is_new_store = applied.contains(&1);
+    if is_new_store || goal == SchemaGoal::WithFieldTtls {
+        applied.extend(migrate_to(client, Target::Latest).await?);
+    }
+
+    let ran = applied.len();
     if has_functions(client).await? {
         return Ok(ran);
     }
@@ -220,6 +237,20 @@ async fn run_migrations(client: &Client, runner: &Runner) -> Result<usize, Schem
     );
     client.batch_execute(&repair).await?;
     Ok(ran.max(1))
+}
+
+/// Runs the missing migrations up to `target`, and returns their versions.
+async fn migrate_to(client: &Client, target: Target) -> Result<Vec<i32>, SchemaError> {
+    let run = runner()?.set_target(target).run_async(&mut InTransaction(client)).await;
+    let report = run.map_err(|error| match error.kind() {
+        Kind::Connection(_, cause) => match cause.downcast_ref::<Error>() {
+            Some(cause) => schema_error(cause),
+            None => SchemaError::Failed(error.to_string()),
+        },
+        _ => SchemaError::Failed(error.to_string()),
+    })?;
+
+    Ok(report.applied_migrations().iter().map(Migration::version).collect())
 }
 
 /// Returns whether the functions of the change feed exist.

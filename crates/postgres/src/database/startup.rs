@@ -12,6 +12,7 @@ use super::{
     error::{ConnectError, SchemaError, describe_error, open_error},
     examine::{examine, grant_statements},
     pool::{ConnectionPool, PooledConnection},
+    schema::REQUIRED_SCHEMA,
     tls::describe_tls_failure,
 };
 
@@ -75,7 +76,8 @@ async fn explain_denied_permission(config: &PostgresConfig) -> Result<(), OpenEr
     let Ok(facts) = examine(config).await else { return Ok(()) };
 
     // The role may not even be able to read the schema version.
-    let has_other_version = matches!(facts.schema, Ok(found) if found != facts.schema_supported);
+    let usable = REQUIRED_SCHEMA..=facts.schema_supported;
+    let has_other_version = facts.schema.as_ref().is_ok_and(|found| !usable.contains(found));
     if has_other_version {
         return Ok(());
     }

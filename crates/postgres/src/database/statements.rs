@@ -57,7 +57,7 @@ statements! {
     fence_leave,
     first_expiry, mark_reclaimed, reclaim, expired_rows, write_tombstones, remove,
     remove_idempotency, idempotency_cutoff, save_time, table_bytes, lacks_standby,
-    last_revision, advance_revision, record_incarnation, skip_revisions,
+    last_revision, advance_revision, record_incarnation, skip_revisions, has_field_ttls,
 }
 
 impl Statements {

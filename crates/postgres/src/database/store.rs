@@ -22,6 +22,7 @@ use super::{
     background::BackgroundTask,
     config::PostgresConfig,
     feed::{ChangeFeed, FeedTrimmer},
+    field_ttls::FieldTtlMonitor,
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::ConnectionPool,
     read_batches,
@@ -133,6 +134,7 @@ fn start_maintenance(
     vec![
         BackgroundTask::repeat(shared, every, sweeper),
         BackgroundTask::repeat(shared, every, trimmer),
+        BackgroundTask::repeat(shared, every, FieldTtlMonitor(Arc::clone(shared))),
         BackgroundTask::repeat(shared, every * STATISTICS_INTERVAL_SWEEPS, sampler),
         BackgroundTask::repeat(shared, every * WORKER_CHECK_INTERVAL_SWEEPS, monitor),
     ]
@@ -206,6 +208,10 @@ impl Store for PostgresStore {
 
     fn check_change_feed(&self) -> Result<(), StoreError> {
         self.feed.check()
+    }
+
+    fn check_field_ttls(&self) -> Result<(), StoreError> {
+        self.shared.check_field_ttls()
     }
 
     async fn changes_end(&self) -> Result<FeedCursor, StoreError> {

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use kvstore_postgres::{CitusWorker, DatabaseFacts, HIDDEN_ROWS_ADVICE, WorkerFacts};
+use kvstore_postgres::{
+    CitusWorker, DatabaseFacts, HIDDEN_ROWS_ADVICE, REQUIRED_SCHEMA, WorkerFacts,
+};
 use kvstore_storage::{Clock, SystemClock};
 
 use super::diagnosis::{Diagnosis, DiagnosisLevel};
@@ -165,10 +167,17 @@ fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
             format!("found schema {found}, but this version supports up to {supported}"),
             "use a newer kvstore",
         ),
+        Ok(found @ REQUIRED_SCHEMA..) => Diagnosis::ok(
+            TABLES,
+            format!(
+                "schema {found} has no field TTLs; to enable them, upgrade every node and run \
+                 `kvstore migrate --enable-field-ttls`"
+            ),
+        ),
         Ok(found) => {
             let detail = match found {
                 0 => "the tables do not exist yet".to_owned(),
-                found => format!("found schema {found}, but this version needs {supported}"),
+                found => format!("found schema {found}, but this version needs {REQUIRED_SCHEMA}"),
             };
             pending_migration(detail, facts, migrate)
         }

@@ -111,7 +111,7 @@ fn permanent_database_errors_fail_startup_and_name_the_setting() {
     assert!(stderr.contains("run kvstore migrate"), "{stderr}");
     let mut command = kvstore(&["migrate", "--storage", "postgres", "--database-url"]);
     command.arg(&url);
-    assert_eq!(expect_exit(&run(command, b""), 0), "5 migrations ran\n");
+    assert_eq!(expect_exit(&run(command, b""), 0), "6 migrations ran\n");
     let mut command = kvstore(&SERVE);
     command.args([&url, "--migrate", "check"]);
     ServerProcess::start_command(command).stop();

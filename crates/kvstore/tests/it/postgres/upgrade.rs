@@ -1,5 +1,5 @@
-//! Tests the schema migration while nodes of an earlier binary accept writes. `make test-upgrade`
-//! builds that binary and runs this test.
+//! Tests schema migrations while nodes of an earlier binary are running. `make test-upgrade` builds
+//! that binary and runs these tests.
 
 use std::{
     process::Command,
@@ -10,12 +10,16 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use super::changes::keys;
+use super::{
+    changes::keys,
+    field_ttl_gate::{assert_refuses_field_ttls, expire_field},
+};
 use crate::{
     server::changes::{changes, cursor},
     support::{
         backend::TestDatabase,
-        running::{DEADLINE, ServerProcess, eventually, expect_exit, put},
+        resp_client::{LISTEN, RespClient},
+        running::{DEADLINE, ServerProcess, eventually, expect_exit, put, run, text},
     },
 };
 
@@ -64,17 +68,39 @@ fn wait_for_writes(writers: &[BackgroundWriter], mut meanwhile: impl FnMut()) {
     });
 }
 
+fn serve_earlier(url: &str) -> Command {
+    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
+        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
+    let mut command = Command::new(earlier);
+    command.env_clear().args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
+    command.args(["--database-url", url]).args(LISTEN);
+    command
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn earlier_nodes_can_start_until_field_ttls_are_enabled() {
+    let database = TestDatabase::create();
+    ServerProcess::start_command(serve_earlier(&database.url)).stop();
+    let new_node = database.start_node(&LISTEN);
+    expect_exit(&database.migrate(&[]), 0);
+    assert_refuses_field_ttls(&new_node);
+
+    let earlier_node = ServerProcess::start_command(serve_earlier(&database.url));
+    assert_eq!(RespClient::connect(&earlier_node).query("HGETALL h"), "[f v]");
+    earlier_node.stop();
+
+    expect_exit(&database.migrate(&["--enable-field-ttls"]), 0);
+    eventually("the new node notices the step", || expire_field(&new_node) == "[:1]");
+    let refusal = run(serve_earlier(&database.url), b"");
+    expect_exit(&refusal, 2);
+    assert!(text(&refusal.stderr).contains("use a newer"), "{}", text(&refusal.stderr));
+}
+
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn writes_of_earlier_nodes_succeed_during_the_migration_and_appear_in_the_feed() {
-    let earlier = std::env::var_os("KVSTORE_TEST_EARLIER_BINARY")
-        .expect("KVSTORE_TEST_EARLIER_BINARY is set to the path of the earlier binary");
-    let start_earlier = |url: &str| {
-        let mut command = Command::new(&earlier);
-        command.env_clear().args(["serve", "--storage", "postgres", "--listen", "127.0.0.1:0"]);
-        command.args(["--database-url", url]);
-        ServerProcess::start_command(command)
-    };
+    let start_earlier = |url: &str| ServerProcess::start_command(serve_earlier(url));
     let database = TestDatabase::create();
     // The first node creates the earlier schema. The role of the second node has no privileges on
     // the tables that the migration adds.
