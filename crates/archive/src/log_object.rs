@@ -1,4 +1,4 @@
-//! Encodes and decodes log objects. An object consists of the header `kvsarc 2`, one zstd frame,
+//! Encodes and decodes log objects. An object consists of the header `kvsarc 3`, one zstd frame,
 //! and a checksum (`seal.rs`).
 //!
 //! The frame contains each record's revision, timestamp, headers and values. Integers are LEB128,
@@ -20,9 +20,10 @@ use crate::{
     seal::{seal, unseal},
 };
 
-const FORMAT: &[u8] = b"kvsarc 2";
-/// The header that versions without collections write. The layout is the same, but those versions
-/// must not restore records that may contain collections.
+/// Earlier formats have the same layout. Their headers differ, because an earlier version must not
+/// restore records that may contain data that it cannot handle.
+const FORMAT: &[u8] = b"kvsarc 3";
+const FORMAT_WITHOUT_FIELD_TTLS: &[u8] = b"kvsarc 2";
 const FORMAT_WITHOUT_COLLECTIONS: &[u8] = b"kvsarc 1";
 /// The fastest regular zstd level, which leaves the CPU to client requests.
 const LEVEL: i32 = 1;
@@ -68,9 +69,9 @@ pub(crate) fn decode(
     sealed: &[u8],
 ) -> Result<Vec<LogRecord>, ArchiveError> {
     let contents = unseal(object, sealed)?;
-    let frame = contents
-        .strip_prefix(FORMAT)
-        .or_else(|| contents.strip_prefix(FORMAT_WITHOUT_COLLECTIONS))
+    let frame = [FORMAT, FORMAT_WITHOUT_FIELD_TTLS, FORMAT_WITHOUT_COLLECTIONS]
+        .into_iter()
+        .find_map(|format| contents.strip_prefix(format))
         .ok_or_else(|| ArchiveError::UnsupportedFormat(object.to_string()))?;
 
     let uncompressed = decompress(object, frame)?;
@@ -181,7 +182,7 @@ mod tests {
             .is_err()
         );
         assert!(matches!(
-            decode(&object, &seal(&object, b"kvsarc 3".into())),
+            decode(&object, &seal(&object, b"kvsarc 4".into())),
             Err(ArchiveError::UnsupportedFormat(_))
         ));
     }

@@ -14,8 +14,9 @@ use crate::{
 };
 
 /// The format version. Increment it if the format of the manifest or of the storage engine files
-/// changes. Format 2 differs from format 1 only in that the files may contain collections.
-const FORMAT: u32 = 2;
+/// changes. So far, formats differ only in what the files may contain: format 2 added collections,
+/// and format 3 added field TTLs.
+const FORMAT: u32 = 3;
 /// The prefix of the files in an archive.
 pub(crate) const FILES: &str = "files";
 /// The suffix of a claim's name under that prefix (see `claim.rs`).
@@ -163,7 +164,7 @@ mod tests {
             Err(ArchiveError::Corrupt { .. })
         ));
         assert!(matches!(
-            SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 3}"#.into())),
+            SnapshotManifest::decode(&object, &seal(&object, br#"{"format": 4}"#.into())),
             Err(ArchiveError::UnsupportedFormat(_))
         ));
     }

@@ -15,6 +15,7 @@
 mod archive_role;
 mod bootstrap;
 mod clock;
+mod features;
 mod health;
 mod member;
 mod membership;

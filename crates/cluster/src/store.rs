@@ -300,6 +300,10 @@ impl<E: Replica> Store for ClusterStore<E> {
         Some(self)
     }
 
+    fn check_field_ttls(&self) -> Result<(), StoreError> {
+        self.member.check_field_ttls()
+    }
+
     fn maintenance(&self) -> Option<&dyn Maintenance> {
         Some(self)
     }

@@ -226,10 +226,12 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Checks that no node of an earlier version can use the store, so that the fields of hashes
-    /// may get TTLs. This does not wait, and it never fails again once it has succeeded.
+    /// may get TTLs. This does not wait, and it never fails again once it has succeeded. The default
+    /// suits a store that only one process can open, so a wrapper must forward this call.
     ///
     /// # Errors
-    /// Fails with a message that says how to enable field TTLs.
+    /// Returns [`StoreError::NotSupported`] with the steps that enable field TTLs. A node that
+    /// cannot reach its cluster or database returns a rejection instead, because it cannot tell.
     fn check_field_ttls(&self) -> Result<(), StoreError> {
         Ok(())
     }

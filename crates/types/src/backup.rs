@@ -26,7 +26,7 @@ pub const FOLDER: &str = "db";
 /// The backup format that this version writes, and the newest that it can read. This number must
 /// equal the current version of a standalone node's data format. Old backups do not all follow that
 /// rule: backup format 1 is also used for data format 2.
-pub const FORMAT: u32 = 4;
+pub const FORMAT: u32 = 6;
 const KIND: &str = "kvstore-backup";
 
 /// The first entry of a backup. It identifies the source store and lists the data files.

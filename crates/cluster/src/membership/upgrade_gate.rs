@@ -1,6 +1,5 @@
-//! Enables collections once every member runs a version that supports them. A collection is stored
-//! as a head entry under its key and a tree of internal entries, called parts. An older node would
-//! list the parts as ordinary keys, delete them, or rename a head without updating its tree.
+//! Enables each data feature, such as collections or field TTLs, once every member runs a version
+//! that supports it.
 //!
 //! The leader commits a metadata record, which older versions store without interpreting it. A node
 //! that applies the record raises the format of its data directory (`state_machine.rs`) and rejects
@@ -11,17 +10,22 @@
 //! The `reserve` permission needs no such record, because an older node that returns only ignores
 //! it.
 
-use std::sync::atomic::Ordering;
-
 use kvstore_embedded::replication::{EngineWriter, Replica};
+use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::Revision;
 use tokio::time::sleep;
 
 use crate::{
+    features::{COLLECTIONS, ClusterFeature, FEATURES, FIELD_TTLS},
     member::LocalMember,
-    raft::{codec::COLLECTIONS_META_KEY, timing::POLL_INTERVAL},
-    transport::messages::{COLLECTIONS_VERSION, RESERVE_VERSION},
+    raft::{leader::KnownLeader, timing::POLL_INTERVAL},
+    transport::messages::RESERVE_VERSION,
 };
+
+const NO_FIELD_TTLS: StoreError = StoreError::NotSupported(
+    "field TTLs are unavailable until every cluster member has been upgraded; finish the upgrade, \
+     and start or remove the members that are down",
+);
 
 /// How a member counts if its version is unknown because no connection to it is open.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,8 +35,20 @@ enum AbsentMembers {
 }
 
 impl<E: Replica> LocalMember<E> {
-    pub(crate) fn supports_collections(&self) -> bool {
-        self.state.has_collections().load(Ordering::Acquire)
+    pub(crate) fn has_enabled(&self, feature: &ClusterFeature) -> bool {
+        self.state.features().contains(feature)
+    }
+
+    pub(crate) fn check_field_ttls(&self) -> Result<(), StoreError> {
+        if self.has_enabled(&FIELD_TTLS) {
+            return Ok(());
+        }
+
+        // A node of a new cluster must not ask for an upgrade while it waits for its first leader.
+        if matches!(*self.leader.borrow(), KnownLeader::None) {
+            return Err(RejectionReason::NoLeader.into());
+        }
+        Err(NO_FIELD_TTLS)
     }
 
     /// A member that is down counts with the version of its last reply, so that a failed node does
@@ -47,43 +63,49 @@ impl<E: Replica> LocalMember<E> {
         })
     }
 
-    /// Tries to enable collections before a new leader serves its first request, so that a new
-    /// cluster supports them as soon as it is ready.
-    pub(crate) async fn enable_collections_before_serving(&self, writer: &EngineWriter<E>) {
-        // An empty cluster does not wait for a member that is down. If that member runs an older
-        // version, it must be upgraded before it can join.
+    /// Tries to enable features before a new leader serves its first request, so that a new cluster
+    /// supports them as soon as it is ready.
+    pub(crate) async fn enable_features_before_serving(&self, writer: &EngineWriter<E>) {
+        // A new cluster does not wait for a member that is down. If that member runs an older
+        // version, it must be upgraded before it can join. An empty cluster that has enabled a
+        // feature is not new, and may be in the middle of an upgrade.
         let is_empty = self.engine.position().revision == Revision(0);
-        let absent = if is_empty { AbsentMembers::Ignore } else { AbsentMembers::Wait };
-        self.try_enable_collections(writer, absent).await;
+        let is_new = is_empty && !self.has_enabled(&COLLECTIONS);
+        let absent = if is_new { AbsentMembers::Ignore } else { AbsentMembers::Wait };
+        self.try_enable_features(writer, absent).await;
     }
 
-    /// Waits until every member has been upgraded, and then enables collections.
-    pub(crate) async fn enable_collections_after_upgrade(&self, writer: &EngineWriter<E>) {
-        while !self.supports_collections() {
+    /// Enables features as the members are upgraded, and returns once all are enabled.
+    pub(crate) async fn enable_features_after_upgrade(&self, writer: &EngineWriter<E>) {
+        while !FEATURES.iter().all(|feature| self.has_enabled(feature)) {
             sleep(POLL_INTERVAL).await;
-            self.try_enable_collections(writer, AbsentMembers::Wait).await;
+            self.try_enable_features(writer, AbsentMembers::Wait).await;
         }
     }
 
-    async fn try_enable_collections(&self, writer: &EngineWriter<E>, absent: AbsentMembers) {
-        if self.supports_collections() || !self.are_members_upgraded(absent) {
+    /// Enables the newest feature that all members support, and with it the earlier ones.
+    async fn try_enable_features(&self, writer: &EngineWriter<E>, absent: AbsentMembers) {
+        let mut disabled = FEATURES.iter().filter(|feature| !self.has_enabled(feature));
+        let Some(feature) = disabled.find(|feature| self.all_members_support(feature, absent))
+        else {
             return;
-        }
+        };
 
-        let committed = self.commit_current_time(writer, &[(COLLECTIONS_META_KEY, &[1])]).await;
+        let committed = self.commit_current_time(writer, feature.enabling_meta).await;
         if committed.is_some() {
             tracing::info!(
-                "every member supports collections, so they are now enabled and older versions \
-                 can no longer join this cluster"
+                "every member supports {}, so they are now enabled and older versions can no \
+                 longer join this cluster",
+                feature.name
             );
         }
     }
 
-    fn are_members_upgraded(&self, absent: AbsentMembers) -> bool {
+    fn all_members_support(&self, feature: &ClusterFeature, absent: AbsentMembers) -> bool {
         let members = self.membership();
         members.nodes().filter(|(id, _)| **id != self.id).all(|(id, node)| {
             match self.peers.version(*id, &node.addr) {
-                Some(version) => version >= COLLECTIONS_VERSION,
+                Some(version) => version >= feature.version,
                 None => absent == AbsentMembers::Ignore,
             }
         })

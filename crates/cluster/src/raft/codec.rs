@@ -34,8 +34,6 @@ use super::raft_types::{
 pub(crate) const MEMBERSHIP_META_KEY: &str = "membership";
 /// The engine metadata key for the cluster number.
 pub(crate) const CLUSTER_NUMBER_META_KEY: &str = "cluster";
-/// The engine metadata key that exists once the cluster has enabled collections.
-pub(crate) const COLLECTIONS_META_KEY: &str = "collections";
 const BLANK: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;

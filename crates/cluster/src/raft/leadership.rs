@@ -144,11 +144,11 @@ impl<E: Replica> LocalMember<E> {
         Some(Arc::new(writer))
     }
 
-    /// Makes `writer` available to requests, and enables collections. This never completes.
+    /// Makes `writer` available to requests, and enables data features. This never completes.
     async fn serve_with(&self, writer: &Arc<EngineWriter<E>>) {
-        self.enable_collections_before_serving(writer).await;
+        self.enable_features_before_serving(writer).await;
         self.writer.send_replace(Some(Arc::clone(writer)));
-        self.enable_collections_after_upgrade(writer).await;
+        self.enable_features_after_upgrade(writer).await;
         std::future::pending::<()>().await;
     }
 }

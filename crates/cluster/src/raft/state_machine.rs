@@ -3,10 +3,7 @@
 
 use std::{
     io,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
 };
 
 use futures_util::{Stream, StreamExt as _};
@@ -25,8 +22,8 @@ use tokio::sync::watch;
 
 use super::{
     codec::{
-        CLUSTER_NUMBER_META_KEY, COLLECTIONS_META_KEY, MEMBERSHIP_META_KEY, cluster_number,
-        decode_cluster_number, decode_stored_membership, encode_stored_membership,
+        CLUSTER_NUMBER_META_KEY, MEMBERSHIP_META_KEY, cluster_number, decode_cluster_number,
+        decode_stored_membership, encode_stored_membership,
     },
     proposals::ProposalTracker,
     raft_types::{
@@ -35,7 +32,10 @@ use super::{
     receipts::ReceiptTracker,
     term_starts,
 };
-use crate::snapshot::{RaftSnapshot, SnapshotData, SnapshotManager};
+use crate::{
+    features::{ClusterFeature, EnabledFeatures, FEATURES},
+    snapshot::{RaftSnapshot, SnapshotData, SnapshotManager},
+};
 
 /// This node's Raft instance.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
@@ -64,7 +64,7 @@ struct StateMachineInner {
     /// The index of the first entry that the leader evaluated against a different state. Neither
     /// this entry nor any later one is applied.
     diverged_at: OnceLock<u64>,
-    has_collections: Arc<AtomicBool>,
+    features: Arc<EnabledFeatures>,
 }
 
 impl StateMachine {
@@ -90,7 +90,7 @@ impl StateMachine {
             next_expiry: Default::default(),
             applied_position: Default::default(),
             diverged_at: Default::default(),
-            has_collections: Default::default(),
+            features: Default::default(),
         };
 
         inner.load()?;
@@ -117,9 +117,8 @@ impl StateMachine {
         self.0.diverged_at.get().copied()
     }
 
-    /// Returns the flag that is set once this node has applied the entry that enables collections.
-    pub(crate) fn has_collections(&self) -> &Arc<AtomicBool> {
-        &self.0.has_collections
+    pub(crate) fn features(&self) -> &Arc<EnabledFeatures> {
+        &self.0.features
     }
 
     /// Returns a receiver for the error that stops the state machine.
@@ -188,8 +187,10 @@ impl StateMachineInner {
         if let Some(number) = self.replica.meta(CLUSTER_NUMBER_META_KEY)? {
             self.feed.set_store_id(decode_cluster_number(&number)?);
         }
-        if self.replica.meta(COLLECTIONS_META_KEY)?.is_some() {
-            self.enable_collections()?;
+        for feature in FEATURES {
+            if self.replica.meta(feature.meta_key)?.is_some() {
+                self.enable(feature)?;
+            }
         }
 
         // A node that has not joined a cluster has no membership.
@@ -204,9 +205,9 @@ impl StateMachineInner {
         Ok(())
     }
 
-    fn enable_collections(&self) -> Result<(), EngineError> {
-        self.replica.allow_collections()?;
-        self.has_collections.store(true, Ordering::Release);
+    fn enable(&self, feature: &ClusterFeature) -> Result<(), EngineError> {
+        self.replica.allow_feature(feature.data)?;
+        self.features.insert(feature);
         Ok(())
     }
 
@@ -258,8 +259,10 @@ impl StateMachineInner {
 
     /// Applies the changes of a commit group, and reports them to watchers and waiting requests.
     fn apply_record(&self, id: RecordId, record: &Arc<CommitRecord>) -> Result<(), EngineError> {
-        if record.meta.iter().any(|(name, _)| name == COLLECTIONS_META_KEY) {
-            self.enable_collections()?;
+        for feature in FEATURES {
+            if record.meta.iter().any(|(name, _)| name == feature.meta_key) {
+                self.enable(feature)?;
+            }
         }
 
         if mutant::is_enabled("leader-misses-a-change")

@@ -12,6 +12,7 @@ use kvstore_storage::{
 use tokio::sync::mpsc;
 
 use super::ClusterStore;
+use crate::features::COLLECTIONS;
 
 #[async_trait]
 impl<E: Replica> ClusterNode for ClusterStore<E> {
@@ -58,7 +59,7 @@ impl<E: Replica> ClusterNode for ClusterStore<E> {
     }
 
     fn supports_collections(&self) -> bool {
-        self.member.supports_collections()
+        self.member.has_enabled(&COLLECTIONS)
     }
 
     async fn supports_reserve(&self) -> bool {

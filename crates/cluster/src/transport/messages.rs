@@ -25,9 +25,12 @@ use crate::raft::{
     raft_types::{LogId, RaftVote, Types},
 };
 
-/// The message version of this node. It is compatible with versions 4 and 5, with versions 2 and 3
-/// until the cluster has enabled collections, and never with version 1.
-pub(crate) const VERSION: u8 = 6;
+/// The message version of this node. It is compatible with versions 4 to 6 until the cluster has
+/// enabled field TTLs, with versions 2 and 3 until it has enabled collections, and never with
+/// version 1.
+pub(crate) const VERSION: u8 = 7;
+/// The first message version that supports field TTLs.
+pub(crate) const FIELD_TTLS_VERSION: u8 = 7;
 /// The first message version that supports the `reserve` permission.
 pub(crate) const RESERVE_VERSION: u8 = 6;
 /// The first message version that supports receipts and broadcasts.

@@ -17,7 +17,7 @@ use std::{
     io,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -37,7 +37,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::messages::{COLLECTIONS_VERSION, FAILED, is_forwarded};
+use super::messages::{FAILED, is_forwarded};
+use crate::features::EnabledFeatures;
 
 /// A byte stream over any transport.
 pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -105,21 +106,19 @@ pub(crate) struct PeerEndpoint {
     pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
     /// Closes all connections when canceled.
     pub(crate) close_all: CancellationToken,
-    /// Set once the cluster has enabled collections (see `upgrade_gate.rs`).
-    pub(crate) has_collections: Arc<AtomicBool>,
+    /// The features that a peer must support (see `upgrade_gate.rs`).
+    pub(crate) features: Arc<EnabledFeatures>,
 }
 
 impl PeerEndpoint {
     /// Fails if a peer is too old for the data of this cluster.
     pub(crate) fn admit(&self, peer: PeerIdentity) -> io::Result<PeerIdentity> {
-        if peer.version >= COLLECTIONS_VERSION || !self.has_collections.load(Ordering::Acquire) {
-            return Ok(peer);
-        }
+        let Some(missing) = self.features.missing_from(peer.version) else { return Ok(peer) };
 
         let reason = format!(
-            "node {:016x} runs a version without collections, but this cluster has enabled them; \
-             upgrade that node",
-            peer.id
+            "node {:016x} runs a version without {}, but this cluster has enabled them; upgrade \
+             that node",
+            peer.id, missing.name
         );
         Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
     }
@@ -244,7 +243,7 @@ impl PeerConnectionState {
             let call = header.get_u64_le();
             let kind = header.get_u8();
 
-            // The cluster may have enabled collections since the handshake.
+            // The cluster may have enabled a feature since the handshake.
             endpoint.admit(peer)?;
             if length > FRAME_BYTES_MAX {
                 return Err(io::ErrorKind::InvalidData.into());
@@ -362,7 +361,7 @@ async fn send(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::messages::APPEND;
+    use crate::transport::messages::{APPEND, VERSION};
 
     struct Echo;
 
@@ -383,7 +382,7 @@ mod tests {
         let endpoint = Arc::new(PeerEndpoint::default());
         endpoint.handler.get_or_init(|| Arc::downgrade(&handler));
         let (near, far) = tokio::io::duplex(1 << 18);
-        let peer = PeerIdentity { id: 1, version: COLLECTIONS_VERSION };
+        let peer = PeerIdentity { id: 1, version: VERSION };
         let caller = PeerConnection::start(Box::new(near), peer, Some(0), Arc::clone(&endpoint));
         let _callee = PeerConnection::start(Box::new(far), peer, None, endpoint);
         let round_trip = async |length| {

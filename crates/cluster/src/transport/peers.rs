@@ -5,7 +5,7 @@
 use std::{
     collections::HashMap,
     io,
-    sync::{Arc, atomic::AtomicBool},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,7 @@ use super::{
     messages::NODE_STATUS,
     peer_connection::{BoxStream, CallError, PeerConnection, PeerEndpoint},
 };
+use crate::features::EnabledFeatures;
 use crate::health::node_status::NodeStatus;
 
 /// Connects to the node at a URL.
@@ -73,14 +74,14 @@ impl Peers {
         secrets: HandshakeSecrets,
         connect: PeerConnector,
         connect_timeout: Duration,
-        has_collections: Arc<AtomicBool>,
+        features: Arc<EnabledFeatures>,
     ) -> Self {
         Self {
             id,
             secrets,
             connect,
             connect_timeout,
-            endpoint: Arc::new(PeerEndpoint { has_collections, ..PeerEndpoint::default() }),
+            endpoint: Arc::new(PeerEndpoint { features, ..PeerEndpoint::default() }),
             outbound: Mutex::default(),
             known: Mutex::default(),
             last_warning: Mutex::default(),

@@ -1,10 +1,11 @@
-//! Tests that a new cluster enables collections immediately, keeps them enabled after a restart,
-//! and rejects older nodes. The tests `compat::cluster` and `cluster::upgrade` of the binary cover
-//! upgrades.
+//! Tests that a new cluster enables collections and field TTLs immediately, keeps them enabled after
+//! a restart, and rejects older nodes. The tests `compat::cluster` and `cluster::upgrade` of the
+//! binary cover upgrades.
 
 use std::{fs, io, sync::Arc};
 
 use kvstore_cluster::PeerConnector;
+use kvstore_storage::RejectionReason;
 use kvstore_testkit::until;
 use kvstore_types::{Header, Key, RestoreBatch, RestoreItem, RestoreOutcome, Revision, Timestamp};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -17,7 +18,7 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
+async fn new_cluster_supports_all_features_when_ready_and_after_a_restart() {
     let mut harness = ClusterHarness::empty();
     for node in 0..3 {
         harness.start(node).await;
@@ -25,9 +26,10 @@ async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
     for node in 0..3 {
         harness.read(node, "none").await;
         assert!(harness.node(node).supports_collections(), "node {node}");
+        assert!(harness.node(node).supports_field_ttls(), "node {node}");
         assert_eq!(harness.node(node).applied_revision(), Revision(0));
         let identity = fs::read_to_string(harness.data(node).join("IDENTITY")).expect("a file");
-        assert!(identity.starts_with("kvstore format 5\n"), "{identity}");
+        assert!(identity.starts_with("kvstore format 7\n"), "{identity}");
     }
     let time = Timestamp::from_micros(1);
     let header = Header {
@@ -54,10 +56,11 @@ async fn new_cluster_supports_collections_when_ready_and_after_a_restart() {
     }
     harness.start(0).await;
     assert!(harness.node(0).supports_collections());
+    assert!(harness.node(0).supports_field_ttls());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn new_cluster_serves_with_collections_although_a_node_left_during_the_bootstrap() {
+async fn new_cluster_serves_with_all_features_although_a_node_left_during_the_bootstrap() {
     let mut harness = ClusterHarness::empty();
     let mut nodes = Vec::new();
     for node in 0..3 {
@@ -85,6 +88,7 @@ async fn new_cluster_serves_with_collections_although_a_node_left_during_the_boo
     until("there is a leader", async || harness.cluster(first).leader().is_some()).await;
     harness.node(first).write(put("k", "v")).await.expect("the first write needs no retry");
     assert!(harness.node(first).supports_collections());
+    assert!(harness.node(first).supports_field_ttls());
 }
 
 /// Connects to the first node with a handshake that ends in `version`, and waits for a keepalive.
@@ -103,16 +107,21 @@ async fn connect_as(connect: &PeerConnector, version: &[u8; 8]) -> io::Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn older_node_can_connect_only_until_collections_are_enabled() {
+async fn older_node_can_connect_only_until_features_are_enabled() {
     const OLDER: &[u8; 8] = b"anything";
     let (mut harness, mut connect) = (ClusterHarness::empty(), None);
     harness.start_with(0, |launch| connect = Some(Arc::clone(&launch.membership.connect))).await;
     let connect = connect.expect("a connector");
     until("an older node connects", async || connect_as(&connect, OLDER).await.is_ok()).await;
     assert!(!harness.node(0).supports_collections());
+    let error = harness.node(0).check_field_ttls().expect_err("there is no cluster yet");
+    assert_eq!(error.rejection_reason(), Some(RejectionReason::NoLeader));
+
     harness.start(1).await;
     harness.start(2).await;
-    until("collections are enabled", async || harness.node(0).supports_collections()).await;
-    assert!(connect_as(&connect, OLDER).await.is_err());
-    until("a new node connects", async || connect_as(&connect, b"version\x04").await.is_ok()).await;
+    until("field TTLs are enabled", async || harness.node(0).supports_field_ttls()).await;
+    for version in [OLDER, b"version\x04", b"version\x06"] {
+        assert!(connect_as(&connect, version).await.is_err(), "{version:?}");
+    }
+    until("a new node connects", async || connect_as(&connect, b"version\x07").await.is_ok()).await;
 }

@@ -8,10 +8,10 @@
 //! | Uses RocksDB's write-ahead log | 1 | |
 //! | Contains no collections | 2 | 3 |
 //! | May contain collections | 4 | 5 |
+//! | May also contain field TTLs | 6 | 7 |
 //!
-//! The formats in the last two rows use the same files. The numbers differ so that versions without
-//! collections refuse to open a directory that may contain one. Such a version would list the
-//! internal entries of a collection as ordinary keys or delete them.
+//! The formats in the last three rows use the same files. The numbers differ so that a version
+//! refuses to open a directory that may contain a [`DataFeature`] that it lacks.
 
 use std::{
     fs::{self, File},
@@ -27,7 +27,8 @@ use super::{current, open_errors::unusable};
 use crate::log::wal::RecordId;
 
 /// The data format that a standalone node writes.
-pub const DATA_FORMAT: u32 = 4;
+pub const DATA_FORMAT: u32 = 6;
+const DATA_FORMAT_WITHOUT_FIELD_TTLS: u32 = 4;
 const DATA_FORMAT_WITHOUT_COLLECTIONS: u32 = 2;
 const FORMAT_LABEL: &str = "kvstore format ";
 const RESTORED_FROM: &str = "restored from ";
@@ -40,10 +41,21 @@ const AT_REVISION: &str = " at revision ";
 const BOOTSTRAPPED_AT: &str = "begun at record ";
 /// The data format of a cluster node. The state is stored as on a standalone node, but the log is
 /// the Raft log in `raft/`.
-const CLUSTER_FORMAT: u32 = 5;
+const CLUSTER_FORMAT: u32 = 7;
+const CLUSTER_FORMAT_WITHOUT_FIELD_TTLS: u32 = 5;
 /// A cluster node starts with this format and keeps it until its cluster enables collections, so
 /// that the node can be downgraded until then.
 const CLUSTER_FORMAT_WITHOUT_COLLECTIONS: u32 = 3;
+
+/// A kind of data that older versions would mishandle. Each feature includes the earlier ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DataFeature {
+    /// An older version would list the internal entries of a collection as ordinary keys, delete
+    /// them, or rename a head without updating its tree.
+    Collections,
+    /// An older version would report a hash with field TTLs as corrupt, and never expire its fields.
+    FieldTtls,
+}
 
 /// Determines who orders the writes to a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +71,16 @@ impl DirectoryOwner {
         match self {
             Self::Standalone => DATA_FORMAT,
             Self::Cluster => CLUSTER_FORMAT_WITHOUT_COLLECTIONS,
+        }
+    }
+
+    /// Returns the first format that may contain a feature.
+    const fn format_with(self, feature: DataFeature) -> u32 {
+        match (self, feature) {
+            (Self::Standalone, DataFeature::Collections) => DATA_FORMAT_WITHOUT_FIELD_TTLS,
+            (Self::Standalone, DataFeature::FieldTtls) => DATA_FORMAT,
+            (Self::Cluster, DataFeature::Collections) => CLUSTER_FORMAT_WITHOUT_FIELD_TTLS,
+            (Self::Cluster, DataFeature::FieldTtls) => CLUSTER_FORMAT,
         }
     }
 }
@@ -144,23 +166,19 @@ pub(crate) fn check_identity(
         text.lines().find_map(|line| line.strip_prefix(FORMAT_LABEL)?.trim().parse::<u32>().ok());
 
     match format {
-        Some(CLUSTER_FORMAT_WITHOUT_COLLECTIONS | CLUSTER_FORMAT)
-            if owner == Some(DirectoryOwner::Standalone) =>
-        {
-            Err(unusable(
-                root,
-                "it belongs to a cluster node, which must be started with REPLICA_NODES",
-            ))
-        }
-        Some(1 | DATA_FORMAT_WITHOUT_COLLECTIONS | DATA_FORMAT)
-            if owner == Some(DirectoryOwner::Cluster) =>
-        {
-            Err(unusable(
-                root,
-                "it contains the data of a standalone node, but REPLICA_NODES is set. To convert \
+        Some(
+            CLUSTER_FORMAT_WITHOUT_COLLECTIONS | CLUSTER_FORMAT_WITHOUT_FIELD_TTLS | CLUSTER_FORMAT,
+        ) if owner == Some(DirectoryOwner::Standalone) => Err(unusable(
+            root,
+            "it belongs to a cluster node, which must be started with REPLICA_NODES",
+        )),
+        Some(
+            1 | DATA_FORMAT_WITHOUT_COLLECTIONS | DATA_FORMAT_WITHOUT_FIELD_TTLS | DATA_FORMAT,
+        ) if owner == Some(DirectoryOwner::Cluster) => Err(unusable(
+            root,
+            "it contains the data of a standalone node, but REPLICA_NODES is set. To convert \
                  it, see `kvstore cluster init`",
-            ))
-        }
+        )),
         // Format 1 is accepted because startup converts it and updates the format number
         // (`rocksdb/format_1.rs`).
         Some(1..=CLUSTER_FORMAT) => {
@@ -174,16 +192,21 @@ pub(crate) fn check_identity(
     }
 }
 
-/// Raises the format number so that versions without collections reject the directory. Does nothing
-/// if the number has already been raised.
-pub(crate) fn allow_collections(root: &Path, owner: DirectoryOwner) -> io::Result<()> {
-    let (old, new) = match owner {
-        DirectoryOwner::Standalone => (DATA_FORMAT_WITHOUT_COLLECTIONS, DATA_FORMAT),
-        DirectoryOwner::Cluster => (CLUSTER_FORMAT_WITHOUT_COLLECTIONS, CLUSTER_FORMAT),
-    };
-
+/// Raises the format number so that versions without `feature` reject the directory. Does nothing
+/// if the number is high enough already.
+pub(crate) fn allow_feature(
+    root: &Path,
+    owner: DirectoryOwner,
+    feature: DataFeature,
+) -> io::Result<()> {
     let path = root.join("IDENTITY");
-    let Some(offset) = fs::read_to_string(&path)?.find(&format!("{FORMAT_LABEL}{old}")) else {
+    let text = fs::read_to_string(&path)?;
+
+    // Format 1 has different files, so only its conversion may replace that number.
+    let new = owner.format_with(feature);
+    let mut older_formats = DATA_FORMAT_WITHOUT_COLLECTIONS..new;
+    let Some(offset) = older_formats.find_map(|old| text.find(&format!("{FORMAT_LABEL}{old}")))
+    else {
         return Ok(());
     };
 

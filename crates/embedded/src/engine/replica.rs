@@ -8,6 +8,7 @@ use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    data_dir::identity::DataFeature,
     engine::Engine,
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
 };
@@ -36,11 +37,11 @@ pub trait Replica: Engine {
     fn apply_next(&self, id: RecordId, record: &CommitRecord) -> Result<(), EngineError>;
 
     /// Durably raises the format number of the data directory, so that versions that do not support
-    /// collections can no longer open the directory.
+    /// `feature` can no longer open the directory.
     ///
     /// # Errors
     /// Fails if the data directory cannot be written.
-    fn allow_collections(&self) -> Result<(), EngineError>;
+    fn allow_feature(&self, feature: DataFeature) -> Result<(), EngineError>;
 
     /// Returns the earliest expiration time that is later than `after`, if any.
     ///

@@ -14,7 +14,7 @@ use super::{
     verify::verify,
 };
 use crate::{
-    data_dir::identity::allow_collections,
+    data_dir::identity::{DataFeature, allow_feature},
     engine::{
         applied_state::AppliedState as _,
         replica::{Replica, SnapshotOrigin},
@@ -73,9 +73,9 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         database.apply(id, record)
     }
 
-    fn allow_collections(&self) -> Result<(), EngineError> {
+    fn allow_feature(&self, feature: DataFeature) -> Result<(), EngineError> {
         let directory = &self.context.directory;
-        allow_collections(directory.root(), directory.owner()).map_err(|error| {
+        allow_feature(directory.root(), directory.owner(), feature).map_err(|error| {
             EngineError::Write(format!("the data format in IDENTITY could not be updated: {error}"))
         })
     }

@@ -14,7 +14,7 @@ use crate::{
         TokenPolicy,
         data_directory::DataDirectory,
         format_1_mark,
-        identity::allow_collections,
+        identity::{DataFeature, allow_feature},
         open_errors::{file_error, startup_error, unusable},
     },
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},
@@ -40,7 +40,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
 
     // Delete leftovers from crashes only after the data is known to be intact.
     directory.mark_opened().map_err(|error| unusable(root, &error))?;
-    allow_collections(root, directory.owner())
+    allow_feature(root, directory.owner(), DataFeature::FieldTtls)
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
 
     let applied = database.applied_position();

@@ -125,7 +125,7 @@ fn version_lists_the_supported_formats() {
     let printed = expect_exit(&run(kvstore(&["version"]), b""), 0);
     assert!(
         printed.starts_with(concat!("kvstore ", env!("CARGO_PKG_VERSION"), "\n"))
-            && printed.contains("data directory format 4"),
+            && printed.contains("data directory format 6"),
         "{printed}"
     );
     let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));

@@ -15,8 +15,42 @@ use crate::{
 
 const REDIS: [&str; 2] = ["--redis-listen", "127.0.0.1:0"];
 
-fn earlier(arguments: &[&str]) -> Command {
-    binary_in("KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS", arguments)
+/// A kind of data that an earlier binary must never meet.
+struct GatedFeature {
+    /// The variable with the path of a binary that lacks the feature.
+    earlier_binary: &'static str,
+    /// Commands that store such data under `gated`, and may be repeated.
+    write: &'static str,
+    /// A command that reads the data, its reply, and its reply if the write was refused.
+    read: &'static str,
+    stored: &'static str,
+    missing: &'static str,
+    /// A part of the error until every member has been upgraded.
+    refusal: &'static str,
+}
+
+const COLLECTIONS: GatedFeature = GatedFeature {
+    earlier_binary: "KVSTORE_TEST_BINARY_WITHOUT_COLLECTIONS",
+    write: "DEL gated; LPUSH gated job",
+    read: "LRANGE gated 0 -1",
+    stored: "[job]",
+    missing: "[]",
+    refusal: "every cluster member has been upgraded",
+};
+
+const FIELD_TTLS: GatedFeature = GatedFeature {
+    earlier_binary: "KVSTORE_TEST_EARLIER_BINARY",
+    write: "HSETEX gated PXAT 7258118400000 FIELDS 1 f v",
+    read: "HPEXPIRETIME gated FIELDS 1 f",
+    stored: "[:7258118400000]",
+    missing: "[:-2]",
+    refusal: "-ERR not supported: field TTLs are unavailable until every cluster member",
+};
+
+impl GatedFeature {
+    fn wait_until_stored(&self, server: &ServerProcess) {
+        wait_for_reply(server, &format!("{}; {}", self.write, self.read), self.stored);
+    }
 }
 
 fn binary_in(variable: &str, arguments: &[&str]) -> Command {
@@ -95,7 +129,7 @@ fn upgrade_one_node_at_a_time(variable: &str) {
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
+fn reserve_token_needs_every_member_upgraded() {
     let nodes = TestCluster::with_failovers(3);
     let start = |binary: Command, node| {
         let mut command = nodes.command_with_binary(binary.get_program().as_ref(), node, &ALL);
@@ -120,40 +154,50 @@ fn reserve_token_needs_every_member_upgraded_and_survives_a_downgrade() {
         token = text(&create().stdout).trim().to_owned();
         !token.is_empty()
     });
-    last.stop();
-    wait_for_reply(&start(released(), 2), &format!("AUTH {token}; SET k v"), "+OK; +OK");
+    wait_for_reply(&last, &format!("AUTH {token}; SET k v"), "+OK; +OK");
 }
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
+    assert_enabled_after_the_last_member(&COLLECTIONS);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn field_ttls_are_enabled_only_after_every_member_has_been_upgraded() {
+    assert_enabled_after_the_last_member(&FIELD_TTLS);
+}
+
+fn assert_enabled_after_the_last_member(feature: &GatedFeature) {
+    let earlier = |arguments: &[&str]| binary_in(feature.earlier_binary, arguments);
     let nodes = TestCluster::with_failovers(3);
     let mut running = Vec::from(ALL.map(|node| start(&nodes, earlier(&[]), node)));
-    wait_until_healthy(&running[0]);
+    wait_until_healthy(running.first().expect("a node"));
     // The first node is upgraded, downgraded and upgraded again.
     for (node, binary) in
         [(0, kvstore(&[])), (0, earlier(&[])), (0, kvstore(&[])), (1, kvstore(&[]))]
     {
         running.remove(node).stop();
         running.insert(node, start(&nodes, binary, node));
-        wait_for_reply(&running[node], "SET k v", "+OK");
+        wait_for_reply(running.get(node).expect("a node"), "SET k v", "+OK");
     }
     let assert_rejected = |upgraded: &[ServerProcess]| {
         for server in upgraded {
             wait_for_reply(server, "SET k v", "+OK");
-            wait_for_reply(server, "LPUSH queue job", "every cluster member has been upgraded");
-            wait_for_reply(server, "EXISTS queue", ":0");
+            wait_for_reply(server, feature.write, feature.refusal);
+            wait_for_reply(server, feature.read, feature.missing);
         }
     };
-    assert_rejected(&running[..2]);
+    assert_rejected(running.get(..2).expect("two nodes"));
     running.remove(2).stop();
     assert_rejected(&running);
 
     let last = start(&nodes, kvstore(&[]), 2);
-    wait_for_reply(&last, "DEL queue; LPUSH queue job", "; :1");
+    feature.wait_until_stored(&last);
     last.stop();
     for server in &running {
-        wait_for_reply(server, "DEL queue; LPUSH queue job; LRANGE queue 0 -1", "; :1; [job]");
+        feature.wait_until_stored(server);
     }
 
     assert_rejected_as_newer(nodes.command_with_binary(
@@ -165,14 +209,26 @@ fn collections_are_enabled_only_after_every_member_has_been_upgraded() {
     let id = identity.split_once("id ").and_then(|(_, id)| id.get(..16)).expect("an ID");
     fs::remove_dir_all(nodes.data(2)).expect("removable");
     let empty = start(&nodes, earlier(&[]), 2);
-    let output = running[0].client(&["cluster", "replace", id, &empty.url], b"");
+    let member = running.first().expect("a node");
+    let output = member.client(&["cluster", "replace", id, &empty.url], b"");
     let stderr = text(&output.stderr);
     assert!(!output.status.success() && stderr.contains("upgrade that node"), "{stderr}");
 }
 
 #[test]
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
-fn earlier_binary_rejects_upgraded_data_directory_backup_and_archive() {
+fn binary_without_collections_rejects_upgraded_data_directory_backup_and_archive() {
+    assert_files_rejected_by_earlier_binary(&COLLECTIONS);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn binary_without_field_ttls_rejects_upgraded_data_directory_backup_and_archive() {
+    assert_files_rejected_by_earlier_binary(&FIELD_TTLS);
+}
+
+fn assert_files_rejected_by_earlier_binary(feature: &GatedFeature) {
+    let earlier = |arguments: &[&str]| binary_in(feature.earlier_binary, arguments);
     let fixture = ArchiveFixture::new();
     let [data, backup, restored] = ["data", "backup", "restored"].map(|name| fixture.path(name));
     let location = fixture.location();
@@ -186,7 +242,8 @@ fn earlier_binary_rejects_upgraded_data_directory_backup_and_archive() {
     server.stop();
 
     let server = ServerProcess::start(Path::new(&data), &[&archive[..], &REDIS].concat());
-    wait_for_reply(&server, "GET k; LPUSH queue job", "v; :1");
+    wait_for_reply(&server, "GET k", "v");
+    feature.wait_until_stored(&server);
     expect_exit(&server.client(&["backup", &backup], b""), 0);
     server.stop();
     assert_rejected_as_newer(serve());
@@ -194,5 +251,9 @@ fn earlier_binary_rejects_upgraded_data_directory_backup_and_archive() {
         assert_rejected_as_newer(earlier(&["restore", source, "--data-dir", &restored]));
     }
     expect_exit(&run(kvstore(&["restore", &location, "--data-dir", &restored]), b""), 0);
-    wait_for_reply(&ServerProcess::start(Path::new(&restored), &REDIS), "LLEN queue", ":1");
+    wait_for_reply(
+        &ServerProcess::start(Path::new(&restored), &REDIS),
+        feature.read,
+        feature.stored,
+    );
 }

@@ -20,7 +20,7 @@ use std::{
 
 use kvstore_cluster::{BoxStream, MembershipSettings, PeerAcceptor, PeerConnector, open_cluster};
 use kvstore_embedded::{EmbeddedConfig, identify};
-use kvstore_storage::{Clock, Store, SystemClock};
+use kvstore_storage::{Clock, Store, StoreError, SystemClock};
 use kvstore_testkit::pause;
 use kvstore_types::Consistency;
 use parking_lot::Mutex;
@@ -152,24 +152,38 @@ fn old_cluster_is_recoverable_from_one_node_or_a_backup() {
 /// A member that is down may still have an older version. Until the leader has learned that
 /// member's version, it must remain possible to downgrade the other members.
 #[test]
-fn old_cluster_enables_collections_only_when_all_members_have_been_seen() {
-    let (set, dir) =
-        (fixture_path("stored/cluster-3-stopped"), TempDir::new().expect("a directory"));
-    let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&set, name, &dir));
+fn old_cluster_enables_features_only_when_all_members_have_been_seen() {
+    for old_format in [3, 5] {
+        let set = fixture_path(&format!("stored/cluster-{old_format}-stopped"));
+        let dir = TempDir::new().expect("a directory");
+        let directories = ["node-0", "node-1", "node-2"].map(|name| unpack(&set, name, &dir));
+
+        assert_runs_with_format(&set, &directories[..2], old_format);
+        assert_runs_with_format(&set, &directories, 7);
+        assert_runs_with_format(&set, &directories[..2], 7);
+    }
+}
+
+/// Runs some nodes of a data set, and asserts that they have exactly the features of a format.
+fn assert_runs_with_format(set: &Path, directories: &[PathBuf], format: u32) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    for (count, is_enabled, format) in [(2, false, 3), (3, true, 5), (2, true, 5)] {
-        let running = &directories[..count];
-        let stores = runtime.block_on(open(&set, running, Arc::new(SystemClock::default())));
-        eventually("all nodes agree on whether collections are enabled", || {
-            stores.iter().all(|store| store.supports_collections() == is_enabled)
-        });
-        for store in stores {
-            runtime.block_on(store.shutdown()).expect("the store is closed");
-        }
-        for directory in running {
-            eventually("the directory is unlocked", || identify(directory).is_ok());
-            let identity = fs::read_to_string(directory.join("IDENTITY")).expect("a file");
-            assert!(identity.starts_with(&format!("kvstore format {format}\n")), "{identity}");
-        }
+    let stores = runtime.block_on(open(set, directories, Arc::new(SystemClock::default())));
+    eventually("all nodes agree on the enabled features", || {
+        stores.iter().all(|store| {
+            let has_expected_field_ttls = match store.check_field_ttls() {
+                Ok(()) => format >= 7,
+                Err(error) => format < 7 && matches!(error, StoreError::NotSupported(_)),
+            };
+            has_expected_field_ttls && store.supports_collections() == (format >= 5)
+        })
+    });
+
+    for store in stores {
+        runtime.block_on(store.shutdown()).expect("the store is closed");
+    }
+    for directory in directories {
+        eventually("the directory is unlocked", || identify(directory).is_ok());
+        let identity = fs::read_to_string(directory.join("IDENTITY")).expect("a file");
+        assert!(identity.starts_with(&format!("kvstore format {format}\n")), "{identity}");
     }
 }

@@ -72,19 +72,23 @@ pub(super) fn write_collections(server: &ServerProcess) {
     assert_collections_intact(server);
 }
 
+/// Asserts the reply to a command, which must be safe to repeat.
+#[track_caller]
+pub(super) fn assert_reply(server: &ServerProcess, command: &str, expected: &str) {
+    let mut reply = String::new();
+    // A stalled machine can make a cluster node reject reads for a while.
+    eventually("the server replies", || {
+        let Ok(received) = RespClient::connect(server).try_query(command) else { return false };
+        reply = received;
+        !reply.starts_with("-TRYAGAIN") && !reply.starts_with("-CLUSTERDOWN")
+    });
+    assert_eq!(reply, expected, "{command}");
+}
+
 /// Asserts that the server has the stored collections, with working member indexes.
 #[track_caller]
 fn assert_collections_intact(server: &ServerProcess) {
-    let expect = |command: &str, expected: &str| {
-        let mut reply = String::new();
-        // A stalled machine can make a cluster node reject reads for a while.
-        eventually("the server replies", || {
-            let Ok(received) = RespClient::connect(server).try_query(command) else { return false };
-            reply = received;
-            !reply.starts_with("-TRYAGAIN") && !reply.starts_with("-CLUSTERDOWN")
-        });
-        assert_eq!(reply, expected, "{command}");
-    };
+    let expect = |command: &str, expected: &str| assert_reply(server, command, expected);
     expect(BINARY_CHECK, ":1");
     for (size, count) in SIZES {
         let elements = each(count, |_, element, _| element.to_owned());
@@ -134,35 +138,45 @@ pub(super) fn serve_postgres(url: &str) -> ServerProcess {
     ServerProcess::start_command(command)
 }
 
+/// Checks and restores the files of a standalone node in a set, and passes each result to `check`.
+pub(super) fn serve_standalone_copies(set: &Path, check: fn(ServerProcess)) {
+    let dir = TempDir::new().expect("a directory");
+    for name in ["killed", "backup", "archive"] {
+        tarball::unpack(&set.join(format!("{name}.tar.zst")), dir.path());
+        let mut data = dir.path().join(name);
+        expect_exit(&run(kvstore(&["check", text(&data)]), b""), 0);
+        if name != "killed" {
+            let restored = data.with_extension("restored");
+            let restore = kvstore(&["restore", text(&data), "--data-dir", text(&restored)]);
+            expect_exit(&run(restore, b""), 0);
+            data = restored;
+        }
+        check(ServerProcess::start(&data, &REDIS));
+    }
+}
+
+/// Recovers a cluster from the node in a set, and passes that node to `check`.
+pub(super) fn serve_cluster_node(set: &Path, check: fn(&ServerProcess)) {
+    let nodes = TestCluster::new(3);
+    tarball::unpack(&set.join("node-0.tar.zst"), nodes.dir());
+    nodes.run_offline("recover", 0, 0);
+    let server = nodes.spawn(0, &[0, 1, 2], &REDIS);
+    eventually("the node is ready", || server.http_get("/readyz").contains(" 200 "));
+    check(&server);
+    server.stop();
+}
+
 #[test]
 fn collections_in_data_directories_backups_and_archives_are_intact() {
     for set in sets() {
-        let dir = TempDir::new().expect("a directory");
-        for name in ["killed", "backup", "archive"] {
-            tarball::unpack(&set.join(format!("{name}.tar.zst")), dir.path());
-            let mut data = dir.path().join(name);
-            expect_exit(&run(kvstore(&["check", text(&data)]), b""), 0);
-            if name != "killed" {
-                let restored = data.with_extension("restored");
-                let restore = kvstore(&["restore", text(&data), "--data-dir", text(&restored)]);
-                expect_exit(&run(restore, b""), 0);
-                data = restored;
-            }
-            assert_collections_usable(ServerProcess::start(&data, &REDIS));
-        }
+        serve_standalone_copies(&set, assert_collections_usable);
     }
 }
 
 #[test]
 fn collections_of_a_cluster_node_are_intact() {
     for set in sets() {
-        let nodes = TestCluster::new(3);
-        tarball::unpack(&set.join("node-0.tar.zst"), nodes.dir());
-        nodes.run_offline("recover", 0, 0);
-        let server = nodes.spawn(0, &[0, 1, 2], &REDIS);
-        eventually("the node is ready", || server.http_get("/readyz").contains(" 200 "));
-        assert_collections_intact(&server);
-        server.stop();
+        serve_cluster_node(&set, assert_collections_intact);
     }
 }
 

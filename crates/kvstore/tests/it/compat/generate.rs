@@ -14,6 +14,7 @@ use super::{
     collections::{REDIS, serve_postgres, write_collections},
     entries::{exported, to_lines},
     exchange::send,
+    field_ttls::write_field_ttls,
     fixture_path,
     groups::write_groups,
     names::write_names,
@@ -305,7 +306,17 @@ fn dump_database(postgres: &PostgresServer, url: &str, set: &Path) {
 #[test]
 #[ignore = "writes fixtures to the source tree"]
 fn generate_collection_fixtures() {
-    let set = fixture_path("stored").join(format!("collections-{DATA_FORMAT}"));
+    generate_every_storage("collections", write_collections);
+}
+
+#[test]
+#[ignore = "writes fixtures to the source tree"]
+fn generate_field_ttl_fixtures() {
+    generate_every_storage("field-ttls", write_field_ttls);
+}
+
+fn generate_every_storage(name: &str, write: fn(&ServerProcess)) {
+    let set = fixture_path("stored").join(format!("{name}-{DATA_FORMAT}"));
     fs::create_dir(&set)
         .expect("the data set does not exist yet (existing sets must never change)");
     let (fixture, nodes) = (ArchiveFixture::new(), TestCluster::with_failovers(3));
@@ -314,7 +325,7 @@ fn generate_collection_fixtures() {
     let flags = ["--archive", &fixture.location(), "--archive-every", "1", REDIS[0], REDIS[1]];
     let server = ServerProcess::start(&data, &flags);
     wait_until_archived(&server);
-    write_collections(&server);
+    write(&server);
     wait_until_archived(&server);
     expect_exit(&server.client(&["backup", backup.to_str().expect("UTF-8")], b""), 0);
     drop(server);
@@ -325,14 +336,14 @@ fn generate_collection_fixtures() {
 
     let running = nodes.spawn_members(&REDIS);
     eventually("the cluster is ready", || running[0].http_get("/readyz").contains(" 200 "));
-    write_collections(&running[0]);
+    write(&running[0]);
     drop(running);
     pack_data(&nodes.data(0), &set.join("node-0.tar.zst"));
 
     let postgres = PostgresServer::shared().expect("PostgreSQL starts");
     let url = postgres.create_database().expect("a database");
     let server = serve_postgres(&url);
-    write_collections(&server);
+    write(&server);
     server.stop();
     dump_database(&postgres, &url, &set);
 }

@@ -17,6 +17,7 @@ mod commands;
 mod difference;
 mod entries;
 pub(crate) mod exchange;
+mod field_ttls;
 mod frozen_clock_server;
 mod generate;
 mod groups;

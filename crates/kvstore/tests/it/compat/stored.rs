@@ -248,10 +248,12 @@ fn every_format_has_a_data_set() {
     )
     .expect("migrations");
     let newest = u32::try_from(migrations.count()).expect("a small number of migrations");
-    // Only cluster nodes write formats 3 and 5, so their data sets are named `cluster-N-*` instead
+    // Only cluster nodes write formats 3, 5 and 7, so their data sets are named `cluster-N-*` instead
     // of `format-N`.
     let formats = [1, 2, 4, DATA_FORMAT].map(|format| format!("format-{format}")).into_iter();
-    let formats = formats.chain(["cluster-5-stopped".into(), format!("collections-{DATA_FORMAT}")]);
+    let formats = formats.chain([5, 7].map(|format| format!("cluster-{format}-stopped")));
+    let formats =
+        formats.chain(["collections", "field-ttls"].map(|name| format!("{name}-{DATA_FORMAT}")));
     let required =
         formats.chain((FIRST_SCHEMA..=newest).map(|schema| format!("postgres-{schema}")));
     let required = required.chain([format!("archive-{}", env!("CARGO_PKG_VERSION"))]);

@@ -234,7 +234,7 @@ impl CrashedStore {
                 "{case}, {start} startup"
             );
             drop(engine);
-            assert_eq!(self.identity(), format!("kvstore format 4\n{ID}"), "{case}");
+            assert_eq!(self.identity(), format!("kvstore format 6\n{ID}"), "{case}");
             assert_eq!(check(self.dir.path()), Vec::<String>::new(), "{case}, {start} startup");
         }
     }
