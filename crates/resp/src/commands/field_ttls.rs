@@ -8,11 +8,10 @@ use super::{
     field_options::{
         AccessArguments, ExpireArguments, FieldAccess, SetCondition, TtlChange, parse_fields,
     },
-    hash_access::{HashEditor, document_expiry, read, store, update, update_with_ttls},
-    hashes::{count_where, values},
+    hash_access::{HashEditor, NewTtls, document_expiry, read, store, update, update_with_ttls},
+    hashes::{count_where, set_fields, values},
 };
 use crate::{
-    data::hash::RedisHash,
     error::CommandError,
     handler::{
         arguments::split,
@@ -46,12 +45,9 @@ pub(super) fn hexpire(
         })?;
     let change = TtlChange::until(context, deadline);
 
-    let gets_ttl = |hash: &RedisHash| {
-        change.sets_deadline()
-            && condition.allows(FieldExpiry::Never, deadline)
-            && has_any(hash, fields)
-    };
-    update_with_ttls(context, name, gets_ttl, |hash| {
+    let may_add_ttl = change.sets_deadline() && condition.allows(FieldExpiry::Never, deadline);
+    let expiring = if may_add_ttl { fields } else { &[] };
+    update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let current = hash.expiry(field)?;
             match change {
@@ -110,16 +106,14 @@ pub(super) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
     }
 
-    let set_fields = |hash: &mut HashEditor<'_>| {
-        count_where(hash, pairs, |hash, [field, value]| match change {
-            TtlChange::Set(ttl) => hash.set(field, value, ttl),
-            TtlChange::Delete => hash.remove(field),
-        })
-    };
     match change {
-        TtlChange::Set(FieldTtl::Until(_)) => update_with_ttls(context, name, |_| true, set_fields),
-        TtlChange::Set(_) => store(context, name, added, set_fields),
-        TtlChange::Delete => update(context, name, &[], set_fields),
+        TtlChange::Set(ttl @ FieldTtl::Until(_)) => {
+            update_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))
+        }
+        TtlChange::Set(ttl) => store(context, name, added, |hash| set_fields(hash, pairs, ttl)),
+        TtlChange::Delete => update(context, name, &[], |hash| {
+            count_where(hash, pairs, |hash, [field, _]| hash.remove(field))
+        }),
     }?;
     Ok(true.into())
 }
@@ -150,8 +144,8 @@ fn get_and_change(
         reply => return Ok(reply),
     };
 
-    let gets_ttl = |hash: &RedisHash| change.sets_deadline() && has_any(hash, fields);
-    update_with_ttls(context, name, gets_ttl, |hash| {
+    let expiring = if change.sets_deadline() { fields } else { &[] };
+    update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let value = replies.next().unwrap_or(Reply::Null);
             match change {
@@ -184,10 +178,6 @@ fn parse<'a, T>(
 fn check_write_permission(context: &CommandContext<'_>, name: &[u8]) -> Result<(), CommandError> {
     let key = context.key(name)?;
     Ok(context.view.caller().check_key(Permission::Write, &key)?)
-}
-
-fn has_any(hash: &RedisHash, fields: &[Bytes]) -> bool {
-    fields.iter().any(|field| hash.get(field).is_some())
 }
 
 /// Returns the expiry of the field that each item starts with.

@@ -223,12 +223,30 @@ pub(super) fn store(
     update(context, name, added, command)
 }
 
+/// The fields to which a command gives a TTL, if no field has one yet.
+#[derive(Clone, Copy)]
+pub(super) enum NewTtls<'a> {
+    /// Those of these fields that exist.
+    IfPresent(&'a [Bytes]),
+    /// The command sets at least one field with a TTL.
+    Certain,
+}
+
+impl NewTtls<'_> {
+    fn affect(self, hash: &RedisHash) -> bool {
+        match self {
+            Self::IfPresent(fields) => fields.iter().any(|field| hash.get(field).is_some()),
+            Self::Certain => true,
+        }
+    }
+}
+
 /// Like [`update`], for a command that may give fields a TTL. A JSON object becomes a collection
-/// only if `gets_ttl` says that one of its fields will get one.
+/// only if one of its fields will get one.
 pub(super) fn update_with_ttls(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    gets_ttl: impl FnOnce(&RedisHash) -> bool,
+    new_ttls: NewTtls<'_>,
     command: impl FnOnce(&mut HashEditor<'_>) -> CommandResult,
 ) -> CommandResult {
     let key = context.key(name)?;
@@ -239,7 +257,7 @@ pub(super) fn update_with_ttls(
     }
 
     let cached = context.state.hashes.open(context.view, &context.node.reply_budget, &key)?;
-    if !gets_ttl(&cached.hash) {
+    if !new_ttls.affect(&cached.hash) {
         context.state.hashes.put_back(key, cached);
         return update(context, name, &[], command);
     }

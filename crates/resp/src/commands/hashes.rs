@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Element, FieldTtl, MemberUse};
+use kvstore_service::{Collection, FieldTtl, MemberUse};
 use kvstore_types::CollectionKind;
 
 use super::{
@@ -41,21 +41,35 @@ fn collection_columns(
     hash: &Collection,
     columns: Range<usize>,
 ) -> Result<Vec<Reply>, CommandError> {
-    let add = |element: Element, replies: &mut Vec<Reply>| {
-        let strings = element.fields().take(columns.end).skip(columns.start);
-        replies.extend(strings.map(|string| Reply::Bulk(collections::detached(string))));
-        Ok(true)
-    };
-
     let expired = hash.expired_ranks(context.view)?;
     if expired.is_empty() {
-        return collections::replies_while(context, hash, 0..hash.len(), Forward, add);
+        return columns_of_ranks(context, hash, 0..hash.len(), &columns);
     }
 
-    let mut replies = collections::replies_while(context, hash, 0..expired.start, Forward, add)?;
-    let later = expired.end..hash.len();
-    replies.extend(collections::replies_while(context, hash, later, Forward, add)?);
+    let mut replies = columns_of_ranks(context, hash, 0..expired.start, &columns)?;
+    replies.extend(columns_of_ranks(context, hash, expired.end..hash.len(), &columns)?);
     Ok(replies)
+}
+
+fn columns_of_ranks(
+    context: &mut CommandContext<'_>,
+    hash: &Collection,
+    ranks: Range<u64>,
+    columns: &Range<usize>,
+) -> Result<Vec<Reply>, CommandError> {
+    // An element of an inline hash is already a copy, so a reply with all of it needs no other.
+    let needs_copy = hash.paged_bytes().is_some() || columns.len() == 1;
+
+    collections::replies_while(context, hash, ranks, Forward, |element, replies| {
+        for string in element.fields().take(columns.end).skip(columns.start) {
+            replies.push(Reply::Bulk(if needs_copy {
+                collections::detached(string)
+            } else {
+                string
+            }));
+        }
+        Ok(true)
+    })
 }
 
 /// Edits the field that each item starts with, and counts the edits that return `true`.
@@ -84,9 +98,16 @@ pub(super) fn hset(
     let ([name], added) = split(arguments)?;
     let fields = pairs(command, added)?;
 
-    store(context, name, added, |hash| {
-        count_where(hash, fields, |hash, [field, value]| hash.set(field, value, FieldTtl::Persist))
-    })
+    store(context, name, added, |hash| set_fields(hash, fields, FieldTtl::Persist))
+}
+
+/// Sets fields to values, and counts the new fields.
+pub(super) fn set_fields(
+    hash: &mut HashEditor<'_>,
+    pairs: &[[Bytes; 2]],
+    ttl: FieldTtl,
+) -> CommandResult {
+    count_where(hash, pairs, |hash, [field, value]| hash.set(field, value, ttl))
 }
 
 pub(super) fn hsetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

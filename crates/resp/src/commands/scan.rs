@@ -50,19 +50,22 @@ pub(super) struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    pub(super) fn parse(arguments: &'a [Bytes], target: ScanTarget) -> Result<Self, CommandError> {
+    pub(super) fn parse(
+        mut arguments: &'a [Bytes],
+        target: ScanTarget,
+    ) -> Result<Self, CommandError> {
         let mut options = Self { pattern: Glob::ALL, count: 0, type_name: None, has_values: true };
 
-        let mut arguments = arguments.iter();
-        while let Some(option) = arguments.next() {
-            let mut value = || arguments.next().ok_or(SYNTAX);
+        while let Some(option) = arguments.split_off_first() {
             match keyword(option).as_str() {
-                "match" => options.pattern = Glob::new(value()?)?,
+                "match" => options.pattern = Glob::new(take_value(&mut arguments)?)?,
                 "count" => {
-                    let count = usize::try_from(parse_integer(value()?)?).ok();
+                    let count = usize::try_from(parse_integer(take_value(&mut arguments)?)?).ok();
                     options.count = count.filter(|count| *count > 0).ok_or(SYNTAX)?
                 }
-                "type" if target == ScanTarget::Keys => options.type_name = Some(keyword(value()?)),
+                "type" if target == ScanTarget::Keys => {
+                    options.type_name = Some(keyword(take_value(&mut arguments)?))
+                }
                 "novalues" if target == ScanTarget::Fields => options.has_values = false,
                 "novalues" => return Err(NOVALUES_ONLY_IN_HSCAN),
                 _ => return Err(SYNTAX),
@@ -71,6 +74,10 @@ impl<'a> ScanOptions<'a> {
 
         Ok(options)
     }
+}
+
+fn take_value<'a>(arguments: &mut &'a [Bytes]) -> Result<&'a Bytes, CommandError> {
+    arguments.split_off_first().ok_or(SYNTAX)
 }
 
 pub(super) fn parse_cursor(argument: &[u8]) -> Result<u64, CommandError> {
