@@ -13,7 +13,7 @@ SEED := $(shell echo $$RANDOM$$RANDOM)
 ARGS :=
 
 .DEFAULT_GOAL := help
-.PHONY: help help-all root-access micromamba deps deps-test deps-system build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
+.PHONY: help help-all root-access micromamba deps deps-test deps-system deps-redis-8 build tools shipped package release soak run test test-system test-release test-random test-variations test-cluster fixtures lint fmt docs reference bench bench-redis bench-million bench-large bench-load bench-postgres bench-queues bench-capped bench-archive torture torture-cluster torture-postgres torture-upgrade test-upgrade test-production test-ha test-citus test-generators test-queues test-redis test-spreadsheet models fuzz-api
 
 # A line that starts with "##" begins a section of the help, and "##" after a target describes it.
 FORMAT_HELP := sed -nE 's/^\#\# (.*)/\n\1:/p; s/^([a-z-]+):.*\#\# /  \1\t/p' | expand -t 20
@@ -60,6 +60,9 @@ deps-system: ## Install the dependencies of the other tests and the benchmarks
 	@scripts/install-packages.sh system
 	@scripts/build-rocksdb.sh
 
+deps-redis-8: deps-test ## Install Redis 8 with micromamba, for the tests that compare field TTLs with it
+	@scripts/install-packages.sh redis
+
 root-access:
 	@[ $$(id -u) = 0 ] || { echo "These tests mount disks and boot systemd, so run them as root." >&2; exit 1; }
 
@@ -85,19 +88,19 @@ fixtures: deps-test ## Generate the missing compatibility fixtures for the curre
 
 ## Slower tests
 
-test-system: root-access deps-system ## Run the slow tests, browser tests, client libraries and short tortures
+test-system: root-access deps-system deps-redis-8 ## Run the slow tests, browser tests, client libraries and short tortures
 	@$(RUN_TESTS)
 
 test-release: root-access micromamba deps-system ## Run the long and random tests, which take hours
 	@$(RUN_TESTS) --jobs 1
 
-test-random: deps-system ## Run the Rust tests of the first two tiers, with a new seed for the property tests
+test-random: deps-system deps-redis-8 ## Run the Rust tests of the first two tiers, with a new seed for the property tests
 	PROPTEST_RNG_SEED=$(SEED) EXTREMES_SEED=$(SEED) $(RUN_TESTS)
 
 test-variations: deps-system ## Run the slow variations of the tests in the first two tiers
 	$(RUN_TESTS)
 
-test-redis: deps-test ## Compare 500,000 random commands with the redis-server on the PATH, and run the other long Redis tests
+test-redis: deps-redis-8 ## Compare 700,000 random commands with Redis, and run the other long Redis tests
 	$(RUN_TESTS) --jobs 2
 
 test-queues: deps-system ## Run the job queue libraries and deployments that make test-system leaves out

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Installs the PyPI, npm and conda-forge packages of the tests into target/packages, so that no test
 # downloads anything. A set of packages is installed again only if its versions change.
-# Usage: scripts/install-packages.sh [lint|system|queues|generators]
+# Usage: scripts/install-packages.sh [lint|system|redis|queues|generators]
 #   lint    the linters and type checkers for `make lint`, and cargo-deny
 #   system  the packages for `make test-system`, the tortures and the benchmarks
+#   redis   Redis 8 for `make test-system` and `make test-redis`, which needs micromamba
 #   queues  the additional libraries for `make test-queues`, and Traefik, which needs micromamba
 #   generators  the client generators for `make test-generators`, and .NET, which needs micromamba
 set -euo pipefail
@@ -113,6 +114,9 @@ case ${1:-system} in
         start queues-python from_pypi "$tests/job_queues/requirements/basic.txt" --no-deps
         start queues-node from_npm "$tests/job_queues/package-lock.json" --omit=dev
         ;;
+    redis)
+        start redis-8 from_conda_forge "$root/tools/testkit/src/redis-conda.txt"
+        ;;
     queues)
         start queues-python-extended from_pypi "$tests/job_queues/requirements/extended.txt" --no-deps
         start queues-arq from_pypi "$tests/job_queues/requirements/arq.txt" --no-deps
@@ -127,7 +131,7 @@ case ${1:-system} in
         start openapi-generator from_pypi "$tools/requirements.txt" --no-deps
         ;;
     *)
-        echo "usage: $0 [lint|system|queues|generators]" >&2
+        echo "usage: $0 [lint|system|redis|queues|generators]" >&2
         exit 2
         ;;
 esac

@@ -1,4 +1,4 @@
-//! Locates the PyPI and npm packages that `scripts/install-packages.sh` has installed.
+//! Locates the PyPI, npm and conda-forge packages that `scripts/install-packages.sh` has installed.
 
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 //! enable it.
 
 use std::{
-    fs,
+    env, fs,
     io::{Read, Write},
     net::{Ipv4Addr, TcpStream},
     path::PathBuf,
@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 use crate::{
+    packages::installed_packages,
     ports::free_port,
     supervisor::{Signal, SupervisedServer},
     wait::wait_until,
@@ -24,6 +25,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A running Redis.
 #[derive(Debug)]
 pub struct RedisServer {
+    program: String,
     dir: PathBuf,
     port: u16,
     arguments: Vec<String>,
@@ -37,9 +39,26 @@ impl RedisServer {
     /// # Errors
     /// Returns an error if Redis is not installed or fails to start.
     pub fn start(arguments: &[&str]) -> Result<Self> {
+        Self::start_program("redis-server".into(), arguments)
+    }
+
+    /// Like [`Self::start`], but runs Redis 8 instead of the `redis-server` on the `PATH`, which may
+    /// be too old for field TTLs. The variable `REDIS_8_SERVER` can name the program.
+    ///
+    /// # Errors
+    /// Returns an error if `make deps-redis-8` has not installed it, or if it fails to start.
+    pub fn start_version_8(arguments: &[&str]) -> Result<Self> {
+        let program = match env::var_os("REDIS_8_SERVER") {
+            Some(program) => PathBuf::from(program),
+            None => installed_packages("redis-8")?.join("bin/redis-server"),
+        };
+        Self::start_program(program.display().to_string(), arguments)
+    }
+
+    fn start_program(program: String, arguments: &[&str]) -> Result<Self> {
         let dir = tempfile::Builder::new().prefix("kvstore-redis-").tempdir()?.keep();
         let arguments = arguments.iter().map(ToString::to_string).collect();
-        let redis = Self { dir, port: free_port()?, arguments, server: Mutex::new(None) };
+        let redis = Self { program, dir, port: free_port()?, arguments, server: Mutex::new(None) };
         redis.restart()?;
         Ok(redis)
     }
@@ -50,7 +69,7 @@ impl RedisServer {
     /// Returns an error if the server fails to start.
     pub fn restart(&self) -> Result<()> {
         let mut command: Vec<String> =
-            ["redis-server", "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"]
+            [&self.program, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--port"]
                 .map(Into::into)
                 .into();
         command.extend([self.port.to_string(), "--dir".into(), self.dir.display().to_string()]);

@@ -7,6 +7,7 @@ pub(crate) mod collections;
 mod differential;
 mod entry_cache;
 mod extremes;
+mod field_ttl_commands;
 mod flush;
 mod hashes;
 mod idle;

@@ -15,6 +15,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use super::{
     collection_templates::{self, ADDITIONS, EDITS, READS, REMOVALS, member},
     family_templates::{self, GROUPS, SMALL_FAMILIES},
+    field_templates,
 };
 use crate::support::resp_client::{CommandArgs, split_command};
 
@@ -54,6 +55,8 @@ pub(crate) enum CommandMix {
     CheckedCollections,
     /// Mostly the commands of `family_templates.rs`.
     Families,
+    /// Commands on hashes of several sizes whose fields have TTLs. They need Redis 8.
+    FieldTtls,
 }
 
 pub(super) struct CommandGenerator {
@@ -64,6 +67,8 @@ pub(super) struct CommandGenerator {
     steps: usize,
     /// The timestamp part of the latest stream ID.
     stream_time: u64,
+    /// The number of distinct fields of the hash that the current command uses.
+    field_pool: usize,
     /// The collections that may have changed since the last call of `checks`.
     written: BTreeSet<Vec<u8>>,
 }
@@ -77,6 +82,7 @@ impl CommandGenerator {
             times_generated: 0,
             steps: 0,
             stream_time: 100,
+            field_pool: 0,
             written: BTreeSet::new(),
         }
     }
@@ -131,6 +137,7 @@ impl CommandGenerator {
             CommandMix::Everything | CommandMix::Families => 24,
             CommandMix::LargeCollections => 600,
             CommandMix::CheckedCollections => 80,
+            CommandMix::FieldTtls => self.field_pool,
         }
     }
 
@@ -159,6 +166,9 @@ impl CommandGenerator {
     }
 
     fn command(&mut self) -> CommandArgs {
+        if self.mix == CommandMix::FieldTtls {
+            return self.field_command();
+        }
         if self.mix == CommandMix::Everything && self.random.random_ratio(3, 4) {
             return self.fill_one_of(TEMPLATES);
         }
@@ -179,6 +189,51 @@ impl CommandGenerator {
             self.written.extend(command.iter().cloned());
         }
         command
+    }
+
+    fn field_command(&mut self) -> CommandArgs {
+        let (key, field_pool) = self.pick(&field_templates::HASHES);
+        self.field_pool = field_pool;
+
+        // A large hash is rarely replaced, so that it has time to grow.
+        if self.random.random_range(0..20 + field_pool) < 2 {
+            return self.fill_one_of(&field_templates::REPLACEMENTS.replace('@', key));
+        }
+        if self.random.random_ratio(2, 5) {
+            return self.fill_one_of(&field_templates::OLDER_COMMANDS.replace('@', key));
+        }
+
+        let key = if self.random.random_ratio(1, 30) { self.pick(&["a", "absent"]) } else { key };
+        let mut command = self.fill_one_of(&field_templates::TTL_COMMANDS.replace('@', key));
+        if self.random.random_ratio(1, 8) {
+            self.damage(&mut command);
+        }
+        command
+    }
+
+    /// Removes, inserts or replaces an argument after the key, or removes the last arguments.
+    fn damage(&mut self, command: &mut CommandArgs) {
+        let index = self.random.random_range(2..command.len());
+        let word = self.pick(&field_templates::STRAY_WORDS).as_bytes().to_vec();
+        match self.random.random_range(0..5) {
+            0 => drop(command.remove(index)),
+            1 => command.insert(index, word),
+            2 => *command.get_mut(index).expect("an argument") = word,
+            3 => command.push(word),
+            _ => command.truncate(index),
+        }
+    }
+
+    /// Returns `FIELDS`, a number, and that many expansions of `item`.
+    fn counted_fields(&mut self, item: &str) -> CommandArgs {
+        let count_max = if self.random.random_ratio(1, 4) { 4 + self.field_pool / 8 } else { 2 };
+        let count = self.random.random_range(1..=count_max);
+
+        let mut words = split_command(&format!("{} {count}", self.pick(&["FIELDS", "fields"])));
+        for _ in 0..count {
+            words.extend(self.fill(item));
+        }
+        words
     }
 
     fn fill_one_of(&mut self, templates: &str) -> CommandArgs {
@@ -246,13 +301,17 @@ impl CommandGenerator {
 
     fn expand_for_collections(&mut self, word: &str) -> CommandArgs {
         let choices = collection_templates::choices(word);
-        if let Some((usual, rare)) = choices.or_else(|| family_templates::choices(word)) {
+        let choices = choices.or_else(|| family_templates::choices(word));
+        if let Some((usual, rare)) = choices.or_else(|| field_templates::choices(word)) {
             let choices = if self.random.random_ratio(1, 12) { rare } else { usual };
             return self.fill_one_of(choices);
         }
         let members = self.members();
         vec![match word {
             "%members" => return (0..members).map(member).collect(),
+            "%counted_fields" => return self.counted_fields("%m"),
+            "%counted_pairs" => return self.counted_fields("%m %field_value"),
+            "%all_fields" => return self.fill(&format!("FIELDS {members} %members")),
             "%m" => member(self.random.random_range(0..members)),
             "%near" => self.random.random_range(-6..=6).to_string().into(),
             "%far" => (self.random.random_range(0..2 * members as i64) - members as i64)

@@ -3,7 +3,9 @@
 
 mod collection_templates;
 mod family_templates;
+mod field_templates;
 pub(crate) mod generator;
+mod redis_8;
 
 use std::collections::BTreeMap;
 
@@ -40,13 +42,14 @@ fn command_name(command: &CommandArgs) -> String {
 fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
     match (name, ours, theirs) {
         (
-            "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME",
+            "TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME" | "HTTL" | "HPTTL" | "HEXPIRETIME"
+            | "HPEXPIRETIME",
             WireReply::Line(':', ours),
             WireReply::Line(':', theirs),
         ) if !theirs.starts_with('-') => {
             let (ours, theirs): (i64, i64) =
                 (ours.parse().expect("a number"), theirs.parse().expect("a number"));
-            let unit = if name.starts_with('P') { 1_000 } else { 1 };
+            let unit = if name.trim_start_matches('H').starts_with('P') { 1_000 } else { 1 };
             ours == theirs
                 || (theirs < ABSOLUTE_SECONDS_MIN * unit
                     && (ours - theirs).abs() < SKEW_SECONDS_MAX * unit)
@@ -85,6 +88,21 @@ fn is_same(name: &str, ours: &WireReply, theirs: &WireReply) -> bool {
                 && ours.iter().zip(&theirs).all(|(a, b)| is_same(name, a, b))
         }
         _ => ours == theirs,
+    }
+}
+
+/// Sorts the fields in a reply, because their order is unspecified once a field has had a TTL.
+fn sort_fields(command: &CommandArgs, reply: &mut WireReply) {
+    let WireReply::List(_, items) = reply else { return };
+    if !items.iter().all(|item| matches!(item, WireReply::Bulk(_))) {
+        return items.iter_mut().for_each(|item| sort_fields(command, item));
+    }
+
+    match command_name(command).as_str() {
+        "HGETALL" => items.as_chunks_mut::<2>().0.sort(),
+        "HKEYS" | "HVALS" => items.sort(),
+        "HSCAN" if command.iter().any(|word| word == b"NOVALUES") => items.sort(),
+        _ => {}
     }
 }
 
@@ -146,8 +164,16 @@ fn pair_replies(
     pairs
 }
 
+fn start_redis(mix: CommandMix) -> RedisServer {
+    let started = match mix {
+        CommandMix::FieldTtls => RedisServer::start_version_8(&[]),
+        _ => RedisServer::start(&REDIS_SETTINGS.split(' ').collect::<Vec<_>>()),
+    };
+    started.expect("Redis")
+}
+
 /// Sends `commands` random commands in pipelines of varying lengths, and asserts that every reply
-/// matches Redis's reply. Returns the greatest length that all five collection types have reached,
+/// matches Redis's reply. Returns the greatest length that all collection types of the mix have reached,
 /// so that the caller can check that the collections grew large enough.
 pub(super) fn compare(
     our_port: u16,
@@ -156,13 +182,14 @@ pub(super) fn compare(
     seed: u64,
     commands: usize,
 ) -> usize {
-    let redis = RedisServer::start(&REDIS_SETTINGS.split(' ').collect::<Vec<_>>()).expect("Redis");
+    let redis = start_redis(mix);
     let [mut ours, mut theirs] = [our_port, redis.port()].map(RespClient::connect_to_port);
     let is_redis_7_0 = theirs.query("INFO server").contains("redis_version:7.0.");
     let mut generator = CommandGenerator::new(seed, mix, is_redis_7_0);
     let reset = format!("HELLO {version}; DISCARD; SELECT 0; FLUSHALL");
     let (mut sent, mut differences) = (0, BTreeMap::new());
     let mut lengths = BTreeMap::from(LENGTH_COMMANDS.map(|name| (name, 0)));
+    lengths.retain(|name, _| mix != CommandMix::FieldTtls || *name == "HLEN");
     let mut is_diverged = true;
     for round in 0.. {
         if sent >= commands {
@@ -179,11 +206,17 @@ pub(super) fn compare(
         }
         // Pieces end inside commands, inside `MULTI` blocks and after `WATCH`.
         let piece_bytes = if round % 3 == 1 { 40 + round * 7 % 400 } else { usize::MAX };
-        let pairs = pair_replies(
+        let mut pairs = pair_replies(
             &pipeline,
             ours.pipeline_in_pieces(&pipeline, piece_bytes).expect("our replies"),
             theirs.pipeline(&pipeline).expect("Redis's replies"),
         );
+        if mix == CommandMix::FieldTtls {
+            for (command, (ours, theirs)) in &mut pairs {
+                sort_fields(command, ours);
+                sort_fields(command, theirs);
+            }
+        }
         for (index, (command, (ours, theirs))) in pairs.iter().enumerate() {
             let name = command_name(command);
             if !is_same(&name, ours, theirs) {
