@@ -35,6 +35,7 @@ pub(super) async fn run(
     times: u32,
     exit: LeaderExit,
     rate: RequestRate,
+    plan: ModelPlan,
     scratch: &Path,
 ) -> anyhow::Result<TestReport> {
     let (mut rounds, mut gaps) = (RoundRunner::with_load_config(rate.load()), Vec::new());
@@ -44,7 +45,7 @@ pub(super) async fn run(
         let load = rounds.start_load(&clients);
         RoundRunner::wait_for_all_kinds(&load, random_duration(LOAD_MS)).await?;
         let leader = deployment.leader()?.index;
-        let survivors = ModelLoad::start_beside(deployment, leader, ModelPlan::MIXED).await?;
+        let survivors = ModelLoad::start_beside(deployment, leader, plan).await?;
         let (before, terminated_at) = (load.shared.counts.snapshot(), Instant::now());
         match exit {
             LeaderExit::Killed => deployment.kill_nodes(&[leader]),

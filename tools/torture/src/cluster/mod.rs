@@ -29,6 +29,7 @@ use self::fault::ClusterFault;
 use self::rate::RequestRate;
 use self::rounds::ClusterRun;
 use self::versions::MixedVersions;
+use crate::model::ModelPlan;
 use crate::setup::TortureSetup;
 use crate::summary::{TortureSummary, not_run, print_line};
 
@@ -77,6 +78,9 @@ pub(crate) async fn run(
         Err(error) => return summary.add("cluster", Err(error)),
     };
     let rate = RequestRate(options.rate);
+    // The earlier binary could not open a directory that has stored a field TTL.
+    let model_plan =
+        if options.earlier_binary.is_some() { ModelPlan::MIXED_VERSIONS } else { ModelPlan::MIXED };
     if options.failovers > 0 {
         summary.add(
             "leader killed",
@@ -85,6 +89,7 @@ pub(crate) async fn run(
                 options.failovers,
                 LeaderExit::Killed,
                 rate,
+                model_plan,
                 &setup.scratch,
             )
             .await,
@@ -98,6 +103,7 @@ pub(crate) async fn run(
                 options.handovers,
                 LeaderExit::Stopped,
                 rate,
+                model_plan,
                 &setup.scratch,
             )
             .await,

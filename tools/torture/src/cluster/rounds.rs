@@ -185,7 +185,7 @@ impl ClusterRun {
         let transactions =
             TransactionRecording::start(&clients, self.rate.transaction_pause_max())?;
         let plan =
-            if self.versions.is_some() { ModelPlan::EARLIER_LEADER } else { ModelPlan::MIXED };
+            if self.versions.is_some() { ModelPlan::MIXED_VERSIONS } else { ModelPlan::MIXED };
         let expects_corruption =
             steps.iter().any(|step| step.first.fault == ClusterFault::TableByteFlipped);
         let plan = self.rate.model(ModelPlan { expects_corruption, ..plan });

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::commands::{self, ADMITTED_MAX};
 use super::episode::{CallOutcome, ModelCall, ModelOperation, Route};
+use super::field_ttls::{self, SOON};
 use super::keyspace::MODELED_ERRORS;
 use crate::server::NodeClients;
 
@@ -46,16 +47,11 @@ pub(super) struct ModelClient {
     connection: Option<MultiplexedConnection>,
     /// The start of the history.
     epoch: Instant,
-    adds_markers: bool,
 }
 
 impl ModelClient {
     /// Returns an endless sequence of clients that use the nodes in turn.
-    pub(super) fn sequence(
-        nodes: &[NodeClients],
-        epoch: Instant,
-        adds_markers: bool,
-    ) -> impl Iterator<Item = Self> {
+    pub(super) fn sequence(nodes: &[NodeClients], epoch: Instant) -> impl Iterator<Item = Self> {
         nodes.iter().cloned().enumerate().cycle().enumerate().map(
             move |(number, (node, clients))| Self {
                 number,
@@ -63,7 +59,6 @@ impl ModelClient {
                 clients,
                 connection: None,
                 epoch,
-                adds_markers,
             },
         )
     }
@@ -111,33 +106,26 @@ impl ModelClient {
         let mut pipeline = redis::pipe();
         let mut reply_indexes = Vec::new();
         for call in calls {
-            let mut commands = self.encode(prefix, call);
-            if self.is_marked(call) {
-                add_marker(prefix, call, &mut commands);
-            }
-            for words in commands {
+            for words in self.encode(prefix, call) {
                 pipeline.add_command(redis::Cmd::new()).arg(words);
             }
             reply_indexes.push(pipeline.len() - 1);
         }
         let replies = connection.req_packed_commands(&pipeline, 0, pipeline.len()).await.ok()?;
         self.connection = Some(connection);
-        let outcome = |call, reply: &redis::Value| match (reply, to_json(reply)) {
-            (_, Value::Array(replies)) if self.is_marked(call) => {
-                CallOutcome::Reply(without_marker(call, replies))
-            }
+        let outcome = |reply: &redis::Value| match (reply, to_json(reply)) {
             (redis::Value::ServerError(_), Value::String(error)) => error_outcome(&error),
             (_, reply) => CallOutcome::Reply(reply),
         };
-        calls
-            .iter()
-            .zip(reply_indexes)
-            .map(|(call, index)| Some(outcome(call, replies.get(index)?)))
-            .collect()
+        reply_indexes.into_iter().map(|index| replies.get(index).map(outcome)).collect()
     }
 
-    fn is_marked(&self, call: &ModelCall) -> bool {
-        self.adds_markers && !call.is_read()
+    /// Returns the number of fields in a hash as HTTP shows it, which includes the expired fields
+    /// that have not been reclaimed. Returns `None` if the key does not exist.
+    pub(super) async fn stored_fields(&self, key: &Key) -> anyhow::Result<Option<usize>> {
+        let Some(entry) = self.clients.http.get_raw(key).await? else { return Ok(None) };
+        let fields: serde_json::Map<String, Value> = serde_json::from_slice(&entry.value)?;
+        Ok(Some(fields.len()))
     }
 
     async fn send_http(&self, prefix: &str, route: Route, call: &ModelCall) -> CallOutcome {
@@ -238,22 +226,6 @@ pub(super) fn routes(calls: &[ModelCall]) -> &'static [Route] {
     }
 }
 
-/// Turns the commands of a call into a `MULTI` block that ends with a lasting write.
-fn add_marker(prefix: &str, call: &ModelCall, commands: &mut Vec<Vec<String>>) {
-    if matches!(call, ModelCall::Multi(_)) {
-        commands.pop();
-    } else {
-        commands.insert(0, expand(prefix, "MULTI"));
-    }
-    commands.extend(["INCR @marker", "EXEC"].map(|command| expand(prefix, command)));
-}
-
-/// Extracts the call's own reply from the replies of that block.
-fn without_marker(call: &ModelCall, mut replies: Vec<Value>) -> Value {
-    replies.pop();
-    if matches!(call, ModelCall::Multi(_)) { replies.into() } else { replies.pop().into() }
-}
-
 fn error_outcome(error: &str) -> CallOutcome {
     match error.split(' ').next() {
         Some("UNKNOWN") => CallOutcome::Unknown,
@@ -290,7 +262,8 @@ fn expand(prefix: &str, command: &str) -> Vec<String> {
     words.collect()
 }
 
-/// Reverses [`expand`] in a reply, and shortens the errors that the model predicts.
+/// Reverses [`expand`] in a reply, shortens the errors that the model predicts, and hides the
+/// deadlines that depend on the clock.
 fn abbreviate(prefix: &str, reply: Value) -> Value {
     match reply {
         Value::Array(replies) => {
@@ -301,6 +274,7 @@ fn abbreviate(prefix: &str, reply: Value) -> Value {
             let value = text.strip_suffix(&".".repeat(PADDING_BYTES));
             json!(error.or(value).or(text.strip_prefix(prefix)).unwrap_or(&text))
         }
+        Value::Number(number) if number.as_u64().is_some_and(field_ttls::is_soon) => json!(SOON),
         other => other,
     }
 }

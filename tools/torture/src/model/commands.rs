@@ -7,6 +7,8 @@
 use rand::Rng;
 use rand::seq::IndexedRandom as _;
 
+use super::field_ttls::FAR_DEADLINE_MS;
+
 /// The number of requests that `LIMIT` admits.
 pub(super) const ADMITTED_MAX: usize = 4;
 
@@ -15,6 +17,9 @@ pub(crate) struct CommandFamily {
     pub(super) name: &'static str,
     /// Whether the commands also run in pipelines, `MULTI` blocks and scripts.
     pub(super) is_combined: bool,
+    /// Whether fields expire during an episode. A hash then still exists for a while after its last
+    /// field has expired.
+    pub(super) has_short_field_ttls: bool,
     writes: &'static [&'static str],
     /// Together, these commands read everything.
     pub(super) reads: &'static [&'static str],
@@ -77,14 +82,79 @@ pub(super) const MIXED: &[CommandFamily] = &[
         &["HSET @a $member $value", "HSETNX @a $member $value", "HDEL @a $member", "HDEL @a x y"],
         &["HMGET @a x y", "HLEN @a"],
     ),
+    FIELD_TTLS,
+    EXPIRING_FIELDS,
 ];
 
-pub(super) const WITHOUT_LIMITER: &[CommandFamily] = MIXED.split_at(1).1;
+pub(super) const WITHOUT_FIELD_TTLS: &[CommandFamily] = MIXED.split_at(MIXED.len() - 2).0;
+
+/// Hashes whose deadlines have passed long ago or will never be reached. The field `n` is a counter,
+/// and a padded value makes a hash paged.
+const FIELD_TTLS: CommandFamily = family(
+    "field-ttls",
+    &[
+        "HSET $key $member $value",
+        "HSET $key n $number",
+        "HSETNX $key $member $value",
+        "HINCRBY $key n 1",
+        "HDEL $key $field",
+        "HPEXPIREAT $key $deadline FIELDS 3 x y n",
+        "HPEXPIREAT $key $deadline $condition FIELDS 2 $member n",
+        "HPEXPIREAT $key 1 FIELDS 1 $field",
+        "HPERSIST $key FIELDS 1 $field",
+        "HSETEX $key PXAT $deadline FIELDS 1 $member $value",
+        "HSETEX $key PXAT $deadline FIELDS 2 $member $value n $number",
+        "HSETEX $key PXAT 1 FIELDS 1 $member $value",
+        "HSETEX $key KEEPTTL FIELDS 1 $member $value",
+        "HGETEX $key PXAT $deadline FIELDS 1 $field",
+        "HGETEX $key PERSIST FIELDS 1 $field",
+        "HGETDEL $key FIELDS 1 $field",
+        "COPY @a @b REPLACE",
+        "COPY @b @a",
+        "RENAME $key $key",
+    ],
+    FIELD_READS,
+);
+
+/// Hashes whose fields expire while the clients use them.
+const EXPIRING_FIELDS: CommandFamily = CommandFamily {
+    name: "expiring-fields",
+    is_combined: true,
+    has_short_field_ttls: true,
+    writes: &[
+        "HSET $key $member $value",
+        "HSETNX $key $member $value",
+        "HINCRBY $key n 1",
+        "HDEL $key $field",
+        "HPEXPIRE $key $millis FIELDS 3 x y n",
+        "HPEXPIRE $key $millis NX FIELDS 1 $field",
+        "HPEXPIREAT $key $deadline FIELDS 1 $field",
+        "HPERSIST $key FIELDS 1 $field",
+        "HSETEX $key PX $millis FIELDS 1 $member $value",
+        "HSETEX $key PX $millis FIELDS 2 $member $value n $number",
+        "HSETEX $key KEEPTTL FIELDS 1 $member $value",
+        "HGETEX $key PX $millis FIELDS 1 $field",
+        "COPY @a @b REPLACE",
+        "RENAME $key $key",
+        "EXISTS @a @b",
+    ],
+    reads: FIELD_READS,
+};
+
+const FIELD_READS: &[&str] = &[
+    "HPEXPIRETIME @a FIELDS 3 x y n",
+    "HPEXPIRETIME @b FIELDS 3 x y n",
+    "HMGET @a x y n",
+    "HMGET @b x y n",
+    "HLEN @a",
+    "HLEN @b",
+];
 
 /// A job queue, from which only a pop removes a job.
 pub(super) const QUEUE: CommandFamily = CommandFamily {
     name: "queue",
     is_combined: false,
+    has_short_field_ttls: false,
     writes: &["LPUSH @a $number", "LPUSH @a $number", "RPOP @a", "RPOP @a", "BRPOP @a 0.02"],
     reads: &["LRANGE @a 0 -1"],
 };
@@ -96,7 +166,7 @@ impl CommandFamily {
     /// Returns a random command. `number` must be unique within the episode.
     pub(super) fn choose(&self, rng: &mut impl Rng, number: usize) -> String {
         let templates = match rng.random_range(0..10) {
-            0 if self.is_combined => ANY_TYPE,
+            0 if self.is_combined && !self.has_short_field_ttls => ANY_TYPE,
             1..=3 if self.is_combined => self.reads,
             _ => self.writes,
         };
@@ -105,6 +175,10 @@ impl CommandFamily {
         let words = pick(rng, templates).split(' ').map(|word| match word {
             "$key" => pick(rng, &["@a", "@a", "@b"]).to_owned(),
             "$member" => pick(rng, &["x", "y"]).to_owned(),
+            "$field" => pick(rng, &["x", "y", "n"]).to_owned(),
+            "$deadline" => (FAR_DEADLINE_MS + rng.random_range(0..8)).to_string(),
+            "$millis" => pick(rng, &["1", "10", "50"]).to_owned(),
+            "$condition" => pick(rng, &["NX", "XX", "GT", "LT"]).to_owned(),
             "$value" => format!("v{number}{}", pick(rng, &["", "", "+"])),
             "$number" => number.to_string(),
             "$id" => format!("{number}-0"),
@@ -112,6 +186,17 @@ impl CommandFamily {
             word => word.to_owned(),
         });
         Vec::from_iter(words).join(" ")
+    }
+
+    /// Returns whether a command may be part of a `MULTI` block or a script.
+    pub(super) fn allows_in_block(&self, command: &str) -> bool {
+        match name(command) {
+            "LIMIT" => false,
+            // An earlier command of the block could delete a hash whose fields have all expired,
+            // but the model does that only between calls.
+            "COPY" | "RENAME" | "EXISTS" => !self.has_short_field_ttls,
+            _ => !is_blocking(command),
+        }
     }
 }
 
@@ -132,7 +217,7 @@ const fn family(
     writes: &'static [&'static str],
     reads: &'static [&'static str],
 ) -> CommandFamily {
-    CommandFamily { name, is_combined: true, writes, reads }
+    CommandFamily { name, is_combined: true, has_short_field_ttls: false, writes, reads }
 }
 
 fn pick(rng: &mut impl Rng, choices: &[&'static str]) -> &'static str {

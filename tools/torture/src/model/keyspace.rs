@@ -2,7 +2,7 @@
 //!
 //! A blocking command behaves like its last attempt, so a timeout claims that there was nothing to
 //! take at some moment. A key with a TTL may expire between any two calls, but must then stay
-//! expired. The single-key histories check that keys do not expire early.
+//! expired. The single-key histories check that keys do not expire early. `field_ttls` models hashes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -11,10 +11,12 @@ use serde_json::{Value, json};
 
 use super::commands::{self, ADMITTED_MAX};
 use super::episode::ModelCall;
+use super::field_ttls::HashModel;
 use crate::linear::{CompletedOperation, Model};
 
 /// The beginnings of the errors that the model predicts.
-pub(super) const MODELED_ERRORS: [&str; 3] = [NO_GROUP, GROUP_EXISTS, ID_TOO_LOW];
+pub(super) const MODELED_ERRORS: [&str; 4] = [NO_KEY, NO_GROUP, GROUP_EXISTS, ID_TOO_LOW];
+const NO_KEY: &str = "ERR no such key";
 const NO_GROUP: &str = "NOGROUP";
 const GROUP_EXISTS: &str = "BUSYGROUP";
 const ID_TOO_LOW: &str = "ERR The ID specified in XADD is equal or smaller";
@@ -27,8 +29,9 @@ pub(super) struct Keyspace(BTreeMap<String, Contents>);
 struct Contents {
     /// The elements of a list, the value of a string, or the requests that a limiter has admitted.
     elements: VecDeque<String>,
-    /// The members, fields or stream IDs, each with its score or value.
+    /// The members or stream IDs, each with its score or value.
     members: BTreeMap<String, String>,
+    hash: HashModel,
     last_id: Option<String>,
     group: Option<ConsumerGroup>,
     has_ttl: bool,
@@ -56,11 +59,16 @@ impl Model for Keyspace {
     }
 
     fn after_expiry(&self, _by: u64) -> impl IntoIterator<Item = Self> {
-        self.0.iter().filter(|(_, contents)| contents.has_ttl).map(|(key, _)| {
-            let mut next = self.clone();
-            next.0.remove(key);
-            next
-        })
+        let mut states = Vec::new();
+        for (key, contents) in &self.0 {
+            if contents.has_ttl {
+                states.push(self.with(key, Contents::default()));
+            }
+            for hash in contents.hash.after_expiry() {
+                states.push(self.with(key, Contents { hash, ..contents.clone() }));
+            }
+        }
+        states
     }
 
     fn is_read(CompletedOperation { call, outcome, .. }: &CompletedOperation<Self>) -> bool {
@@ -98,6 +106,17 @@ impl Keyspace {
                 json!(keys.iter().filter_map(|key| self.0.get(*key)).count())
             }
             ["PEXPIRE", key, "0"] => self.run(&["DEL", key])?,
+            ["COPY", _, to] if self.0.contains_key(to) => flag(false),
+            ["COPY", from, to, ..] => {
+                let Some(contents) = self.0.get(from) else { return Some(flag(false)) };
+                *self.key(to) = contents.clone();
+                flag(true)
+            }
+            ["RENAME", from, to] => {
+                let Some(contents) = self.0.remove(from) else { return Some(json!(NO_KEY)) };
+                *self.key(to) = contents;
+                json!("OK")
+            }
             ["MGET", ref keys @ ..] => keys.iter().map(|key| self.run(&["GET", key])).collect(),
             [name @ ("BLPOP" | "BRPOP"), ref keys @ .., _] => {
                 let key = keys.iter().find(|key| self.0.contains_key(**key))?;
@@ -137,6 +156,14 @@ impl Keyspace {
         })
     }
 
+    /// Returns a copy in which one key has other contents.
+    fn with(&self, key: &str, contents: Contents) -> Self {
+        let mut next = self.clone();
+        *next.key(key) = contents;
+        next.0.retain(|_, contents| contents.exists());
+        next
+    }
+
     fn key(&mut self, key: &str) -> &mut Contents {
         self.0.entry(key.to_owned()).or_default()
     }
@@ -172,20 +199,14 @@ impl Contents {
             ("LPOP" | "GETDEL", _) => json!(self.elements.pop_front()),
             ("RPOP", _) => json!(self.elements.pop_back()),
             ("LRANGE", _) => json!(self.elements),
-            ("SCARD" | "ZCARD" | "HLEN" | "XLEN", _) => json!(self.len()),
+            ("SCARD" | "ZCARD" | "XLEN", _) => json!(self.len()),
             ("SADD", [member]) => flag(self.add(member, "")),
-            ("HSETNX", &[field, _]) if self.members.contains_key(field) => json!(0),
-            ("HSET" | "HSETNX", [member, value]) | ("ZADD", [value, member]) => {
-                flag(self.add(member, value))
-            }
-            ("SREM" | "ZREM" | "HDEL" | "XDEL", members) => {
+            ("ZADD", [score, member]) => flag(self.add(member, score)),
+            ("SREM" | "ZREM" | "XDEL", members) => {
                 json!(members.iter().filter_map(|member| self.members.remove(*member)).count())
             }
             ("SMISMEMBER", members) => {
                 members.iter().map(|member| flag(self.members.contains_key(*member))).collect()
-            }
-            ("HMGET", fields) => {
-                fields.iter().map(|field| json!(self.members.get(*field))).collect()
             }
             ("ZPOPMIN", _) => self.pop_min().into_iter().flatten().collect(),
             ("ZRANGE", _) => {
@@ -198,6 +219,7 @@ impl Contents {
             ("ZREMRANGEBYRANK", ["0", "1"]) => {
                 json!(self.elements.drain(..self.len().min(2)).count())
             }
+            _ if name.starts_with('H') => self.hash.run(name, arguments),
             _ => self.run_on_stream(name, arguments),
         }
     }
@@ -242,15 +264,21 @@ impl Contents {
 
     /// Only a stream can exist without any elements.
     fn exists(&self) -> bool {
-        self.len() > 0 || self.last_id.is_some() || self.group.is_some()
+        self.len() > 0 || self.hash.exists() || self.last_id.is_some() || self.group.is_some()
     }
 }
 
 impl fmt::Display for Keyspace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys =
-            self.0.iter().map(|(key, Contents { elements, members, group, has_ttl, .. })| {
-                let values = if members.is_empty() { json!(elements) } else { json!(members) };
+            self.0.iter().map(|(key, Contents { elements, members, hash, group, has_ttl, .. })| {
+                let values = if hash.exists() {
+                    format!("{hash:?}")
+                } else if members.is_empty() {
+                    json!(elements).to_string()
+                } else {
+                    json!(members).to_string()
+                };
                 let group = group.as_ref().map(|group| format!(" {group:?}")).unwrap_or_default();
                 format!("{key} = {values}{group}{}", if *has_ttl { " with a TTL" } else { "" })
             });

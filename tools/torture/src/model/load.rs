@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 use super::client::{ModelClient, routes};
 use super::commands::{self, CommandFamily};
 use super::episode::{CallOutcome, Episode, ModelCall, ModelOperation, Route};
+use super::reclaiming::wait_until_reclaimed;
 use crate::random;
 use crate::server::NodeClients;
 
@@ -38,8 +39,6 @@ pub(crate) struct ModelPlan {
     pub(crate) teams: u32,
     /// The longest pause of a client between two requests.
     pub(crate) pause_max: Duration,
-    /// Whether every Redis write also increments a counter, so that no commit cancels out.
-    pub(crate) adds_markers: bool,
     /// Whether a fault corrupts stored data, so that a call may fail with that error.
     pub(crate) expects_corruption: bool,
 }
@@ -49,13 +48,11 @@ impl ModelPlan {
         families: commands::MIXED,
         teams: 3,
         pause_max: Duration::from_millis(2),
-        adds_markers: false,
         expects_corruption: false,
     };
-    /// Avoids two faults of 96166b99 as the leader. It logs no receipts for a commit that cancels
-    /// out, and scripts that share a commit get the same `TIME`.
-    pub(crate) const EARLIER_LEADER: Self =
-        Self { families: commands::WITHOUT_LIMITER, adds_markers: true, ..Self::MIXED };
+    /// A cluster refuses field TTLs while any of its nodes runs 54dd8e0f.
+    pub(crate) const MIXED_VERSIONS: Self =
+        Self { families: commands::WITHOUT_FIELD_TTLS, ..Self::MIXED };
     /// There is only one team, so that no write to another key shares a commit.
     pub(super) const QUEUE: Self =
         Self { families: &[commands::QUEUE], teams: 1, pause_max: Duration::ZERO, ..Self::MIXED };
@@ -89,7 +86,7 @@ impl ModelLoad {
         let (episodes, replies, failures, is_stopped) = Default::default();
         let shared = Arc::new(LoadState { plan, episodes, replies, failures, is_stopped });
         let clients = (0..plan.teams * TEAM_CLIENTS)
-            .zip(ModelClient::sequence(nodes, Instant::now(), plan.adds_markers))
+            .zip(ModelClient::sequence(nodes, Instant::now()))
             .map(|(number, client)| {
                 Arc::clone(&shared).run_client(client, number / TEAM_CLIENTS, random::rng())
             })
@@ -163,6 +160,10 @@ impl ModelLoad {
                 Arc::into_inner(episode).context("a client is still running")?;
             clients.rotate_left(1);
             let client = clients.first_mut().context("no clients")?;
+            if family.has_short_field_ttls {
+                wait_until_reclaimed(client, &name).await?;
+            }
+
             let read = async || {
                 let calls = family.reads.iter().map(|read| ModelCall::Command((*read).to_owned()));
                 let reads = client.send(&name, Route::Pipeline, calls.collect()).await;
@@ -187,11 +188,7 @@ impl LoadState {
         while !self.is_stopped.load(Ordering::Relaxed) {
             let episode = self.episode_of(team).context("no commands")?;
             let (calls, permits) = episode.choose_request(&mut rng);
-            let route = match *routes(&calls).choose(&mut rng).context("no route")? {
-                // This route carries a single command, so it cannot add a marker.
-                Route::RedisOverHttp if self.plan.adds_markers => Route::Redis,
-                route => route,
-            };
+            let route = *routes(&calls).choose(&mut rng).context("no route")?;
             let mut operations = client.send(&episode.name, route, calls).await;
             if self.plan.expects_corruption {
                 operations.iter_mut().for_each(ModelOperation::accept_corruption);
@@ -259,7 +256,7 @@ impl OpenEpisode {
         let mut choose =
             || self.family.choose(rng, self.next_number.fetch_add(1, Ordering::Relaxed));
         let block = std::iter::repeat_with(&mut choose)
-            .filter(|command| !commands::is_blocking(command) && commands::name(command) != "LIMIT")
+            .filter(|command| self.family.allows_in_block(command))
             .take(length);
         match kind {
             0 if self.family.is_combined => ModelCall::Multi(block.collect()),

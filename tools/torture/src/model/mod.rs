@@ -2,7 +2,7 @@
 //!
 //! Clients on all nodes and both protocols use a few keys that are often empty or missing, so that
 //! their writes often cancel out. They write no markers, because any lasting write in the same
-//! commit would hide such a fault. Only runs with an earlier release add them.
+//! commit would hide such a fault.
 //!
 //! `commands` lists what they send, and `load` records the replies.
 //! `verdict` then searches for an order in which the sequential model in `keyspace` gives the same
@@ -11,8 +11,10 @@
 mod client;
 mod commands;
 mod episode;
+mod field_ttls;
 mod keyspace;
 mod load;
+mod reclaiming;
 mod runs;
 #[cfg(test)]
 mod tests;

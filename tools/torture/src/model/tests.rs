@@ -1,5 +1,6 @@
 //! Tests the checker with short histories.
 
+use super::commands;
 use super::episode::{CallOutcome, ModelCall, ModelOperation, Route};
 use super::verdict::check;
 
@@ -122,4 +123,70 @@ fn search_that_gives_up_is_a_failure() {
 fn increment_is_applied_exactly_once() {
     assert_last_rejected(&["INCR @a -> 1", "& INCR @a -> 1"]);
     assert_last_rejected(&["INCR @a -> unknown", "INCR @a -> 2", "GET @a -> '3'"]);
+}
+
+const SET_WITH_TTL: &str = "HSETEX @a PXAT 40000000000001 FIELDS 1 n 5 -> 1";
+const SET_WITH_SHORT_TTL: &str = "HSETEX @a PX 10 FIELDS 1 n 5 -> 1";
+
+#[test]
+fn each_write_leaves_exactly_one_valid_deadline() {
+    let deadlines = ["-2", "-1", "40000000000001", "40000000000002", "'soon'"];
+    for (write, key, expected) in [
+        ("HSET @a n 6 -> 0", "@a", "-1"),
+        ("HINCRBY @a n 1 -> 6", "@a", "40000000000001"),
+        ("HSETEX @a KEEPTTL FIELDS 1 n 6 -> 1", "@a", "40000000000001"),
+        ("HSETEX @a PXAT 1 FIELDS 1 n 6 -> 1", "@a", "-2"),
+        ("HPERSIST @a FIELDS 1 n -> [1]", "@a", "-1"),
+        ("HGETEX @a PERSIST FIELDS 1 n -> ['5']", "@a", "-1"),
+        ("HGETDEL @a FIELDS 1 n -> ['5']", "@a", "-2"),
+        ("HPEXPIREAT @a 40000000000002 GT FIELDS 2 x n -> [-2,1]", "@a", "40000000000002"),
+        ("HPEXPIREAT @a 40000000000002 LT FIELDS 1 n -> [0]", "@a", "40000000000001"),
+        ("HPEXPIREAT @a 1 FIELDS 1 n -> [2]", "@a", "-2"),
+        ("COPY @a @b -> 1", "@b", "40000000000001"),
+        ("RENAME @a @b -> 'OK'", "@b", "40000000000001"),
+        ("RENAME @a @b -> 'OK'", "@a", "-2"),
+    ] {
+        for deadline in deadlines {
+            let read = format!("HPEXPIRETIME {key} FIELDS 1 n -> [{deadline}]");
+            if deadline == expected {
+                assert_accepted(&[SET_WITH_TTL, write, &read]);
+            } else {
+                assert_last_rejected(&[SET_WITH_TTL, write, &read]);
+            }
+        }
+    }
+}
+
+#[test]
+fn field_expires_only_with_a_short_ttl_and_does_not_return() {
+    let missing = "HMGET @a n -> [null]";
+    assert_last_rejected(&[SET_WITH_TTL, missing]);
+    assert_last_rejected(&[SET_WITH_SHORT_TTL, "HPERSIST @a FIELDS 1 n -> [1]", missing]);
+
+    for returned in [
+        "HMGET @a n -> ['5']",
+        "HLEN @a -> 1",
+        "HINCRBY @a n 1 -> 6",
+        "HPERSIST @a FIELDS 1 n -> [1]",
+    ] {
+        assert_accepted(&[SET_WITH_SHORT_TTL, returned]);
+        assert_last_rejected(&[SET_WITH_SHORT_TTL, missing, returned]);
+    }
+}
+
+#[test]
+fn hash_outlives_its_last_field_only_until_it_is_reclaimed() {
+    let exists = "EXISTS @a -> 1";
+    assert_last_rejected(&[SET_WITH_SHORT_TTL, "HLEN @a -> 0", exists, "EXISTS @a -> 0", exists]);
+    assert_last_rejected(&[SET_WITH_TTL, "HPEXPIREAT @a 1 FIELDS 1 n -> [2]", exists]);
+}
+
+#[test]
+fn plan_for_mixed_versions_leaves_out_exactly_the_field_ttls() {
+    for family in commands::MIXED {
+        let has_field_ttls = family.reads.iter().any(|read| read.starts_with("HPEXPIRETIME"));
+        let is_included =
+            commands::WITHOUT_FIELD_TTLS.iter().any(|other| other.name == family.name);
+        assert_ne!(is_included, has_field_ttls, "{}", family.name);
+    }
 }
