@@ -41,7 +41,7 @@ pub use collections::{
     Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, ElementsQuery, FieldDeadline,
     FieldExpiry, FieldTtl, GroupsSize, MemberFilter, MemberUse, PendingEntry, StreamCounters,
     StreamGroups, format_double, format_stream_id, has_field_ttls, parse_score, parse_stream_id,
-    score_key,
+    reclaimed_fields, score_key,
 };
 pub use entries::batch::{BatchExtras, BatchItemOutcome, BatchOutcome};
 pub use entries::delete_range::DeletedRange;

@@ -17,20 +17,20 @@ use crate::{
 
 pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
-    let Some(value) = read_string(context, &context.key(name)?)? else {
-        return Ok(Reply::Integer(0));
-    };
-
     let (start, end) = match options {
         [] => (0, -1),
         [start, end] | [start, end, _] => (parse_integer(start)?, parse_integer(end)?),
         _ => return Err(SYNTAX),
     };
+    let unit = parse_unit(options.get(2))?;
+
+    let Some(value) = read_string(context, &context.key(name)?)? else {
+        return Ok(Reply::Integer(0));
+    };
     if end < start && start < 0 {
         return Ok(Reply::Integer(0));
     }
 
-    let unit = parse_unit(options.get(2))?;
     let bits = bit_range(&value.bytes, (start, end), unit);
     let counts = masked(&value.bytes, bits, 0).map(|(_, byte)| u64::from(byte.count_ones()));
     Ok(counts.sum::<u64>().into())
@@ -42,16 +42,16 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         return Err(CommandError::text("ERR The bit argument must be 1 or 0."));
     };
 
-    let Some(value) = read_string(context, &context.key(name)?)? else {
-        return Ok(Reply::Integer(-bit));
-    };
-
     if options.len() > 3 {
         return Err(SYNTAX);
     }
     let start = options.first().map(|start| parse_integer(start)).transpose()?;
     let unit = parse_unit(options.get(2))?;
     let end = options.get(1).map(|end| parse_integer(end)).transpose()?;
+
+    let Some(value) = read_string(context, &context.key(name)?)? else {
+        return Ok(Reply::Integer(-bit));
+    };
 
     // To find a clear bit, search the inverted bytes for a set bit.
     let invert = if bit == 0 { 0xff } else { 0 };

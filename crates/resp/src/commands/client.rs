@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_service::AuthenticationFailure;
 use kvstore_types::Consistency;
 
-use super::{info::REDIS_VERSION, other_clients};
+use super::other_clients;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
@@ -14,7 +14,7 @@ use crate::{
         subcommands::Subcommands,
     },
     limits::CLIENT_NAME_BYTES_MAX,
-    node::client::ReplyMode,
+    node::{client::ReplyMode, redis_version::RedisVersion},
     protocol::{
         numbers::integer,
         reply::{Reply, RespVersion},
@@ -96,7 +96,7 @@ pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
     Ok(Reply::map([
         ("server", Reply::bulk("redis")),
-        ("version", Reply::bulk(REDIS_VERSION)),
+        ("version", Reply::bulk(RedisVersion::of(&context.node.service).as_str())),
         ("proto", Reply::Integer(version as i64)),
         ("id", Reply::Integer(context.client.id.cast_signed())),
         ("mode", Reply::bulk("standalone")),

@@ -18,7 +18,8 @@ use crate::{
     node::{
         channels::SubscriptionKind,
         keyspace::KeyCount,
-        metrics::{RECEIVED_BYTES, SENT_BYTES},
+        metrics::{INPUT_LIMIT_DISCONNECTS, OUTPUT_LIMIT_DISCONNECTS, RECEIVED_BYTES, SENT_BYTES},
+        redis_version::RedisVersion,
         state::RespNode,
     },
     protocol::reply::Reply,
@@ -26,9 +27,6 @@ use crate::{
 
 pub(super) const MEMORY: Subcommands = Subcommands { command: "memory", arities: &[("usage", -3)] };
 
-/// The Redis version reported to clients. Frameworks reject a server that reports an older version,
-/// and a newer version would make them send commands that this server does not support.
-pub(super) const REDIS_VERSION: &str = "7.2.4";
 /// The approximate size of an entry's header: its version, revision and timestamps.
 const ENTRY_HEADER_BYTES: u64 = 48;
 const SECONDS_PER_DAY: u64 = 86_400;
@@ -106,9 +104,10 @@ fn server_section(node: &RespNode, now: Timestamp) -> String {
     let uptime = node.started_at.elapsed().as_secs();
 
     format!(
-        "redis_version:{REDIS_VERSION}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\n\
+        "redis_version:{}\nkvstore_version:{}\nredis_mode:standalone\nos:Linux\n\
          arch_bits:{}\nprocess_id:{}\ntcp_port:{}\nrun_id:{}\nuptime_in_seconds:{uptime}\n\
          uptime_in_days:{}\nserver_time_usec:{}\nlistener0:name=tcp,bind={},port={}\n",
+        RedisVersion::of(&node.service).as_str(),
         env!("CARGO_PKG_VERSION"),
         usize::BITS,
         std::process::id(),
@@ -126,7 +125,9 @@ fn stats_section(node: &RespNode) -> String {
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\n\
          evicted_keys:0\nkeyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n\
-         expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n",
+         expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n\
+         expired_subkeys:{}\nevicted_scripts:{}\nclient_query_buffer_limit_disconnections:{}\n\
+         client_output_buffer_limit_disconnections:{}\n",
         node.stats.connections.load(Ordering::Relaxed),
         node.metrics.total(),
         node.stats.rejected_connections.load(Ordering::Relaxed),
@@ -139,15 +140,26 @@ fn stats_section(node: &RespNode) -> String {
         kvstore_service::reclaimed_entries(),
         RECEIVED_BYTES.load(Ordering::Relaxed),
         SENT_BYTES.load(Ordering::Relaxed),
+        kvstore_service::reclaimed_fields(),
+        node.scripts.lock().evictions(),
+        INPUT_LIMIT_DISCONNECTS.load(Ordering::Relaxed),
+        OUTPUT_LIMIT_DISCONNECTS.load(Ordering::Relaxed),
     )
 }
 
 fn clients_section(node: &RespNode) -> String {
+    let clients = node.clients.lock();
+    let connected = clients.len();
+    let watching = clients.values().filter(|client| client.activity.watched_keys() > 0).count();
+    drop(clients);
+
     format!(
-        "connected_clients:{}\nblocked_clients:{}\nmaxclients:{}\n",
-        node.clients.lock().len(),
+        "connected_clients:{connected}\nblocked_clients:{}\nmaxclients:{}\npubsub_clients:{}\n\
+         watching_clients:{watching}\ntotal_watched_keys:{}\n",
         node.waiters.blocked_clients(),
-        node.settings.connections_max
+        node.settings.connections_max,
+        node.channels.subscriber_ids().len(),
+        node.watches.watched_keys(),
     )
 }
 
@@ -183,8 +195,8 @@ fn count_keys(
 
 fn keyspace_section(counts: Vec<KeyCount>) -> String {
     let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
-    let lines = used.map(|(number, KeyCount { keys, expiring })| {
-        format!("db{number}:keys={keys},expires={expiring},avg_ttl=0\n")
+    let lines = used.map(|(number, KeyCount { keys, expiring, with_field_ttls })| {
+        format!("db{number}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={with_field_ttls}\n")
     });
     lines.collect()
 }

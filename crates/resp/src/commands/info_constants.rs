@@ -32,7 +32,8 @@ fn constant_fields(section: &str) -> &'static str {
              mem_fragmentation_ratio:1.00 mem_fragmentation_bytes:0 mem_not_counted_for_evict:0 \
              mem_replication_backlog:0 mem_total_replication_buffers:0 mem_clients_slaves:0 \
              mem_clients_normal:0 mem_cluster_links:0 mem_aof_buffer:0 mem_allocator:mimalloc \
-             active_defrag_running:0 lazyfree_pending_objects:0 lazyfreed_objects:0"
+             active_defrag_running:0 lazyfree_pending_objects:0 lazyfreed_objects:0 \
+             allocator_muzzy:0 mem_overhead_db_hashtable_rehashing:0"
         }
         "Persistence" => {
             "async_loading:0 current_cow_peak:0 current_cow_size:0 current_cow_size_age:0 \

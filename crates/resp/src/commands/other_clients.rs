@@ -105,12 +105,21 @@ impl KillOptions {
                 ("type", _) => filter_by_type(&mut filter, value)?,
                 ("addr", _) => filter.address = Some(lossy_text(value)),
                 ("user", _) => filter.listed_user = Some(lossy_text(value)),
+                ("maxage", _) => filter.age_seconds_min = Some(parse_age(value)?),
                 ("skipme", answer @ ("yes" | "no")) => skips_caller = answer == "yes",
                 _ => return Err(SYNTAX),
             }
         }
 
         Ok(Self { filter, skips_caller })
+    }
+}
+
+fn parse_age(argument: &[u8]) -> Result<u64, CommandError> {
+    match integer(argument) {
+        Some(seconds @ 1..) => Ok(seconds.cast_unsigned()),
+        Some(_) => Err(CommandError::text("ERR maxage should be greater than 0")),
+        None => Err(CommandError::text("ERR maxage is not an integer or out of range")),
     }
 }
 
@@ -126,9 +135,11 @@ fn interrupt(
 ) -> Result<usize, CommandError> {
     context.view.caller().check(Permission::Admin)?;
 
-    let others = context
-        .view
-        .broadcast(|| message(peer_message::INTERRUPT_CLIENTS, &(filter, interruption)))?;
+    let kind = match filter.age_seconds_min {
+        Some(_) => peer_message::INTERRUPT_CLIENTS_BY_AGE,
+        None => peer_message::INTERRUPT_CLIENTS,
+    };
+    let others = context.view.broadcast(|| message(kind, &(filter, interruption)))?;
 
     let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
     let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
@@ -141,6 +152,7 @@ fn interrupt(
             id = filter.ids.iter().flatten().next(),
             addr = filter.address.as_deref(),
             user = filter.listed_user.as_deref(),
+            maxage = filter.age_seconds_min,
             "killed Redis connections"
         );
     }

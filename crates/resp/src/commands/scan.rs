@@ -189,10 +189,7 @@ pub(super) fn count(
 
     let mut count = KeyCount::default();
     while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
-        count.keys += 1;
-        if content.ttl.is_some() {
-            count.expiring += 1;
-        }
+        count.add(content.media_type.as_ref(), content.ttl.is_some());
         Ok(())
     })? {}
 

@@ -249,10 +249,10 @@ fn parse_not_negative(argument: &[u8], message: &'static str) -> Result<u64, Com
 }
 
 fn unbalanced_streams(in_group: bool) -> CommandError {
-    let (command, id) = if in_group { ("xreadgroup", '>') } else { ("xread", '$') };
+    let (command, ids) =
+        if in_group { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
     format!(
-        "ERR Unbalanced '{command}' list of streams: for each stream key an ID or '{id}' must be \
-         specified.",
+        "ERR Unbalanced '{command}' list of streams: for each stream key {ids} must be specified.",
     )
     .into()
 }

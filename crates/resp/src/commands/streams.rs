@@ -243,12 +243,12 @@ pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     for (name, id) in names.iter().zip(ids) {
         limit.start_key();
         let stream = open(context, name, Stream)?;
-        let after = parse_read_position(&stream, id)?;
-        if after >= stream.last_id() {
+        let start = first_rank_to_read(context, &stream, id)?;
+        if start == stream.len() {
             continue;
         }
 
-        let range = take(stream.rank_after(context.view, after)?..stream.len(), count, Forward);
+        let range = take(start..stream.len(), count, Forward);
         let entries =
             limit.read(context, &stream, range, Forward, |entry| [entry_reply(&entry)])?;
         if !entries.is_empty() {
@@ -259,14 +259,25 @@ pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) })
 }
 
-/// Parses the ID after which `XREAD` starts to read a stream.
-fn parse_read_position(stream: &Collection, id: &[u8]) -> Result<u128, CommandError> {
+/// Parses an ID of `XREAD`, and returns the rank at which the command starts to read its stream.
+fn first_rank_to_read(
+    context: &mut CommandContext<'_>,
+    stream: &Collection,
+    id: &[u8],
+) -> Result<u64, CommandError> {
     match id {
-        b"$" => Ok(stream.last_id()),
+        b"$" => Ok(stream.len()),
+        b"+" => Ok(stream.len().saturating_sub(1)),
         b">" => Err(CommandError::text(
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
              <consumer> option.",
         )),
-        id => parse_id(id),
+        id => {
+            let after = parse_id(id)?;
+            if after >= stream.last_id() {
+                return Ok(stream.len());
+            }
+            Ok(stream.rank_after(context.view, after)?)
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! One iteration of a connection's main loop: parsing the commands that have arrived, executing
 //! them, and sending the replies and messages.
 
-use std::{future::poll_fn, io, ops::Range, task::Poll};
+use std::{future::poll_fn, io, ops::Range, sync::atomic::Ordering, task::Poll};
 
 use bytes::Bytes;
 use kvstore_net::DropReason;
@@ -15,6 +15,7 @@ use crate::{
         ANONYMOUS_ARGUMENTS_MAX, ANONYMOUS_COMMAND_BYTES_MAX, ARGUMENTS_MAX, ITERATION_BYTES_MAX,
         ITERATION_COMMANDS_MAX,
     },
+    node::metrics::INPUT_LIMIT_DISCONNECTS,
     protocol::parse::{ArgumentRanges, CommandLimits, ProtocolError, RespParser},
 };
 
@@ -176,6 +177,9 @@ impl RespConnection<'_> {
 
     fn report_protocol_error(&self, error: &ProtocolError) {
         self.socket.report_drop(DropReason::ProtocolError);
+        if matches!(error, ProtocolError::TooLarge(_)) {
+            INPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
+        }
 
         match error {
             // A client that has not authenticated has lower limits, which no setting raises.

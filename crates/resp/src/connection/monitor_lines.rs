@@ -1,7 +1,7 @@
 //! Formats a connection's commands as the lines of `MONITOR`, and sends the queued lines to a
 //! connection that monitors.
 
-use std::{io, net::SocketAddr};
+use std::{io, net::SocketAddr, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use kvstore_net::DropReason;
@@ -16,6 +16,7 @@ use crate::{
     limits::{ITERATION_COMMANDS_MAX, MONITOR_ARGUMENT_BYTES_MAX, MONITOR_LINE_BYTES_MAX},
     node::{
         channels::{SubscriptionKind, parse_channel},
+        metrics::OUTPUT_LIMIT_DISCONNECTS,
         monitors::MonitorSender,
         state::RespNode,
     },
@@ -38,6 +39,7 @@ impl RespConnection<'_> {
     /// Sends a line that was taken from the queue. `None` means that a line was missed.
     pub(crate) async fn send_monitor_line(&mut self, line: Option<Bytes>) -> io::Result<()> {
         if line.is_none() {
+            OUTPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
             self.socket.report_drop(DropReason::MonitorBacklog);
             self.is_closing = true;
         }

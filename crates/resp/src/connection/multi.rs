@@ -1,5 +1,7 @@
 //! The connection's side of `MULTI`, `EXEC`, `DISCARD` and `WATCH`.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kvstore_service::{RejectionReason, Reservation, Session};
 use kvstore_types::{
@@ -15,7 +17,7 @@ use crate::{
         command::{CommandCall, CommandResult},
         properties::{CommandKind, ConnectionAction},
     },
-    node::{memory_shares::waiting_commands_full, state::RespNode},
+    node::{memory_shares::waiting_commands_full, state::RespNode, watch_counts::CountedWatches},
     protocol::reply::Reply,
 };
 
@@ -68,7 +70,9 @@ impl RespConnection<'_> {
         let budget = &self.node.shares.waiting_commands;
         self.watched.get_or_insert_with(|| {
             let reservation = budget.empty_reservation();
-            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation })
+            let activity = Arc::clone(&self.client.activity);
+            let counted = CountedWatches::new(Arc::clone(&self.node.watches), activity);
+            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation, counted })
         })
     }
 
@@ -96,6 +100,7 @@ impl RespConnection<'_> {
             return Err(waiting_commands_full());
         }
         watched.keys.extend(revisions);
+        watched.counted.add(keys);
         watched.has_failed = had_failed;
         Ok(Reply::OK)
     }

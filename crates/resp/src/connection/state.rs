@@ -27,6 +27,7 @@ use crate::{
         mailbox::Mailbox,
         monitors::MonitorReceiver,
         state::RespNode,
+        watch_counts::CountedWatches,
     },
     protocol::reply::{Reply, RespVersion},
 };
@@ -189,6 +190,7 @@ pub(crate) struct WatchedKeys {
     /// run without the check.
     pub(crate) has_failed: bool,
     pub(crate) reservation: Reservation,
+    pub(crate) counted: CountedWatches,
 }
 
 /// The subscriptions of a connection. This value is dropped once the end of the last one has been

@@ -12,8 +12,8 @@ use crate::{
     node::{
         event_flags::EventFlags,
         peer_message::{
-            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, INTERRUPT_CLIENTS, LIST_CLIENTS, LOAD_SCRIPT,
-            SUBSCRIBERS,
+            EVENT_FLAGS, FIND_SCRIPT, FLUSH_SCRIPTS, INTERRUPT_CLIENTS, INTERRUPT_CLIENTS_BY_AGE,
+            LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
         },
         state::RespNode,
     },
@@ -65,7 +65,7 @@ impl RespNode {
                 let filter = serde_json::from_slice(&payload).ok()?;
                 return Some(self.list_clients(&filter).into());
             }
-            INTERRUPT_CLIENTS => {
+            INTERRUPT_CLIENTS | INTERRUPT_CLIENTS_BY_AGE => {
                 let (filter, how) = serde_json::from_slice(&payload).ok()?;
                 return Some(self.interrupt_clients(&filter, how).to_string().into());
             }

@@ -29,6 +29,7 @@ use crate::{
     error::{CommandError, TIMED_OUT, display_bytes},
     handler::command::CommandResult,
     limits::{LOADED_SCRIPTS_BYTES_MAX, TABLE_DEPTH_MAX},
+    node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
 
@@ -76,6 +77,8 @@ pub(super) enum ScriptInterruption {
 }
 
 pub(super) struct Interpreter {
+    /// The version in the `redis` table, which is read-only.
+    pub(super) version: RedisVersion,
     environment: Table,
     runner: Function,
     loaded: RefCell<LoadedScripts>,
@@ -109,8 +112,13 @@ impl LoadedScripts {
 }
 
 impl Interpreter {
-    pub(super) fn new() -> mlua::Result<Self> {
-        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::BIT | StdLib::DEBUG;
+    pub(super) fn new(version: RedisVersion) -> mlua::Result<Self> {
+        let libraries = StdLib::TABLE
+            | StdLib::STRING
+            | StdLib::MATH
+            | StdLib::BIT
+            | StdLib::DEBUG
+            | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
         let quota = Rc::new(Cell::new(quota));
@@ -121,11 +129,12 @@ impl Interpreter {
             .map(|chunk| lua.load(&**chunk).set_mode(ChunkMode::Binary).set_name("=redis"));
         interruptible.call::<()>(require_thread_function(&lua, Rc::clone(&quota))?)?;
         let struct_library = structs.call::<Table>(())?;
-        let (environment, runner) = library.call((struct_library, natives))?;
+        let inputs = (struct_library, version.as_str(), version.as_number(), natives);
+        let (environment, runner) = library.call(inputs)?;
 
         let interrupt_quota = Rc::clone(&quota);
         lua.set_interrupt(move |_| interrupt_quota.get().check_time().map(|()| VmState::Continue));
-        Ok(Self { environment, runner, loaded: RefCell::default(), quota, lua })
+        Ok(Self { version, environment, runner, loaded: RefCell::default(), quota, lua })
     }
 
     /// Runs a script. After an error the interpreter must not be used again.
@@ -322,8 +331,8 @@ mod tests {
     /// Runs a script in a new interpreter with `spare_bytes` of memory beyond what the interpreter
     /// itself needs. Every command returns its arguments.
     fn run(source: &str, keys: &[Bytes], spare_bytes: usize) -> Result<Reply, ScriptInterruption> {
-        let (interpreter, bytecode) =
-            (Interpreter::new().unwrap(), Compiler::new().compile(source).unwrap());
+        let interpreter = Interpreter::new(RedisVersion::WithFieldTtls).unwrap();
+        let bytecode = Compiler::new().compile(source).unwrap();
         let quota = ScriptQuota {
             deadline: Instant::now() + Duration::from_secs(600),
             heap_bytes: interpreter.lua.used_memory() + spare_bytes,

@@ -1,6 +1,6 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
 -- behind for the next one. This chunk returns the environment and the function that runs a script.
-local struct, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
+local struct, REDIS_VERSION, REDIS_VERSION_NUM, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
 -- Every run uses these, and a local is faster than a global.
@@ -75,7 +75,7 @@ end
 local redis = {
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-    REDIS_VERSION = "7.2.4", REDIS_VERSION_NUM = 0x070204,
+    REDIS_VERSION = REDIS_VERSION, REDIS_VERSION_NUM = REDIS_VERSION_NUM,
 }
 
 -- The arguments are passed as one table, because the host would need to allocate a reference for each separate argument.
@@ -333,7 +333,7 @@ local environment = {
     assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
     rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
     tonumber = tonumber, tostring = tostring, type = type, unpack = table.unpack, _VERSION = "Lua 5.1",
-    collectgarbage = collect, gcinfo = gcinfo,
+    collectgarbage = collect, gcinfo = gcinfo, os = table.freeze({ clock = os.clock }),
     pcall = function(...)
         return caught(pcall(...))
     end,

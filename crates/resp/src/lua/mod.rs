@@ -27,7 +27,7 @@ use crate::{
         properties::CommandKind,
     },
     limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
-    node::script_cache::CompiledScript,
+    node::{redis_version::RedisVersion, script_cache::CompiledScript},
     protocol::reply::Reply,
 };
 
@@ -138,6 +138,7 @@ pub(crate) fn run(
     access: ScriptAccess,
 ) -> CommandResult {
     let budget_bytes = usize::try_from(context.node.service.budget().limit()).unwrap_or(usize::MAX);
+    let version = RedisVersion::of(&context.node.service);
 
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
@@ -150,8 +151,8 @@ pub(crate) fn run(
         };
 
         let interpreter = match INTERPRETER.take() {
-            Some(cached) => cached,
-            None => Interpreter::new().map_err(|error| format!("ERR {error}"))?,
+            Some(cached) if cached.version == version => cached,
+            _ => Interpreter::new(version).map_err(|error| format!("ERR {error}"))?,
         };
 
         let result = run_attempt(context, &interpreter, invocation, access, heap_bytes);
@@ -226,7 +227,7 @@ fn call_command(
     })?;
 
     check_arity(spec, rest)?;
-    check_allowed(spec, access, name, rest)?;
+    check_allowed(spec, access)?;
     context.call(spec, rest)
 }
 
@@ -246,13 +247,8 @@ fn check_arity(spec: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Checks that a script may call the command. `name` is the command's name as the script wrote it.
-fn check_allowed(
-    spec: &CommandSpec,
-    access: ScriptAccess,
-    name: &[u8],
-    arguments: &[Bytes],
-) -> Result<(), CommandError> {
+/// Checks that a script may call the command. A blocking command is allowed, but does not wait.
+fn check_allowed(spec: &CommandSpec, access: ScriptAccess) -> Result<(), CommandError> {
     if matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode) {
         return Err(CommandError::text("ERR This Redis command is not allowed from script"));
     }
@@ -260,12 +256,6 @@ fn check_allowed(
     if access == ScriptAccess::Read && spec.writes() {
         let message = "ERR Write commands are not allowed from read-only scripts.";
         return Err(CommandError::text(message));
-    }
-
-    if !spec.writes() && spec.options.waits.is_some_and(|waits| waits(arguments).is_some()) {
-        let name = display_bytes(name);
-        let message = format!("ERR {name} command is not allowed with BLOCK option from scripts");
-        return Err(message.into());
     }
 
     Ok(())

@@ -54,6 +54,7 @@ pub(crate) struct ClientFilter {
     pub(crate) address: Option<Box<str>>,
     /// The user as `CLIENT LIST` shows it.
     pub(crate) listed_user: Option<Box<str>>,
+    pub(crate) age_seconds_min: Option<u64>,
 }
 
 /// The mode set by `CLIENT REPLY`.
@@ -125,9 +126,9 @@ impl ClientSettings {
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
              resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \
-             laddr={listener} multi={queued} {CONSTANT_FIELDS}\n",
+             laddr={listener} multi={queued} watch={} {CONSTANT_FIELDS}\n",
             self.address(),
-            self.connected_at.elapsed().as_secs(),
+            self.age_seconds(),
             active_at.elapsed().as_secs(),
             self.flags(),
             self.database.number(),
@@ -136,7 +137,12 @@ impl ClientSettings {
             self.activity.subscriptions(SubscriptionKind::Channel),
             self.activity.subscriptions(SubscriptionKind::Pattern),
             self.activity.subscriptions(SubscriptionKind::ShardChannel),
+            self.activity.watched_keys(),
         )
+    }
+
+    pub(crate) fn age_seconds(&self) -> u64 {
+        self.connected_at.elapsed().as_secs()
     }
 
     pub(crate) fn address(&self) -> String {

@@ -3,7 +3,7 @@
 //! enlarge every idle connection.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU32, Ordering},
+    sync::atomic::{AtomicBool, AtomicU16, AtomicU32, Ordering},
     task::Waker,
     time::Instant,
 };
@@ -18,6 +18,7 @@ pub(crate) struct ClientActivity {
     is_monitor: AtomicBool,
     /// One more than the number of queued commands, or 0 outside of `MULTI`.
     multi_length: AtomicU32,
+    watched_keys: AtomicU16,
     state: Mutex<ActivityState>,
 }
 
@@ -76,6 +77,14 @@ impl ClientActivity {
         let length = queued_commands.map_or(0, |count| count + 1);
         self.multi_length.store(u32::try_from(length).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.is_monitor.store(is_monitor, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_watched_keys(&self, count: usize) {
+        self.watched_keys.store(u16::try_from(count).unwrap_or(u16::MAX), Ordering::Relaxed);
+    }
+
+    pub(crate) fn watched_keys(&self) -> u16 {
+        self.watched_keys.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_monitor(&self) -> bool {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use kvstore_service::{Caller, Permission, ResourceDemand, Service};
-use kvstore_types::{Consistency, Entry, Projection, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::{CollectionKind, Entry, MediaType, Projection, limits::PAGE_ENTRIES_MAX};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -39,6 +39,21 @@ const REUSE_FACTOR_MIN: u32 = 20;
 pub(crate) struct KeyCount {
     pub(crate) keys: usize,
     pub(crate) expiring: usize,
+    /// The hashes that may have field TTLs. This includes every paged hash, because only its value
+    /// would show that it has none. Migration tools skip field TTLs if the number is 0.
+    pub(crate) with_field_ttls: usize,
+}
+
+impl KeyCount {
+    pub(crate) fn add(&mut self, media_type: Option<&MediaType>, has_ttl: bool) {
+        self.keys += 1;
+        if has_ttl {
+            self.expiring += 1;
+        }
+        if CollectionKind::of(media_type) == Some(CollectionKind::Hash) {
+            self.with_field_ttls += 1;
+        }
+    }
 }
 
 pub(crate) type DatabaseKeyCounts = [KeyCount; DATABASES as usize];
@@ -141,7 +156,7 @@ async fn count(
     while let Some(query) = listing.query(PAGE_ENTRIES_MAX, Projection::Header)
         && started.elapsed() < LISTING_TIME_MAX
     {
-        let page = session.read_range(&query, Consistency::Stale).await?.page;
+        let page = session.read_stored_range(&query).await?.value;
         for entry in &page.entries {
             count_entry(&mut counts, entry);
         }
@@ -166,9 +181,6 @@ fn count_entry(counts: &mut DatabaseKeyCounts, entry: &Entry) {
     }
 
     if let Some(count) = counts.get_mut(usize::from(database.number())) {
-        count.keys += 1;
-        if entry.header.expires_at.is_some() {
-            count.expiring += 1;
-        }
+        count.add(entry.media_type.as_ref(), entry.header.expires_at.is_some());
     }
 }

@@ -12,12 +12,13 @@ pub(crate) struct LruCache<K, V> {
     bytes: usize,
     entries_max: usize,
     bytes_max: usize,
+    evictions: u64,
 }
 
 impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
     pub(crate) fn new(entries_max: usize, bytes_max: usize) -> Self {
         let entries = lru::LruCache::unbounded_with_hasher(RandomState::default());
-        Self { entries, bytes: 0, entries_max, bytes_max }
+        Self { entries, bytes: 0, entries_max, bytes_max, evictions: 0 }
     }
 
     pub(crate) fn get(&mut self, key: &K) -> Option<V> {
@@ -34,7 +35,18 @@ impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
             && let Some((_, (_, evicted))) = self.entries.pop_lru()
         {
             self.bytes -= evicted;
+            self.evictions += 1;
         }
+    }
+
+    /// Returns the number of entries that have ever been removed because of a limit.
+    pub(crate) const fn evictions(&self) -> u64 {
+        self.evictions
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.entries.clear();
+        self.bytes = 0;
     }
 
     pub(crate) fn remove(&mut self, key: &K) -> Option<V> {

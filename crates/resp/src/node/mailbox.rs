@@ -17,8 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    handler::memory_meter::MemoryMeter, limits::MAILBOX_BYTES_MAX,
-    node::subscriber_counts::SubscriptionKind, protocol::reply::Reply,
+    handler::memory_meter::MemoryMeter,
+    limits::MAILBOX_BYTES_MAX,
+    node::{metrics::OUTPUT_LIMIT_DISCONNECTS, subscriber_counts::SubscriptionKind},
+    protocol::reply::Reply,
 };
 
 /// The memory that a message uses in addition to its channel name and payload.
@@ -140,6 +142,10 @@ impl Mailbox {
 
     /// Like [`Self::close`], and reports the reason.
     pub(crate) fn fail(&self, reason: DropReason) {
+        if reason == DropReason::SubscriberBacklog && !self.has_failed() {
+            OUTPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
+        }
+
         self.connection.report_drop(reason);
         self.close();
     }

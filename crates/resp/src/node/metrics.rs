@@ -15,6 +15,11 @@ use metrics::{Counter, Histogram, Unit, counter, describe_counter, describe_hist
 pub(crate) static RECEIVED_BYTES: AtomicU64 = AtomicU64::new(0);
 pub(crate) static SENT_BYTES: AtomicU64 = AtomicU64::new(0);
 
+/// The connections that were closed because they sent a command that was too large.
+pub(crate) static INPUT_LIMIT_DISCONNECTS: AtomicU64 = AtomicU64::new(0);
+/// The subscribers and monitors that were disconnected because they had too much unread output.
+pub(crate) static OUTPUT_LIMIT_DISCONNECTS: AtomicU64 = AtomicU64::new(0);
+
 /// The metric handles of one command. They are created lazily, because most commands are never
 /// used.
 #[derive(Default)]

@@ -59,7 +59,12 @@ impl ScriptCache {
     }
 
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        self.loaded.clear();
+        self.evaluated.clear();
+    }
+
+    pub(crate) const fn evictions(&self) -> u64 {
+        self.loaded.evictions() + self.evaluated.evictions()
     }
 }
 

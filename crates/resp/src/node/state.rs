@@ -27,6 +27,7 @@ use crate::node::{
     unique_time::UniqueTime,
     unsupported::UnsupportedCommands,
     wait_queues::WaitQueues,
+    watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -94,6 +95,7 @@ pub(crate) struct RespNode {
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
     pub(crate) cursors: Mutex<ScanCursors>,
     pub(crate) waiters: Arc<WaitQueues>,
+    pub(crate) watches: Arc<WatchCounts>,
     pub(crate) scripts: Mutex<ScriptCache>,
 }
 
@@ -132,6 +134,7 @@ impl RespNode {
             clients: Mutex::default(),
             cursors: Mutex::default(),
             waiters: Arc::default(),
+            watches: Arc::default(),
             scripts: Mutex::default(),
         }
     }
@@ -160,7 +163,15 @@ impl RespNode {
     }
 
     pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
-        let ClientFilter { user, is_subscriber, ids, except_id, address, listed_user } = filter;
+        let ClientFilter {
+            user,
+            is_subscriber,
+            ids,
+            except_id,
+            address,
+            listed_user,
+            age_seconds_min,
+        } = filter;
         let subscribers = self.channels.subscriber_ids();
 
         let clients = self.clients.lock();
@@ -171,6 +182,7 @@ impl RespNode {
                 && *except_id != Some(client.id)
                 && address.as_deref().is_none_or(|address| client.address() == address)
                 && listed_user.as_deref().is_none_or(|user| client.listed_user() == user)
+                && age_seconds_min.is_none_or(|age| client.age_seconds() >= age)
                 && !client.activity.is_killed()
         });
         found.cloned().collect()

@@ -5,7 +5,13 @@
 //! only the leader runs the task. On PostgreSQL every node does, and the transactions' conditions
 //! make that harmless.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream};
 use kvstore_storage::{StoreError, job_health};
@@ -29,6 +35,13 @@ use crate::{
 
 const JOB: &str = "delete the expired fields of hashes";
 const EXPIRED_FIELDS: &str = "kvstore_expired_fields_total";
+
+static RECLAIMED_FIELDS: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the number of expired fields that this process has reclaimed.
+pub fn reclaimed_fields() -> u64 {
+    RECLAIMED_FIELDS.load(Ordering::Relaxed)
+}
 
 /// The work that has been done for one or more reminders.
 #[derive(Default)]
@@ -141,6 +154,7 @@ impl Service {
             .await?;
 
         counter!(EXPIRED_FIELDS).increment(reclaimed.fields);
+        RECLAIMED_FIELDS.fetch_add(reclaimed.fields, Ordering::Relaxed);
         Ok(reclaimed)
     }
 }

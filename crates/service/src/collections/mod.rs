@@ -63,6 +63,7 @@ pub use self::{
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
     elements::{ElementsOutcome, ElementsPage, ElementsQuery},
+    expired_fields::reclaimed_fields,
     field_deadline::FieldDeadline,
     fields::{FieldExpiry, FieldTtl},
     group_size::GroupsSize,

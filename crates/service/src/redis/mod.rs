@@ -1,5 +1,7 @@
-//! What both protocols must know about Redis: long key names, and commands over HTTP.
+//! What both protocols must know about Redis: long key names, commands over HTTP, and the facts that
+//! `INFO` reports.
 
 pub(crate) mod commands;
+mod info;
 pub(crate) mod long_names;
 mod name_collector;

@@ -31,8 +31,8 @@ fn a_plain_info_counts_commands_and_estimates_keys() {
     assert_eq!(names.map(|name| field(&info, name)), [6, 1, 1, 0]);
     // Without this field, Redisson assumes Windows and cannot decode its own events.
     assert!(info.contains("\r\nos:Linux\r\n"), "{info}");
-    let keyspace =
-        "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0\r\ndb3:keys=1,expires=0,avg_ttl=0\r\n";
+    let keyspace = "# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=0,subexpiry=0\r\n\
+        db3:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n";
     eventually("the keys are counted", || wire.query("INFO").ends_with(keyspace));
     wire.fill((0..25_000).map(|number| format!("many:{number}")));
     eventually("the estimate is updated", || wire.query("INFO").contains("db0:keys=25002,"));

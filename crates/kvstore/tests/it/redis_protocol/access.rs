@@ -121,7 +121,8 @@ fn token_can_access_only_its_prefixes_until_it_is_revoked() {
     assert_eq!(web.eval("return redis.call('KEYS', '*')"), "[web:a]");
     assert_eq!(
         web.query("INFO keyspace"),
-        "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0\r\ndb1:keys=1,expires=0,avg_ttl=0\r\n"
+        "# Keyspace\r\ndb0:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n\
+         db1:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n"
     );
     assert_starts_with(
         &web.eval("redis.call('SET', 'web:b', 1) return redis.pcall('GET', 'other')"),
@@ -244,7 +245,10 @@ fn listings_terminate_for_a_prefix_inside_another_database() {
         authenticate(&server, "first-secret").query("KEYS db1:app:*; SCAN 0 MATCH db1:app:*"),
         "[]; [0 []]"
     );
-    assert_eq!(app.query("INFO keyspace"), "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0\r\n");
+    assert_eq!(
+        app.query("INFO keyspace"),
+        "# Keyspace\r\ndb1:keys=10002,expires=0,avg_ttl=0,subexpiry=0\r\n"
+    );
     assert_eq!(app.query("FLUSHALL; DBSIZE"), "+OK; :0");
 }
 

@@ -15,6 +15,7 @@ mod listings;
 pub(crate) mod long_names;
 mod over_http;
 mod pubsub;
+mod redis_7_4;
 mod saved_cursors;
 mod script_library;
 mod scripts;

@@ -87,8 +87,7 @@ fn looping_script_times_out_and_does_not_block_other_keys() {
 fn script_is_sandboxed_and_cannot_modify_globals() {
     let (server, _dir) = start(&PRODUCTION_LIMITS);
     let mut wire = RespClient::connect(&server);
-    for name in
-        ["os", "io", "require", "debug", "loadstring", "getfenv", "setfenv", "coroutine", "print"]
+    for name in ["io", "require", "debug", "loadstring", "getfenv", "setfenv", "coroutine", "print"]
     {
         assert!(
             wire.eval(&format!("return {name}")).contains("nonexistent global variable"),
@@ -103,6 +102,7 @@ fn script_is_sandboxed_and_cannot_modify_globals() {
         "getmetatable('').__index = {}",
         "getmetatable(_G).__index = {}",
         "cjson.x = 1",
+        "os.clock = 1",
     ] {
         assert!(wire.eval(change).contains("readonly table"), "{change}");
     }

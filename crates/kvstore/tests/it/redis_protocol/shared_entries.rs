@@ -110,5 +110,8 @@ fn listings_skip_other_databases_and_continue_across_pages() {
         wire.query("DBSIZE; KEYS z1199?; FLUSHDB; DBSIZE"),
         ":12000; [z11991 z11995 z11999]; +OK; :0"
     );
-    assert_eq!(wire.query("INFO keyspace"), "# Keyspace\r\ndb1:keys=12000,expires=0,avg_ttl=0\r\n");
+    assert_eq!(
+        wire.query("INFO keyspace"),
+        "# Keyspace\r\ndb1:keys=12000,expires=0,avg_ttl=0,subexpiry=0\r\n"
+    );
 }

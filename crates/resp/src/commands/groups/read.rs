@@ -20,12 +20,6 @@ use crate::{
 /// The ID that requests entries that have not been delivered to any consumer of the group.
 const NEW_ENTRIES: &[u8] = b">";
 
-const LAST_ID_IS_MEANINGLESS: CommandError = CommandError::text(
-    "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of \
-     this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would \
-     just return an empty result set.",
-);
-
 /// Makes one attempt of `XREADGROUP`.
 pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let StreamRead { group, no_ack, count, names, ids, .. } = StreamRead::parse(arguments, true)?;
@@ -48,7 +42,8 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
 
             match &**id {
                 NEW_ENTRIES => delivery.read_new(context, count, no_ack, &mut limit)?,
-                b"$" => return Err(LAST_ID_IS_MEANINGLESS),
+                b"$" => return Err(meaningless_id('$')),
+                b"+" => return Err(meaningless_id('+')),
                 id => delivery.read_history(context, parse_id(id)?, count, &mut limit)?,
             }
             delivery.finish(context)
@@ -60,6 +55,15 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     }
 
     Ok(if found.is_empty() { Reply::NullArray } else { Reply::PairMap(found) })
+}
+
+fn meaningless_id(id: char) -> CommandError {
+    format!(
+        "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history \
+         of this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} \
+         ID would just return an empty result set.",
+    )
+    .into()
 }
 
 pub(crate) fn xack(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

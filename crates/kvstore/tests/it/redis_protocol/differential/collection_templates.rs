@@ -130,7 +130,7 @@ pub(super) fn choices(placeholder: &str) -> Option<(&'static str, &'static str)>
         "%from" => {
             ("%id|%id|(%recent|-|+", "(-|(+|(0-0|(18446744073709551615-18446744073709551615")
         }
-        "%after" => ("%id|%id|0|$", ">|(1"),
+        "%after" => ("%recent|%recent|0|$|!+", ">|(1|0-0|x|1-x|-1|1-2-3|18446744073709551616|-"),
         "%xcount" => ("COUNT %count|count %many", "COUNT"),
         "%block" => ("BLOCK 1", "BLOCK -1|BLOCK x|BLOCK 0.5"),
         "%trim" => (

@@ -45,7 +45,7 @@ pub(super) fn choices(placeholder: &str) -> Option<(&'static str, &'static str)>
             "XGROUP DESTROY %q %group|RENAME q1 q2|COPY q1 q2 REPLACE",
         ),
         "%noack" => ("COUNT 2|COUNT 1|NOACK", "x"),
-        "%unread" => (">|>|0|%recent", "$|x"),
+        "%unread" => (">|>|0|%recent", "$|!+|x"),
         "%minidle" => ("0|0|50000000", "x|-1"),
         "%idle" => ("IDLE %minidle", "IDLE"),
         "%claim" => (
@@ -56,7 +56,7 @@ pub(super) fn choices(placeholder: &str) -> Option<(&'static str, &'static str)>
         "%B" => ("b1|b2", "b1"),
         "%b" => ("%B", "%c"),
         "%bit" => ("0|1|1", "2|x"),
-        "%unit" => ("BIT|byte", "x"),
+        "%unit" => ("BIT|byte", "!x|bit"),
         "%logic" => ("AND|OR|xor|NOT", "x"),
         "%p" => ("p1|p2", "p3"),
         "%cap" => ("LIMIT %count", "LIMIT|x"),

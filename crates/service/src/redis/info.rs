@@ -1,0 +1,29 @@
+//! The facts about the store that the Redis protocol reports to its clients.
+
+use kvstore_storage::ReservedRead;
+use kvstore_types::{Consistency, Page, RangeQuery};
+
+use crate::{Permission, Service, ServiceError, Session, entries::read_range::page::read_page};
+
+impl Service {
+    /// Returns whether the fields of hashes can get TTLs. This can change while the node runs.
+    #[must_use]
+    pub fn supports_field_ttls(&self) -> bool {
+        self.store.supports_field_ttls()
+    }
+}
+
+impl Session<'_> {
+    /// Reads one page of a key range from this node's data. Unlike [`Self::read_range`], it does not
+    /// present the head of a hash as a JSON object, which would need another read for each head.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn read_stored_range(
+        &self,
+        query: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, ServiceError> {
+        self.caller.check_range(Permission::Read, &query.range)?;
+        Ok(read_page(&*self.store, query, Consistency::Stale).await?)
+    }
+}
