@@ -3,6 +3,10 @@
 //! An element is JSON. It is a string in a list or set, `[member, score]` in a sorted set,
 //! `[field, value]` in a hash, and `[ID, field, value, ...]` in a stream. Binary data in the
 //! strings is escaped with [`kvstore_types::escape`].
+//!
+//! A hash's field that has a TTL is `[field, value, time]`, with its expiry time as a string of Unix
+//! milliseconds. An append accepts that form, and [`Client::read_elements_with_field_ttls`] returns
+//! it.
 
 use kvstore_types::{
     CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, MediaType, Revision, Ttl,
@@ -14,6 +18,9 @@ use crate::{
     Client, ClientError, encoded::RequestBody, put::with_conditions, response::AcceptedStatus,
     send::RetrySafety,
 };
+
+/// The query parameter that asks for the TTLs of hash fields.
+pub(crate) const FIELD_TTLS: &str = "field_ttls";
 
 /// One page of a collection.
 #[derive(Debug, Clone)]
@@ -163,7 +170,38 @@ impl Client {
         cursor: Option<&str>,
         limit: usize,
     ) -> Result<Option<ElementsResponse>, ClientError> {
-        let mut query = vec![("limit", limit.to_string())];
+        self.request_elements(key, cursor, limit, Vec::new()).await
+    }
+
+    /// Like [`Self::read_elements`], but a hash's field that has a TTL is `[field, value, time]`.
+    /// The time is when the field expires, as a string of Unix milliseconds. This also works with a
+    /// server that predates field TTLs.
+    ///
+    /// # Errors
+    /// Fails like [`Self::read_elements`].
+    pub async fn read_elements_with_field_ttls(
+        &self,
+        key: &Key,
+        cursor: Option<&str>,
+        limit: usize,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        let query = vec![(FIELD_TTLS, "true".to_owned())];
+        match self.request_elements(key, cursor, limit, query).await {
+            Err(error) if predates_field_ttls(&error) => {
+                self.read_elements(key, cursor, limit).await
+            }
+            result => result,
+        }
+    }
+
+    async fn request_elements(
+        &self,
+        key: &Key,
+        cursor: Option<&str>,
+        limit: usize,
+        mut query: Vec<(&'static str, String)>,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        query.push(("limit", limit.to_string()));
         if let Some(cursor) = cursor {
             query.push(("cursor", cursor.to_owned()));
         }
@@ -224,6 +262,13 @@ impl Client {
         let WireAppendResponse { length } = response.json()?;
         Ok(AppendResponse { length, replayed: response.replayed() })
     }
+}
+
+/// Returns whether a server has rejected [`FIELD_TTLS`] as an unknown parameter. Such a server has
+/// no field TTLs, so the request returns the same data without the parameter.
+pub(crate) fn predates_field_ttls(error: &ClientError) -> bool {
+    let ClientError::Refused { problem } = error else { return false };
+    problem.status == 400 && problem.detail.contains(FIELD_TTLS)
 }
 
 /// Concatenates strings, each preceded by its length as a big-endian `u32`.

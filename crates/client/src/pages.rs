@@ -4,7 +4,11 @@ use kvstore_types::Key;
 use serde::Deserialize;
 
 use crate::{
-    Client, ClientError, Entry, entry::ResponseEntry, response::AcceptedStatus, send::RetrySafety,
+    Client, ClientError, Entry,
+    elements::{FIELD_TTLS, predates_field_ttls},
+    entry::ResponseEntry,
+    response::{AcceptedStatus, BufferedResponse},
+    send::RetrySafety,
 };
 
 /// The range, filter and options of a paginated read.
@@ -33,10 +37,11 @@ pub struct PageQuery {
 /// once.
 #[derive(Debug)]
 pub struct Pages {
-    pub(crate) client: Client,
+    client: Client,
     query: Vec<(&'static str, String)>,
     limit: Option<usize>,
     pub(crate) wants_redis_names: bool,
+    wants_field_ttls: bool,
     pub(crate) next: NextPage,
 }
 
@@ -84,20 +89,31 @@ impl Client {
             query: query.to_pairs(),
             limit: query.page_entries_max,
             wants_redis_names: false,
+            wants_field_ttls: false,
             next,
         }
     }
 }
 
 impl Pages {
+    /// Lists a hash that has field TTLs as a collection instead of as a JSON object. Use
+    /// [`CollectionSummary`](crate::CollectionSummary) to recognize it, and
+    /// [`Client::read_elements_with_field_ttls`] to read it. This also works with a server that
+    /// predates field TTLs.
+    #[must_use]
+    pub const fn with_field_ttls(mut self) -> Self {
+        self.wants_field_ttls = true;
+        self
+    }
+
     /// Returns the next page, or `None` after the last one. A page may be empty even though more
     /// pages follow. After an error, you can call this again to retry the same page.
     ///
     /// # Errors
     /// See [`ClientError`].
     pub async fn next_page(&mut self) -> Result<Option<Vec<Entry>>, ClientError> {
-        let Some(url) = self.next_url() else { return Ok(None) };
-        let page = self.fetch(&url).await?;
+        let Some(response) = self.request_page(&[]).await? else { return Ok(None) };
+        let page: PageResponse = response.json()?;
         if page.count != page.results.len() {
             return Err(ClientError::BadAnswer(format!(
                 "a page has count {} but contains {} entries",
@@ -118,7 +134,7 @@ impl Pages {
         let Some(url) = self.next_url_with(&[("count_only", "true".into())]) else {
             return Ok(None);
         };
-        let page = self.fetch(&url).await?;
+        let page: PageResponse = self.fetch(&url).await?.json()?;
         self.next = NextPage::from_response(page.has_more, page.next_cursor)?;
         Ok(Some(page.count as u64))
     }
@@ -128,18 +144,34 @@ impl Pages {
         self.limit = Some(page_entries_max);
     }
 
-    pub(crate) fn next_url(&self) -> Option<String> {
-        self.next_url_with(&[])
+    /// Requests the next page with additional parameters. Returns `None` after the last page.
+    pub(crate) async fn request_page(
+        &mut self,
+        more: &[(&'static str, String)],
+    ) -> Result<Option<BufferedResponse>, ClientError> {
+        loop {
+            let mut parameters = more.to_vec();
+            if self.wants_field_ttls {
+                parameters.push((FIELD_TTLS, "true".into()));
+            }
+            let Some(url) = self.next_url_with(&parameters) else { return Ok(None) };
+
+            match self.fetch(&url).await {
+                Err(error) if self.wants_field_ttls && predates_field_ttls(&error) => {
+                    self.wants_field_ttls = false;
+                }
+                response => return response.map(Some),
+            }
+        }
     }
 
-    async fn fetch(&self, url: &str) -> Result<PageResponse, ClientError> {
+    async fn fetch(&self, url: &str) -> Result<BufferedResponse, ClientError> {
         self.client
             .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(url))
-            .await?
-            .json()
+            .await
     }
 
-    pub(crate) fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
+    fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
         let mut query = [&self.query, more].concat();
         if let Some(limit) = self.limit {
             query.push(("limit", limit.to_string()));

@@ -8,10 +8,7 @@ use kvstore_types::{JsonString, Key, WireEntry};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use crate::{
-    ClientError, Pages, entry::ndjson_value, pages::NextPage, response::AcceptedStatus,
-    send::RetrySafety,
-};
+use crate::{ClientError, Pages, entry::ndjson_value, pages::NextPage};
 
 /// A page as it was received. Its cursor is extracted without parsing the entries, so the next page
 /// can be requested while this one is processed.
@@ -64,7 +61,8 @@ struct WireTail<'a> {
 }
 
 impl Pages {
-    /// Makes the raw pages include [`RawPage::redis_names`].
+    /// Makes the raw pages include [`RawPage::redis_names`]. Also call [`Self::with_field_ttls`], or
+    /// else a page fails with status 409 if it contains a hash with field TTLs.
     #[must_use]
     pub const fn with_redis_names(mut self) -> Self {
         self.wants_redis_names = true;
@@ -80,13 +78,7 @@ impl Pages {
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
         let response = loop {
             let names = self.wants_redis_names.then(|| ("redis_names", "true".into()));
-            let Some(url) = self.next_url_with(names.as_slice()) else { return Ok(None) };
-            let result = self
-                .client
-                .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
-                .await;
-
-            match result {
+            match self.request_page(names.as_slice()).await {
                 // An earlier server has no such names, and rejects the parameter.
                 Err(error) if self.wants_redis_names && error.status() == Some(400) => {
                     self.wants_redis_names = false
@@ -94,6 +86,7 @@ impl Pages {
                 response => break response?,
             }
         };
+        let Some(response) = response else { return Ok(None) };
 
         self.next = parse_next_page(utf8(&response.body)?)?;
         let has_more = !matches!(self.next, NextPage::End);

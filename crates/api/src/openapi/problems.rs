@@ -128,8 +128,8 @@ fn status_description(status: u16) -> &'static str {
         408 => "The request did not arrive in time.",
         409 => {
             "The request conflicts with the current state. The patch cannot be applied to the \
-             value, the key holds another type, the token or cluster membership change is not \
-             possible, or too many backups are in progress."
+             value, the key holds another type, a listing would omit field TTLs, the token or \
+             cluster membership change is not possible, or too many backups are in progress."
         }
         412 => {
             "A precondition failed and nothing was changed. For a single-key write, `ETag` \
@@ -266,6 +266,8 @@ const fn example_detail(kind: ProblemKind) -> &'static str {
             not a 64-bit integer.",
         ProblemKind::WrongType           => "The key holds a string or a JSON document instead of \
             a collection. Read it from /kv-store/v1/kv/<key>/.",
+        ProblemKind::FieldTtlsOmitted    => "The hash \"session\" has field TTLs, which this \
+            export would lose. Export with a newer version of kvstore.",
         ProblemKind::MembershipConflict        => "The cluster membership cannot be changed: \
             http://n4:8000 already contains cluster data; start it with an empty data directory.",
         ProblemKind::ChangesPurged       => "The changes after this cursor are no longer \

@@ -165,6 +165,12 @@ pub(crate) struct RangeOptions {
     /// Also return the original names of the keys that are shortened Redis names.
     #[param(required = false, nullable = false)]
     redis_names: Option<bool>,
+    /// Set to true to list a hash that has field TTLs as a collection instead of as a JSON object.
+    /// The value of a small hash then has its `elements` with their expiry times. Read a large one
+    /// from `/elements/`. If you set `redis_names=true` and omit this parameter, a page with such a
+    /// hash gets 409, so that an export by an earlier version cannot lose the TTLs.
+    #[param(required = false, nullable = false)]
+    field_ttls: Option<bool>,
 }
 
 #[derive(IntoParams)]

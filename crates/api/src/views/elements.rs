@@ -200,8 +200,9 @@ fn append_response(
             ProblemKind::WrongType,
             format!(
                 "The key holds a string, a JSON document or a collection whose type is not {}. To \
-                 change a hash that is a JSON object, send a PATCH to /kv-store/v1/kv/<key>/. To \
-                 overwrite the value, send \"replace\": true.",
+                 change a hash that is a JSON object, send a PATCH to /kv-store/v1/kv/<key>/, or \
+                 use the Redis command HEXPIRE to give its fields TTLs. To overwrite the value, \
+                 send \"replace\": true.",
                 kind.name()
             ),
         )),

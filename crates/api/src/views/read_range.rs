@@ -12,7 +12,7 @@ use super::read_value::consistency;
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
 use crate::{
-    problem::{ApiProblem, sentence},
+    problem::{ApiProblem, ProblemKind, sentence},
     request::{
         body::UnknownLengthBody,
         query::{Query, bad_query},
@@ -39,6 +39,7 @@ const PARAMETERS: &[&str] = &[
     "count_only",
     "preview",
     "redis_names",
+    "field_ttls",
     "consistency",
 ];
 
@@ -91,6 +92,7 @@ pub(crate) async fn read_range(
     let query = Query::parse(request.uri().query(), PARAMETERS)?;
     let consistency = consistency(&query)?;
     let mut scan = range_query(&query)?;
+    let field_ttls = FieldTtlHandling::of(&query)?;
 
     if let Some(delimiter) = query.non_empty("delimiter") {
         return delimited_response(api, scan, &query, delimiter).await;
@@ -106,7 +108,7 @@ pub(crate) async fn read_range(
         scan.projection = Projection::Header;
     }
     let ReadRangeResult { mut page, reservation } =
-        api.session.read_range(&scan, consistency).await?;
+        read_page(api, &scan, consistency, field_ttls).await?;
     let reports_applied =
         consistency == Consistency::Stale && api.session.reports_applied_revision();
     let applied = reports_applied.then_some(page.applied);
@@ -133,6 +135,66 @@ pub(crate) async fn read_range(
 
     headers::set_applied_revision(response.headers_mut(), applied);
     Ok(response)
+}
+
+/// What a listing does with a hash that has field TTLs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldTtlHandling {
+    /// The hash is a JSON object, without its TTLs.
+    Omit,
+    /// The hash is a collection.
+    Include,
+    /// The request fails. An export by an earlier version would lose the TTLs, and it can only be
+    /// recognized by its use of `redis_names` without `field_ttls`.
+    Reject,
+}
+
+impl FieldTtlHandling {
+    fn of(query: &Query<'_>) -> Result<Self, ApiProblem> {
+        let is_plain_listing = query.non_empty("delimiter").is_none()
+            && query.get("preview").is_none()
+            && !query.flag("count_only")?;
+
+        if query.flag("field_ttls")? {
+            if !is_plain_listing {
+                return Err(bad_query(
+                    "field_ttls cannot be combined with delimiter, preview or count_only."
+                        .to_owned(),
+                ));
+            }
+            return Ok(Self::Include);
+        }
+
+        let is_earlier_export =
+            is_plain_listing && query.flag("redis_names")? && query.get("field_ttls").is_none();
+        Ok(if is_earlier_export { Self::Reject } else { Self::Omit })
+    }
+}
+
+async fn read_page(
+    api: &RequestContext<'_>,
+    scan: &RangeQuery,
+    consistency: Consistency,
+    field_ttls: FieldTtlHandling,
+) -> Result<ReadRangeResult, ApiProblem> {
+    if field_ttls == FieldTtlHandling::Omit {
+        return Ok(api.session.read_range(scan, consistency).await?);
+    }
+
+    let (read, first_hash) = api.session.read_range_with_field_ttls(scan, consistency).await?;
+    match first_hash {
+        // The status matters to an earlier export. After 400 it repeats the request without
+        // `redis_names`, and after 500 it may skip the key.
+        Some(key) if field_ttls == FieldTtlHandling::Reject => Err(ApiProblem::new(
+            ProblemKind::FieldTtlsOmitted,
+            format!(
+                "The hash {key:?} has field TTLs, which this export would lose. Export with a \
+                 newer version of kvstore. In your own program, add field_ttls=true to the listing \
+                 to get the TTLs, or field_ttls=false to omit them."
+            ),
+        )),
+        _ => Ok(read),
+    }
 }
 
 fn count_response(page: &Page) -> Response {

@@ -15,11 +15,23 @@ use kvstore_types::{
     CollectionKind, Consistency, Entry, Header, Key, MediaType, Projection, limits::PAGE_BYTES_MAX,
 };
 
-use super::{collection::Collection, head::CollectionHead};
+use super::{
+    collection::Collection,
+    element::write_json_string,
+    head::{CollectionHead, HeadBody},
+};
 use crate::{
     Caller, Service, ServiceError, TransactionView, ViewError,
     limits::{DOCUMENT_ATTEMPTS_MAX, DOCUMENT_PAGE_MS_MAX},
 };
+
+/// The form in which a listing returns a hash that has field TTLs.
+#[derive(Clone, Copy)]
+pub(crate) enum FieldTtlListing {
+    Object,
+    /// The entry has the hash's head as its value, whatever the projection.
+    Head,
+}
 
 /// Returns whether an entry is the head of a paged hash.
 #[inline]
@@ -44,6 +56,13 @@ impl Service {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Entry>, ServiceError> {
+        if projection == Projection::Full
+            && let Some(document) = self.inline_document(&head)
+        {
+            let size = document.len() as u64;
+            return Ok(Some(as_document(Entry { value: Some(document), ..head }, size)));
+        }
+
         let current = self.store.read(&head.key, Projection::Full, consistency).await?;
         let Some(current) = current.filter(|entry| entry.header.revision == head.header.revision)
         else {
@@ -61,6 +80,71 @@ impl Service {
         }
 
         Ok(Some(as_document(head, size)))
+    }
+
+    /// Returns the JSON object of an inline head, which takes no further read. The object is
+    /// smaller than the head, so the memory that the caller has reserved for the head covers it.
+    fn inline_document(&self, entry: &Entry) -> Option<Bytes> {
+        let HeadBody::Inline(elements) = decode_hash_head(entry)?.body else { return None };
+
+        let mut json = Vec::with_capacity(elements.text().len());
+        for index in 0..elements.len() {
+            let element = elements.get(CollectionKind::Hash, index)?;
+            let (field, value) = element.field_and_value()?;
+            json.push(if index == 0 { b'{' } else { b',' });
+            write_json_string(field, &mut json);
+            json.push(b':');
+            write_json_string(value, &mut json);
+        }
+        json.push(b'}');
+
+        let is_usable = elements.len() > 0 && json.len() <= self.limits().value_bytes_max;
+        is_usable.then(|| json.into())
+    }
+
+    /// Like `document_of`, but returns the head, with its value, if a field has a TTL. The object
+    /// and that decision come from the same state of the hash.
+    async fn document_unless_field_ttls(
+        &self,
+        listed: Entry,
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<Option<Entry>, ServiceError> {
+        let key = listed.key.clone();
+        let entry = match projection {
+            Projection::Full => Some(listed),
+            Projection::Header => self.store.read(&key, Projection::Full, consistency).await?,
+        };
+        let Some(entry) = entry else { return Ok(None) };
+
+        let head = decode_hash_head(&entry);
+        let may_have_deadlines = head.as_ref().is_some_and(may_have_deadlines);
+        let is_inline = head.is_some_and(|head| head.paged().is_none());
+        if may_have_deadlines && (is_inline || projection == Projection::Header) {
+            return Ok(Some(entry));
+        }
+        if projection == Projection::Header {
+            return Ok(Some(self.without_value(entry)));
+        }
+
+        if !may_have_deadlines
+            && let Some(document) = self.document_at(entry, projection, consistency).await?
+        {
+            return Ok(Some(document));
+        }
+
+        let caller = Arc::clone(Caller::unrestricted());
+        let keys = vec![key.clone()];
+        let read = move |view: &mut TransactionView| read_document_unless_field_ttls(view, &key);
+        Ok(self.read_snapshot(caller, keys, u32::MAX, read).await??)
+    }
+
+    /// Removes an entry's value. A hash gets the size and the media type of its JSON object.
+    fn without_value(&self, entry: Entry) -> Entry {
+        match self.document_size(&entry) {
+            Some(size) => as_document(Entry { value: None, ..entry }, size),
+            None => Entry { value: None, ..entry },
+        }
     }
 
     /// Like `document_at`, but returns the key's current entry if the hash has changed.
@@ -94,10 +178,7 @@ impl Service {
     ) -> Result<Option<Entry>, ServiceError> {
         if projection == Projection::Header {
             let entry = self.store.read(key, Projection::Full, consistency).await?;
-            return Ok(entry.map(|entry| match self.document_size(&entry) {
-                Some(size) => as_document(Entry { value: None, ..entry }, size),
-                None => Entry { value: None, ..entry },
-            }));
+            return Ok(entry.map(|entry| self.without_value(entry)));
         }
 
         let caller = Arc::clone(Caller::unrestricted());
@@ -115,6 +196,17 @@ impl Service {
         projection: Projection,
         consistency: Consistency,
     ) -> Result<Option<Key>, ServiceError> {
+        self.assemble_hashes(entries, projection, consistency, FieldTtlListing::Object).await
+    }
+
+    /// Like `assemble_documents`, with a choice of the form of the hashes that have field TTLs.
+    pub(crate) async fn assemble_hashes(
+        &self,
+        entries: &mut Vec<Entry>,
+        projection: Projection,
+        consistency: Consistency,
+        form: FieldTtlListing,
+    ) -> Result<Option<Key>, ServiceError> {
         if !entries.iter().any(is_hash_head) {
             return Ok(None);
         }
@@ -130,7 +222,18 @@ impl Service {
 
             let key = entry.key.clone();
             let listed = if is_hash_head(&entry) {
-                match Box::pin(self.document_of(entry.clone(), projection, consistency)).await {
+                let head = entry.clone();
+                let read = match form {
+                    FieldTtlListing::Object => {
+                        Box::pin(self.document_of(head, projection, consistency)).await
+                    }
+                    FieldTtlListing::Head => {
+                        Box::pin(self.document_unless_field_ttls(head, projection, consistency))
+                            .await
+                    }
+                };
+
+                match read {
                     Ok(document) => document,
                     Err(error) if cannot_be_assembled(&error) => Some(entry),
                     Err(error) if error.is_retryable() && last.is_some() => return Ok(last),
@@ -161,14 +264,41 @@ impl Service {
     /// Returns the size of the JSON object if `entry` is a paged hash that can be assembled. A
     /// corrupt head cannot be assembled, so a read returns it as it is stored.
     pub(crate) fn document_size(&self, entry: &Entry) -> Option<u64> {
-        let bytes = entry.value.as_ref()?;
-        if !is_hash_head(entry) {
-            return None;
-        }
-
-        let size = CollectionHead::decode(CollectionKind::Hash, bytes).ok()?.document_bytes()?;
+        let size = decode_hash_head(entry)?.document_bytes()?;
         (size <= self.limits().value_bytes_max as u64).then_some(size)
     }
+}
+
+/// Returns `None` unless the entry's value is the valid head of a hash.
+fn decode_hash_head(entry: &Entry) -> Option<CollectionHead> {
+    let bytes = entry.value.as_ref()?;
+    if !is_hash_head(entry) {
+        return None;
+    }
+
+    CollectionHead::decode(CollectionKind::Hash, bytes).ok()
+}
+
+/// Returns whether a field may have a deadline. The result is exact for an inline head, in which
+/// the fields with deadlines come last.
+fn may_have_deadlines(head: &CollectionHead) -> bool {
+    let HeadBody::Inline(elements) = &head.body else { return head.uses_field_ttls() };
+    let last = elements.get(CollectionKind::Hash, elements.len().saturating_sub(1));
+    last.is_none_or(|element| element.deadline().is_some())
+}
+
+/// Like `read_document`, but returns the head of a hash in which a field has a deadline.
+fn read_document_unless_field_ttls(
+    view: &mut TransactionView,
+    key: &Key,
+) -> Result<Option<Entry>, ViewError> {
+    let has_deadlines = match Collection::open(view, key.clone(), CollectionKind::Hash) {
+        Ok(hash) => hash.has_deadlines(view)?,
+        Err(ViewError::WrongType) => false,
+        Err(error) => return Err(error),
+    };
+
+    if has_deadlines { Ok(view.stored_entry(key).cloned()) } else { read_document(view, key) }
 }
 
 /// Reads a key, and assembles its value if it is a paged hash that is small enough.

@@ -77,7 +77,7 @@ pub use self::{
 };
 pub(crate) use self::{
     committed_pages::{CheckedPages, CommittedPages},
-    documents::is_hash_head,
+    documents::{FieldTtlListing, is_hash_head},
     head::{CollectionSize, check_inline_head, is_paged_head},
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,

@@ -6,11 +6,13 @@ pub(crate) mod previews;
 
 use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
-use kvstore_types::{Consistency, Key, Page, RangeQuery};
+use kvstore_types::{Consistency, Key, Page, Projection, RangeQuery};
 
 use self::page::read_page;
 use crate::{
-    Permission, Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX,
+    Permission, Service, ServiceError, Session,
+    collections::{FieldTtlListing, has_field_ttls},
+    limits::PAGE_NAME_BYTES_MAX,
     redis::long_names::read_names,
 };
 
@@ -33,11 +35,46 @@ impl Session<'_> {
         scan: &RangeQuery,
         consistency: Consistency,
     ) -> Result<ReadRangeResult, ServiceError> {
+        self.read_range_as(scan, consistency, FieldTtlListing::Object).await
+    }
+
+    /// Like [`Self::read_range`], but lists a hash with field TTLs as a collection instead of as a
+    /// JSON object. Also returns the key of the first such hash.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn read_range_with_field_ttls(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+    ) -> Result<(ReadRangeResult, Option<Key>), ServiceError> {
+        let mut read = self.read_range_as(scan, consistency, FieldTtlListing::Head).await?;
+
+        let first_hash = read.page.entries.iter().find(|entry| {
+            entry.value.as_ref().is_some_and(|head| has_field_ttls(entry.media_type.as_ref(), head))
+        });
+        let first_key = first_hash.map(|entry| entry.key.clone());
+
+        if scan.projection == Projection::Header {
+            for entry in &mut read.page.entries {
+                entry.value = None;
+            }
+        }
+        Ok((read, first_key))
+    }
+
+    async fn read_range_as(
+        &self,
+        scan: &RangeQuery,
+        consistency: Consistency,
+        form: FieldTtlListing,
+    ) -> Result<ReadRangeResult, ServiceError> {
         self.caller.check_range(Permission::Read, &scan.range)?;
 
         let ReservedRead { value: mut page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
-        let last = self.assemble_documents(&mut page.entries, scan.projection, consistency).await?;
+        let last =
+            self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
         page.next = last.or(page.next);
         Ok(ReadRangeResult { page, reservation })
     }
