@@ -2,6 +2,9 @@
 //!
 //! `{"key":"jobs","append":{"type":"list","replace":true,"elements":["a"]},"expires_at":"..."}`
 //!
+//! A hash with field TTLs has such lines even if it is small. A field with a TTL is
+//! `["field","value","1800000000000"]`, with its expiry time in Unix milliseconds.
+//!
 //! The first line of a collection has `replace`, so importing a file twice has the same result as
 //! importing it once. The last line of a stream has `last_id`. Every line has the expiry time, so
 //! even a partly imported collection expires when the original does. The lines have no `value` and

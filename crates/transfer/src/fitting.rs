@@ -14,6 +14,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use crate::{
     json::{self, RawFields},
     limits::REQUEST_JSON_BYTES_MAX,
+    small_hash,
 };
 
 /// The operation that stores items.
@@ -145,7 +146,17 @@ impl AppendTarget<'_> {
         array: &RawValue,
         options: &AppendOptions,
     ) -> Result<AppendResponse, ClientError> {
-        let response = self.client.append_elements(self.key, self.kind, array, options).await?;
+        let append = || self.client.append_elements(self.key, self.kind, array, options);
+        let mut result = append().await;
+
+        let may_be_object = self.kind == CollectionKind::Hash
+            && options.stage.is_none()
+            && result.as_ref().is_err_and(|error| error.status() == Some(409));
+        if may_be_object && small_hash::make_paged(self.client, self.key, options).await? {
+            result = append().await;
+        }
+
+        let response = result?;
         self.has_written.store(true, Ordering::Relaxed);
         Ok(response)
     }

@@ -19,6 +19,7 @@ mod named_key;
 mod paged_hash;
 mod resume_file;
 mod retry;
+mod small_hash;
 mod table;
 mod text_encoding;
 

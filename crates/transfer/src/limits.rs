@@ -49,6 +49,8 @@ pub(crate) const EXPORT_COLUMNS_MAX: usize = 1_000;
 pub(crate) const EXPORT_COLUMN_NAME_BYTES_MAX: usize = 255;
 /// The maximum length of a cell in Excel, in UTF-16 code units.
 pub(crate) const SPREADSHEET_CELL_UNITS_MAX: usize = 32_767;
+/// The maximum size of a hash with field TTLs that the server stores in one entry.
+pub(crate) const SMALL_HASH_BYTES_MAX: usize = 64 << 10;
 /// The target size of each page that an export requests.
 pub(crate) const EXPORT_PAGE_BYTES: usize = 4 << 20;
 /// The maximum number of attempts to export a collection that keeps changing.

@@ -48,6 +48,6 @@ fn has_string_value(line: &[u8]) -> bool {
 }
 
 /// Returns whether text is unchanged after it is converted to bytes and escaped again.
-fn survives_unescaping(text: &str) -> bool {
+pub(crate) fn survives_unescaping(text: &str) -> bool {
     escape::to_text(&escape::to_bytes(text)) == text
 }

@@ -33,7 +33,8 @@ use crate::{
 ///
 /// Lists, sets, sorted sets and streams that have grown past 128 elements or 4 KiB are exported
 /// last, as lines with an `append` field. CSV cannot hold these large collections, so a CSV export
-/// fails if its range contains one.
+/// fails if its range contains one. The same is true of a hash with field TTLs. Its lines also have
+/// an `append` field, in which a field's expiry time follows its value.
 #[derive(Debug, Args)]
 pub(super) struct ExportCommand {
     /// Output file, or `-` for stdout [default: stdout]

@@ -1,7 +1,8 @@
 //! Reads a large collection page by page and converts it to lines with an `append` field.
 //!
 //! If a list or sorted set changes between two pages, or if a set or hash is replaced, or if the key
-//! gets another type, the export starts that collection again.
+//! gets another type, the export starts that collection again. It also does so if a hash gets its
+//! first field TTL, because the server then rejects the cursor.
 //!
 //! The lines of the abandoned attempt stay in the output, because a pipe cannot take them back. The
 //! export therefore follows them with a line that deletes the key. Relying on the `replace` flag of
@@ -11,8 +12,10 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use kvstore_client::{Client, ClientError, CollectionSummary, ElementsResponse, Entry, PageQuery};
-use kvstore_types::{CollectionKind, Key, Revision, limits::ELEMENTS_MAX};
+use kvstore_client::{
+    Client, ClientError, CollectionSummary, ElementsResponse, Entry, PageQuery, Pages,
+};
+use kvstore_types::{CollectionKind, Key, Projection, Revision, limits::ELEMENTS_MAX};
 use serde_json::value::RawValue;
 
 use super::{
@@ -156,15 +159,11 @@ impl<'a> CollectionReader<'a> {
     /// Starts an attempt. Returns `None` if the key changed between the requests.
     async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
         // A listing has the original name, and does not assemble the value of a hash.
-        let query = PageQuery {
-            start: Some(self.key.clone()),
-            end: Some(self.key.clone()),
-            keys_only: true,
-            ..PageQuery::default()
-        };
         let listing = self
             .outage
-            .retry(|| async { self.client.pages(&query).with_redis_names().next_raw().await })
+            .retry(|| async {
+                self.list_key(Projection::Header).with_redis_names().next_raw().await
+            })
             .await?
             .context(INVALID_ENTRY)?;
         let Some(entry) = listing.entries()?.iter().next() else {
@@ -183,13 +182,26 @@ impl<'a> CollectionReader<'a> {
             Ok(None) => Ok(None),
             // The key now holds a string or a JSON document.
             Err(error) if error.status() == Some(409) => {
-                match self.outage.retry(|| self.client.get(&self.key)).await? {
+                // Unlike a GET, a listing reveals whether the value has got field TTLs since then.
+                let list = || async { self.list_key(Projection::Full).next_page().await };
+                match self.outage.retry(list).await?.into_iter().flatten().next() {
                     Some(entry) => self.ordinary_line(entry),
                     None => Ok(None),
                 }
             }
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns a listing that contains only the collection's key.
+    fn list_key(&self, projection: Projection) -> Pages {
+        let query = PageQuery {
+            start: Some(self.key.clone()),
+            end: Some(self.key.clone()),
+            keys_only: projection == Projection::Header,
+            ..PageQuery::default()
+        };
+        self.client.pages(&query).with_field_ttls()
     }
 
     /// Continues an attempt. Returns `None` if the attempt must be abandoned.
@@ -216,7 +228,8 @@ impl<'a> CollectionReader<'a> {
         match self.salvage {
             Some(salvage) => salvage.elements(key, cursor, &mut self.position).await,
             None => {
-                self.outage.retry(|| self.client.read_elements(key, cursor, ELEMENTS_MAX)).await
+                let read = || self.client.read_elements_with_field_ttls(key, cursor, ELEMENTS_MAX);
+                self.outage.retry(read).await
             }
         }
     }

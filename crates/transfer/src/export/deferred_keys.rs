@@ -6,6 +6,10 @@
 //! the second would skip it as small.
 //!
 //! Each key in the file ends with NUL, which a key cannot contain.
+//!
+//! An export with metadata must also write the small hashes with field TTLs last. The file holds
+//! their finished lines, so that they need no further requests. A block of lines starts with NUL and
+//! its length as a big-endian `u32`. Earlier versions reject that as an empty key.
 
 use std::{
     ffi::CStr,
@@ -15,12 +19,24 @@ use std::{
     path::PathBuf,
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use kvstore_types::{Key, limits::KEY_CHARS_MAX};
 use rustix::fs::OFlags;
 
 /// The maximum size of a key in UTF-8 together with its terminator.
 const RECORD_BYTES_MAX: usize = KEY_CHARS_MAX * 4 + 1;
+/// The size of the NUL and the length that precede a block of lines.
+const BLOCK_HEADER_BYTES: usize = 5;
+const UNREADABLE: &str =
+    "cannot read the saved keys of the large collections; start over with --force";
+
+/// Something that is written after all other entries.
+pub(super) enum DeferredItem {
+    /// The key of a large collection.
+    Key(Key),
+    /// Complete NDJSON lines.
+    Lines(Vec<u8>),
+}
 
 /// A file of keys. It is created when the first key is added, so most exports never have one.
 pub(super) struct DeferredKeys {
@@ -39,9 +55,18 @@ impl DeferredKeys {
     pub(super) fn write(&mut self, offset: u64, keys: &[Key]) -> anyhow::Result<u64> {
         let records: Vec<u8> =
             keys.iter().flat_map(|key| key.as_bytes().iter().copied().chain([0])).collect();
+        self.write_records(offset, &records)
+    }
 
+    /// Like [`Self::write`], for one block of lines.
+    pub(super) fn write_lines(&mut self, offset: u64, lines: &[u8]) -> anyhow::Result<u64> {
+        let length = u32::try_from(lines.len())?.to_be_bytes();
+        self.write_records(offset, &[&[0], &length[..], lines].concat())
+    }
+
+    fn write_records(&mut self, offset: u64, records: &[u8]) -> anyhow::Result<u64> {
         let written = self.file().and_then(|file| {
-            file.write_all_at(&records, offset)?;
+            file.write_all_at(records, offset)?;
             file.sync_data()
         });
         written.context(
@@ -51,19 +76,31 @@ impl DeferredKeys {
         Ok(offset + records.len() as u64)
     }
 
-    /// Returns the key at `offset` and the offset after it.
-    pub(super) fn read(&mut self, offset: u64) -> anyhow::Result<(Key, u64)> {
-        const UNREADABLE: &str =
-            "cannot read the saved keys of the large collections; start over with --force";
-
+    /// Returns the item at `offset` and the offset after it.
+    pub(super) fn read(&mut self, offset: u64) -> anyhow::Result<(DeferredItem, u64)> {
         let mut buffer = [0; RECORD_BYTES_MAX];
         let length =
             self.file().and_then(|file| file.read_at(&mut buffer, offset)).context(UNREADABLE)?;
 
         let bytes = buffer.get(..length).context(UNREADABLE)?;
+        if let Some(&[0, length @ ..]) = bytes.first_chunk::<BLOCK_HEADER_BYTES>() {
+            return self.read_lines(offset + BLOCK_HEADER_BYTES as u64, u32::from_be_bytes(length));
+        }
+
         let record = CStr::from_bytes_until_nul(bytes).ok().context(UNREADABLE)?;
         let key = Key::from_bytes(record.to_bytes()).context(UNREADABLE)?;
-        Ok((key, offset + record.to_bytes_with_nul().len() as u64))
+        Ok((DeferredItem::Key(key), offset + record.to_bytes_with_nul().len() as u64))
+    }
+
+    fn read_lines(&mut self, offset: u64, length: u32) -> anyhow::Result<(DeferredItem, u64)> {
+        let file = self.file().context(UNREADABLE)?;
+        let end = offset + u64::from(length);
+        ensure!(end <= file.metadata().context(UNREADABLE)?.len(), UNREADABLE);
+
+        let mut lines = vec![0; length as usize];
+        file.read_exact_at(&mut lines, offset).context(UNREADABLE)?;
+        ensure!(lines.ends_with(b"\n"), UNREADABLE);
+        Ok((DeferredItem::Lines(lines), end))
     }
 
     fn file(&mut self) -> io::Result<&File> {

@@ -5,12 +5,15 @@ use std::sync::LazyLock;
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kvstore_client::CollectionSummary;
-use kvstore_types::MediaType;
+use kvstore_types::{CollectionKind, MediaType};
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use crate::json;
+use crate::{
+    append_line::{AppendField, AppendLine},
+    json,
+};
 
 pub(super) const INVALID_ENTRY: &str = "the server returned a page with an invalid entry";
 
@@ -27,6 +30,23 @@ pub(super) enum LineContent {
     Document(String),
     Text(String),
     Base64(String),
+}
+
+/// How a listed entry is exported.
+pub(super) enum ListedForm {
+    /// The entry can be imported as it is.
+    Value,
+    /// The entry does not contain the elements, because the server stores them in separate pages.
+    PagedCollection,
+    /// The entry contains all fields, but only an append can store their TTLs. The line has no line
+    /// break.
+    SmallHashWithTtls { append_line: Vec<u8> },
+}
+
+#[derive(Deserialize)]
+struct InlineHead<'a> {
+    #[serde(borrow)]
+    elements: &'a RawValue,
 }
 
 #[derive(Deserialize)]
@@ -93,21 +113,43 @@ pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()
     Ok(())
 }
 
-/// Returns whether an NDJSON line is the entry of a large collection. Such an entry does not
-/// contain the elements, because the server stores them in separate pages.
-pub(super) fn is_paged_collection(line: &[u8]) -> anyhow::Result<bool> {
-    // Only a line with one of kvstore's own media types can be a collection. Search for that text
-    // first, because searching is much faster than parsing.
-    static MEDIA_TYPE_FIELD: LazyLock<Finder<'static>> =
-        LazyLock::new(|| Finder::new(b"\"content_type\":\"application/vnd.kvstore."));
-    if MEDIA_TYPE_FIELD.find(line).is_none() {
-        return Ok(false);
-    }
+impl ListedForm {
+    /// Determines the form of the entry in an NDJSON line.
+    pub(super) fn of(line: &[u8]) -> anyhow::Result<Self> {
+        // Only a line with one of kvstore's own media types can be a collection. Search for that
+        // text first, because searching is much faster than parsing.
+        static MEDIA_TYPE_FIELD: LazyLock<Finder<'static>> =
+            LazyLock::new(|| Finder::new(b"\"content_type\":\"application/vnd.kvstore."));
+        if MEDIA_TYPE_FIELD.find(line).is_none() {
+            return Ok(Self::Value);
+        }
 
-    let ExportLine { content, content_type, .. } = ExportLine::parse(line)?;
-    let LineContent::Text(head) = content else { return Ok(false) };
-    let summary = CollectionSummary::of(content_type.as_deref(), head.as_bytes());
-    Ok(summary.is_some_and(|summary| summary.is_paged))
+        let ExportLine { key, redis_name, content, content_type, expires_at } =
+            ExportLine::parse(line)?;
+        let LineContent::Text(head) = content else { return Ok(Self::Value) };
+        let Some(summary) = CollectionSummary::of(content_type.as_deref(), head.as_bytes()) else {
+            return Ok(Self::Value);
+        };
+
+        if summary.is_paged {
+            return Ok(Self::PagedCollection);
+        }
+        // A small hash without field TTLs is listed as a JSON object.
+        if summary.kind != CollectionKind::Hash {
+            return Ok(Self::Value);
+        }
+
+        let InlineHead { elements } = serde_json::from_str(&head).context(INVALID_ENTRY)?;
+        let append = AppendField {
+            kind: CollectionKind::Hash,
+            replace: true,
+            last_id: None,
+            elements,
+            groups: Vec::new(),
+        };
+        let line = AppendLine { _large: false, key, redis_name, append, expires_at };
+        Ok(Self::SmallHashWithTtls { append_line: serde_json::to_vec(&line)? })
+    }
 }
 
 /// Returns a document with the spaces around it, which belong to the value. `document` must be

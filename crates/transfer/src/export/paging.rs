@@ -17,6 +17,7 @@ use tokio::{
 
 use super::{
     collections::CollectionReader,
+    deferred_keys::DeferredItem,
     partial_file::PartialFile,
     salvage::Salvage,
     sink::{CollectionStatus, ExportSink},
@@ -100,7 +101,7 @@ impl<'a> PageFetcher<'a> {
         sink: S,
         write: fn(S, &RawPage) -> anyhow::Result<S>,
     ) -> anyhow::Result<(S, PassOutcome)> {
-        let mut pages = self.client.pages(&self.query).with_redis_names();
+        let mut pages = self.client.pages(&self.query).with_redis_names().with_field_ttls();
         let signals = Self::signals(&mut self.signals, self.frontend)?;
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
@@ -129,7 +130,7 @@ impl<'a> PageFetcher<'a> {
         }
     }
 
-    /// Writes the large collections that the sink has deferred.
+    /// Writes the collections that the sink has deferred.
     pub(super) async fn write_collections(
         &mut self,
         mut sink: ExportSink,
@@ -137,7 +138,25 @@ impl<'a> PageFetcher<'a> {
         let signals = Self::signals(&mut self.signals, self.frontend)?;
         let mut busy_keys = Vec::new();
 
-        while let Some(key) = sink.next_collection()? {
+        while let Some(deferred) = sink.next_deferred()? {
+            let key = match deferred {
+                DeferredItem::Key(key) => key,
+                DeferredItem::Lines(lines) => {
+                    // Writing must not be interrupted, so look for a signal before it starts.
+                    let pause = async {
+                        tokio::task::yield_now().await;
+                        Ok(())
+                    };
+                    if let RequestOutcome::Interrupted = self.tracker.run(signals, pause).await? {
+                        return Ok((sink, PassOutcome::Interrupted));
+                    }
+
+                    let writing = spawn_blocking(move || sink.write_deferred_lines(lines));
+                    sink = writing.await.context(WRITER_FAILED)??;
+                    continue;
+                }
+            };
+
             // A busy key is queued again behind all others, so only busy keys remain when the first
             // one comes up again.
             if busy_keys.first() == Some(&key) {

@@ -28,6 +28,22 @@ enum ExportedElement {
     Several(Vec<String>),
 }
 
+/// A field of a hash that has a TTL.
+struct ExpiringField<'a> {
+    name: &'a str,
+    /// The expiry time in Unix milliseconds.
+    deadline: &'a str,
+}
+
+impl ExportedElement {
+    /// Returns `None` unless this element of a hash has a deadline.
+    fn expiring_field(&self) -> Option<ExpiringField<'_>> {
+        let Self::Several(strings) = self else { return None };
+        let [name, _value, deadline] = strings.as_slice() else { return None };
+        Some(ExpiringField { name, deadline })
+    }
+}
+
 /// The value of a collection that is stored in one entry.
 #[derive(Deserialize)]
 struct InlineCollection {
@@ -184,6 +200,26 @@ fn write_elements(
         let mut arguments = vec![command, name];
         arguments.extend(strings.iter().map(Vec::as_slice));
         write_command(&arguments, out);
+
+        if kind == CollectionKind::Hash {
+            write_field_deadlines(name, chunk, out);
+        }
+    }
+}
+
+/// Writes one `HPEXPIREAT` for each run of fields that expire at the same time.
+fn write_field_deadlines(name: &[u8], elements: &[ExportedElement], out: &mut Vec<u8>) {
+    let expiring: Vec<_> = elements.iter().filter_map(ExportedElement::expiring_field).collect();
+
+    for run in expiring.chunk_by(|left, right| left.deadline == right.deadline) {
+        let Some(first) = run.first() else { continue };
+        let count = run.len().to_string();
+        let fields: Vec<_> = run.iter().map(|field| escape::to_bytes(field.name)).collect();
+
+        let mut arguments =
+            vec![b"HPEXPIREAT", name, first.deadline.as_bytes(), b"FIELDS", count.as_bytes()];
+        arguments.extend(fields.iter().map(Vec::as_slice));
+        write_command(&arguments, out);
     }
 }
 
@@ -196,6 +232,10 @@ fn element_strings(kind: CollectionKind, elements: &[ExportedElement]) -> Vec<Ve
             // ZADD takes the score before the member.
             ExportedElement::Several(pair) if kind == CollectionKind::SortedSet => {
                 texts.extend(pair.iter().rev());
+            }
+            // HSET does not take the deadline that may follow the field and its value.
+            ExportedElement::Several(field) if kind == CollectionKind::Hash => {
+                texts.extend(field.iter().take(2));
             }
             ExportedElement::Several(several) => texts.extend(several),
         }

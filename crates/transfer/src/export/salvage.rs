@@ -15,6 +15,8 @@ use crate::{frontend::MessageSink, retry::OutageTracker};
 /// The longest step of the search for a readable character. If that step fails too, the search
 /// continues at the highest character.
 const CHARACTER_STEP_MAX: u32 = 64;
+/// The first character of the cursors of a hash with field TTLs.
+const SCAN_CURSOR_START: char = 's';
 
 /// Returns whether a request failed because the server cannot read its stored data.
 pub(super) fn is_unreadable(error: &ClientError) -> bool {
@@ -145,7 +147,7 @@ impl Salvage {
             .retry(|| async {
                 let mut pages = self.client.pages(query);
                 if !query.keys_only {
-                    pages = pages.with_redis_names();
+                    pages = pages.with_redis_names().with_field_ttls();
                 }
                 pages.limit(limit);
 
@@ -251,6 +253,13 @@ impl Salvage {
             return Ok(page);
         }
 
+        // A hash with field TTLs has not been read in the order of its positions. Repeating a field
+        // is harmless, so continue from the first position.
+        if cursor.is_some_and(|cursor| cursor.starts_with(SCAN_CURSOR_START)) {
+            self.report(&format!("some fields of the hash {key:?}"));
+            *position = 0;
+        }
+
         // This needs only the collection's head.
         let Some(end) = self.element_at(key, u64::MAX).await? else { return Ok(None) };
         let length = end.length;
@@ -320,7 +329,7 @@ impl Salvage {
         cursor: Option<&str>,
         limit: usize,
     ) -> Result<Option<ElementsResponse>, ClientError> {
-        self.outage.retry(|| self.client.read_elements(key, cursor, limit)).await
+        self.outage.retry(|| self.client.read_elements_with_field_ttls(key, cursor, limit)).await
     }
 }
 

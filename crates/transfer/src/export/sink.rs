@@ -11,16 +11,16 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use kvstore_client::{Client, ClientError, RawPage};
 use kvstore_text::escape_json;
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
 use super::{
-    deferred_keys::DeferredKeys,
+    deferred_keys::{DeferredItem, DeferredKeys},
     entry_format::{ExportEntryFormat, last_line},
-    line::is_paged_collection,
+    line::ListedForm,
     page_item::{PageItem, PagedHashDetector},
     state::ExportCheckpoint,
 };
@@ -32,6 +32,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const COMPRESSED_CHUNK_BYTES: usize = 1 << 20;
 
 const NAME_DROPPED: &str = "had a long Redis name, of which CSV keeps only the shortened form";
+const CSV_ADVICE: &str = "use --format ndjson, or exclude the key with --prefix, --start or --end";
 const WRITE_FAILED: &str =
     "cannot write the entries; free up disk space, or export to another location";
 
@@ -105,6 +106,8 @@ pub(super) struct ExportSink {
     deferred_keys: DeferredKeys,
     /// The keys that were deferred since the last chunk.
     unsaved_keys: Vec<Key>,
+    /// The lines that were deferred since the last chunk.
+    unsaved_lines: Vec<u8>,
     collection: CollectionProgress,
     losses: DataLosses,
 }
@@ -138,6 +141,7 @@ impl ExportSink {
             count: 0,
             deferred_keys,
             unsaved_keys: Vec::new(),
+            unsaved_lines: Vec::new(),
             collection: CollectionProgress::default(),
             losses: DataLosses::default(),
         }
@@ -186,7 +190,7 @@ impl ExportSink {
             self.add_redis_name(&item, redis_names)?;
             self.finish_or_defer(&item, start, &mut hashes, &mut scratch)?;
 
-            if self.lines.len() < chunk_bytes {
+            if self.lines.len() + self.unsaved_lines.len() < chunk_bytes {
                 last_buffered = Some(item);
             } else {
                 self.write_chunk(Some(&item.parse_key()?))?;
@@ -230,9 +234,18 @@ impl ExportSink {
         scratch: &mut Vec<u8>,
     ) -> anyhow::Result<()> {
         let line = last_line(&self.lines, start)?;
+        let is_paged_collection = match ListedForm::of(line)? {
+            ListedForm::Value => false,
+            ListedForm::PagedCollection => true,
+            ListedForm::SmallHashWithTtls { append_line } => {
+                self.lines.truncate(start);
+                return self.add_hash_with_ttls(item, append_line);
+            }
+        };
+
         let is_paged_hash = hashes.is_paged(&self.client, item, line)?;
         let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
-        if is_paged_collection(line)? || (is_paged_hash && has_metadata) {
+        if is_paged_collection || (is_paged_hash && has_metadata) {
             self.lines.truncate(start);
             self.defer(item.parse_key()?)?;
             return Ok(());
@@ -246,13 +259,35 @@ impl ExportSink {
         Ok(())
     }
 
+    /// Adds the append line of a small hash with field TTLs to the output.
+    fn add_hash_with_ttls(
+        &mut self,
+        item: &impl PageItem,
+        mut line: Vec<u8>,
+    ) -> anyhow::Result<()> {
+        line.push(b'\n');
+
+        match *self.format {
+            ExportEntryFormat::Csv(_) => bail!(UnresumableError(format!(
+                "the key {:?} holds a hash with field TTLs, which CSV cannot hold; {CSV_ADVICE}",
+                item.parse_key()?
+            ))),
+            // The server cannot restore an entry with its metadata after an append.
+            ExportEntryFormat::WithMetadata => self.unsaved_lines.extend(line),
+            _ => {
+                self.lines.extend(self.format.convert_collection(line)?);
+                self.count += 1;
+            }
+        }
+        Ok(())
+    }
+
     /// Postpones a large collection until all other entries have been written.
     fn defer(&mut self, key: Key) -> Result<(), UnresumableError> {
         if matches!(*self.format, ExportEntryFormat::Csv(_)) {
             return Err(UnresumableError(format!(
-                "the key {key:?} holds a collection that is too large for CSV or has had \
-                 consumer groups; use --format ndjson, or exclude the key with --prefix, \
-                 --start or --end"
+                "the key {key:?} holds a collection that is too large for CSV, has field TTLs or \
+                 has had consumer groups; {CSV_ADVICE}"
             )));
         }
 
@@ -268,6 +303,10 @@ impl ExportSink {
             deferred_end = self.deferred_keys.write(deferred_end, &self.unsaved_keys)?;
             self.unsaved_keys.clear();
         }
+        if !self.unsaved_lines.is_empty() {
+            deferred_end = self.deferred_keys.write_lines(deferred_end, &self.unsaved_lines)?;
+            self.unsaved_lines.clear();
+        }
         let file_bytes = self.write_lines()?;
 
         let mut checkpoint = self.checkpoint.lock();
@@ -282,16 +321,32 @@ impl ExportSink {
         Ok(())
     }
 
-    /// Returns the key of the next large collection, or `None` if all have been written.
-    pub(super) fn next_collection(&mut self) -> anyhow::Result<Option<Key>> {
+    /// Returns the next deferred item, or `None` if all have been written.
+    pub(super) fn next_deferred(&mut self) -> anyhow::Result<Option<DeferredItem>> {
         let ExportCheckpoint { deferred_next, deferred_end, .. } = *self.checkpoint.lock();
         if deferred_next >= deferred_end {
             return Ok(None);
         }
 
-        let (key, next) = self.deferred_keys.read(deferred_next)?;
+        let (item, next) = self.deferred_keys.read(deferred_next)?;
         self.collection = CollectionProgress { file_bytes: 0, deferred_next: next };
-        Ok(Some(key))
+        Ok(Some(item))
+    }
+
+    /// Writes deferred lines as one chunk. Each line is a complete entry.
+    pub(super) fn write_deferred_lines(mut self, lines: Vec<u8>) -> anyhow::Result<Self> {
+        self.lines = lines;
+        let file_bytes = self.write_lines()?;
+
+        let mut checkpoint = self.checkpoint.lock();
+        checkpoint.entries += memchr::memchr_iter(b'\n', &self.lines).count() as u64;
+        checkpoint.bytes += self.lines.len() as u64;
+        checkpoint.file_bytes += file_bytes;
+        checkpoint.deferred_next = self.collection.deferred_next;
+        drop(checkpoint);
+
+        self.lines.clear();
+        Ok(self)
     }
 
     /// Queues a collection again, so that a resumed export retries it.

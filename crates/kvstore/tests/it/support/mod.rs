@@ -4,6 +4,7 @@ pub(crate) mod backend;
 pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
 pub(crate) mod collections;
+pub(crate) mod expiring_hashes;
 pub(crate) mod noise;
 pub(crate) mod resp_client;
 pub(crate) mod running;

@@ -4,6 +4,7 @@ mod collections;
 mod csv_files;
 mod django;
 mod export;
+mod field_ttl_exports;
 mod import;
 mod import_ambiguity;
 mod import_errors;
