@@ -4,6 +4,7 @@
 
 mod collections;
 mod copy;
+mod field_ttls;
 mod report;
 mod selection;
 

@@ -26,7 +26,6 @@ pub(super) async fn copy_collection(
     loop {
         let mut query = ElementsQuery::new(IMPORT_BATCH_ITEMS_MAX);
         query.cursor = cursor;
-        query.with_field_ttls = true;
         let page = source.read_elements(&head.key, query);
         let ElementsOutcome::Page(page) = page.await? else { return Ok(false) };
         let elements = Vec::from_iter(page.json_chunks()).concat();
@@ -41,22 +40,34 @@ pub(super) async fn copy_collection(
         let length = target.append(serde_json::from_slice(&elements)?, &options).await?.length;
 
         if cursor.is_none() {
-            ensure!(
-                length == page.length,
-                "the copy of {:?} paused for so long that it expired; run the command again",
-                to.key
-            );
+            ensure!(length == page.length, expired_copy(to));
             break;
         }
     }
 
-    let mut options = staged_options(&stage)?;
+    let options = commit_options(&stage, head, to, overwrites)?;
+    target.append(serde_json::from_str("[]")?, &options).await?;
+    Ok(true)
+}
+
+/// Returns the options for the request that moves the hidden copy of `head` to its key.
+pub(super) fn commit_options(
+    stage: &IdempotencyKey,
+    head: &Entry,
+    to: &NamedKey,
+    overwrites: bool,
+) -> anyhow::Result<AppendOptions> {
+    let mut options = staged_options(stage)?;
     options.commit = true;
     options.replace = overwrites;
     options.redis_name.clone_from(&to.redis_name);
     options.expiry = Expiry::Set(head.header.expires_at.map(Ttl::until));
-    target.append(serde_json::from_str("[]")?, &options).await?;
-    Ok(true)
+    Ok(options)
+}
+
+/// Returns the error message for a hidden copy that has expired before it was complete.
+pub(super) fn expired_copy(to: &NamedKey) -> String {
+    format!("the copy of {:?} paused for so long that it expired; run the command again", to.key)
 }
 
 pub(super) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
@@ -64,7 +75,7 @@ pub(super) fn new_idempotency_key() -> anyhow::Result<IdempotencyKey> {
 }
 
 /// Returns the options for one request to the hidden copy that `stage` identifies.
-fn staged_options(stage: &IdempotencyKey) -> anyhow::Result<AppendOptions> {
+pub(super) fn staged_options(stage: &IdempotencyKey) -> anyhow::Result<AppendOptions> {
     let mut options = AppendOptions::default();
     options.idempotency = Some(new_idempotency_key()?);
     options.stage = Some(stage.as_str().into());

@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
+use futures_util::future::join_all;
 use kvstore_client::{Client, ClientError, CollectionSummary, EncodedItems, PageQuery};
 use kvstore_service::Session;
 use kvstore_storage::{Clock as _, SystemClock};
@@ -17,12 +18,16 @@ use kvstore_types::{
 
 use super::{
     collections::{copy_collection, new_idempotency_key},
+    field_ttls::{HashCopy, uses_field_ttls, without_expired_ttls},
     report::{UndoMode, UndoReport},
     selection::UndoSelection,
 };
 use crate::{
     client_args::server::explain, commands::restore::warn, terminal::progress::TerminalProgress,
 };
+
+/// The number of hashes with field TTLs that are copied at once. Each one needs its own requests.
+const CONCURRENT_HASHES_MAX: usize = 16;
 
 pub(super) struct PrefixCopy<'a> {
     pub(super) source: Session<'a>,
@@ -96,6 +101,7 @@ impl PrefixCopy<'_> {
         for entry in std::mem::take(&mut page.entries) {
             done.entries += 1;
             done.bytes += entry.header.value_len;
+            let Some(entry) = without_expired_ttls(entry, now) else { continue };
 
             let redis_name = names.get(&entry.key).map(|name| escape::to_text(name).into());
             match self.selection.destination(NamedKey { key: entry.key.clone(), redis_name }) {
@@ -131,6 +137,7 @@ impl PrefixCopy<'_> {
         let UndoMode { overwrites, is_dry_run } = self.mode;
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
+        let mut hashes = Vec::new();
 
         for copy @ KeyCopy { entry, to, exists } in copies {
             let content_type = entry.media_type.as_ref().map(MediaType::as_str);
@@ -141,11 +148,14 @@ impl PrefixCopy<'_> {
             } else if is_dry_run {
                 self.count_as_copied(copy);
             } else if CollectionSummary::of(content_type, value).is_some_and(|head| head.is_paged) {
-                match copy_collection(&self.source, entry, self.target, to, overwrites).await {
-                    Ok(true) => self.count_as_copied(copy),
-                    Ok(false) => {}
-                    Err(error) => self.skip(copy, error.downcast()?)?,
-                }
+                let result = if uses_field_ttls(entry) {
+                    self.hash_copy(copy).run().await
+                } else {
+                    copy_collection(&self.source, entry, self.target, to, overwrites).await
+                };
+                self.record_collection(copy, result)?;
+            } else if uses_field_ttls(entry) {
+                hashes.push(copy);
             } else {
                 if batch_bytes + value.len() > IMPORT_BATCH_BYTES_MAX {
                     self.put(std::mem::take(&mut batch)).await?;
@@ -156,7 +166,43 @@ impl PrefixCopy<'_> {
             }
         }
 
-        self.put(batch).await
+        self.put(batch).await?;
+        self.copy_small_hashes(&hashes).await
+    }
+
+    /// Copies small hashes with field TTLs, which a batch cannot store.
+    async fn copy_small_hashes(&mut self, hashes: &[&KeyCopy]) -> anyhow::Result<()> {
+        for group in hashes.chunks(CONCURRENT_HASHES_MAX) {
+            let results = join_all(group.iter().map(|copy| self.hash_copy(copy).run())).await;
+            for (copy, result) in group.iter().zip(results) {
+                self.record_collection(copy, result)?;
+            }
+        }
+        Ok(())
+    }
+
+    const fn hash_copy<'c>(&'c self, copy: &'c KeyCopy) -> HashCopy<'c> {
+        HashCopy {
+            source: &self.source,
+            head: &copy.entry,
+            client: self.target,
+            to: &copy.to,
+            overwrites: self.mode.overwrites,
+        }
+    }
+
+    /// Records the result of copying a collection, which is `false` if the collection has expired.
+    fn record_collection(
+        &mut self,
+        copy: &KeyCopy,
+        result: anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        match result {
+            Ok(true) => self.count_as_copied(copy),
+            Ok(false) => {}
+            Err(error) => self.skip(copy, error.downcast()?)?,
+        }
+        Ok(())
     }
 
     /// Writes the entries, except for those whose keys have been created since they were listed. A

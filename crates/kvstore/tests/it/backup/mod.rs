@@ -3,6 +3,7 @@
 mod check;
 pub(crate) mod create;
 mod failing_jobs;
+mod field_ttls;
 mod full_disk;
 mod restore;
 mod scheduled;
