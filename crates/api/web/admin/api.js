@@ -125,8 +125,8 @@ export async function deleteRange(prefix, tell) {
   return total;
 }
 
-/** What is known of an entry without its value; null where the key is absent. */
-export const head = async (key, signal) => (await keys({ start: key, end: key }, signal)).results[0] ?? null;
+/** What is known of an entry without its value; null where the key is absent. A hash with field TTLs has the media type of a collection. */
+export const head = async (key, signal) => (await keys({ start: key, end: key, field_ttls: true }, signal)).results[0] ?? null;
 
 /** The value's bytes and the revision that they are of. More than `most` are not read: `bytes` is null then. */
 export async function read(key, { most = Infinity, signal } = {}) {
@@ -146,7 +146,7 @@ export async function read(key, { most = Infinity, signal } = {}) {
 }
 
 /** A page of a collection's elements. `range` has a `limit`, and a `cursor` after the first page. */
-export const elementsPage = async (key, range, signal) => (await call(`${V1}elements/?${query({ key, ...range })}`, { signal })).json();
+export const elementsPage = async (key, range, signal) => (await call(`${V1}elements/?${query({ key, ...range, field_ttls: true })}`, { signal })).json();
 
 /** The size of a value, and its first bytes. */
 export async function beginning(key, signal) {
@@ -187,24 +187,50 @@ export const appendElements = (key, body, idempotencyKey) =>
 /** The whole entries below a prefix, each as JSON text: its numbers have all their digits. */
 export async function* entriesBelow(prefix) {
   for (let cursor = ""; cursor !== null;) {
-    const page = members(await (await call(`${KV}?${query({ prefix, cursor, limit: 1000, redis_names: true })}`)).text());
+    const page = members(await (await call(`${KV}?${query({ prefix, cursor, limit: 1000, redis_names: true, field_ttls: true })}`)).text());
     const names = JSON.parse(page.get("redis_names") ?? "{}");
     yield* elements(page.get("results")).map((entry) => withRedisName(entry, names));
     cursor = JSON.parse(page.get("next_cursor") ?? "null");
   }
 }
 
-/** The same of those keys that exist. */
+/**
+ * Returns one entry as JSON text, or null if the key is absent. The value of a hash with field TTLs is its head.
+ * @param {string} key
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<string | null>}
+ */
+export async function listedEntry(key, signal) {
+  const page = members(await (await call(`${KV}?${query({ start: key, end: key, field_ttls: true })}`, { signal })).text());
+  return elements(page.get("results"))[0] ?? null;
+}
+
+/**
+ * Reads an entry again if it may be a hash with field TTLs, which a read by key shows as a JSON object of strings.
+ * @param {string} entry
+ * @returns {Promise<string | null>}
+ */
+async function withFieldTtls(entry) {
+  const { key, value, revision, content_type: type } = JSON.parse(entry);
+  const mayBeHash = value instanceof Object && !Array.isArray(value) && Object.values(value).every((text) => typeof text === "string");
+  if (!mayBeHash) return entry;
+
+  const about = await head(key);
+  return about?.revision === revision && about.content_type === type ? entry : listedEntry(key);
+}
+
+/** The same as `entriesBelow`, of those keys that exist. */
 export async function* entriesOf(names) {
   for (let from = 0; from < names.length; from += READ_KEYS) {
     const body = JSON.stringify({ keys: names.slice(from, from + READ_KEYS) });
     const found = members(await (await call(`${V1}read/`, { method: "POST", headers: JSON_TYPE, body })).text());
     const redisNames = {};
     for (const key of names.slice(from, from + READ_KEYS).filter(isShortened)) {
-      const page = await (await call(`${KV}?${query({ start: key, end: key, keys_only: true, redis_names: true })}`)).json();
+      const page = await (await call(`${KV}?${query({ start: key, end: key, keys_only: true, redis_names: true, field_ttls: false })}`)).json();
       Object.assign(redisNames, page.redis_names);
     }
-    yield* elements(found.get("results")).filter((entry) => entry !== "null").map((entry) => withRedisName(entry, redisNames));
+    const entries = await Promise.all(elements(found.get("results")).filter((entry) => entry !== "null").map(withFieldTtls));
+    yield* entries.filter((entry) => entry !== null).map((entry) => withRedisName(entry, redisNames));
   }
 }
 

@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { text } from "./bytes.js";
+import { readStored } from "./collections/field-ttls.js";
 import { KINDS, lengthInWords, parseHead } from "./collections/heads.js";
 import { open } from "./dialogs.js";
 import { editable } from "./text.js";
@@ -26,8 +27,9 @@ function Conflict({ title, theirs, mine, close }) {
 async function theirs(key) {
   const about = await api.head(key);
   if (!about) return { revision: 0, shown: "(the key was deleted)" };
-  const { bytes, type } = await api.read(key);
+  const { bytes, type } = await readStored(key);
   const head = parseHead(type, bytes);
+  if (head?.hasFieldTtls) return { revision: about.revision, shown: `(a hash with ${lengthInWords(head)} and field TTLs, which overwriting deletes)` };
   if (head) return { revision: about.revision, shown: `(a ${KINDS[head.kind].name} with ${lengthInWords(head)}, which overwriting deletes)` };
   const found = text(bytes);
   const shown = found === null ? "(binary data)" : (editable(found, about.content_type)?.shown ?? found);

@@ -130,7 +130,7 @@ async function deleteWithUndo(entries) {
 /** Asks whether to go on if the entries include paged collections. */
 async function mayLosePaged(entries) {
   const paged = keysOf(entries.filter(isPaged));
-  const text = `Undo can't restore collections that are stored in pages: ${some(paged)}.`;
+  const text = `Undo can't restore collections that are stored in pages or have field TTLs: ${some(paged)}.`;
   return !paged.length || ask({ title: `Delete ${counted(paged.length, "collection")} without undo?`, text, ok: "Delete", danger: true });
 }
 

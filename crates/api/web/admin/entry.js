@@ -2,6 +2,7 @@
 
 import * as api from "./api.js";
 import { pictureType, text } from "./bytes.js";
+import { readListed } from "./collections/field-ttls.js";
 import { kindOf, parseHead } from "./collections/heads.js";
 import { news } from "./feed.js";
 import { binaryFormat } from "./redis/value-types.js";
@@ -15,7 +16,7 @@ const SHOWN_BYTES = 1 << 20;
 async function load(key, most, signal) {
   let about = await api.head(key, signal);
   for (let tries = 0; about && tries < 5; tries += 1) {
-    const found = await api.read(key, { most, signal });
+    const found = await (kindOf(about.content_type) === "hash" ? readListed(key, signal) : api.read(key, { most, signal }));
     // A collection is not edited here, so it does not need the same revision twice. A busy queue would rarely have it.
     const collection = kindOf(about.content_type) && found.bytes && parseHead(found.type, found.bytes);
     if (collection) return { about, ...found, collection, forms: [] };

@@ -5,7 +5,8 @@ import * as api from "./api.js";
 import { base64, saveFile, text } from "./bytes.js";
 import { copy } from "./clipboard.js";
 import { readAsJson } from "./collections/contents.js";
-import { KINDS, kindOf, parseHead } from "./collections/heads.js";
+import { readStored } from "./collections/field-ttls.js";
+import { KINDS, kindOf, parseHead, whyPaged } from "./collections/heads.js";
 import { COLLECTION_SNIPPETS } from "./collections/snippets.js";
 import { deleteKey } from "./deletion.js";
 import { ask, attempt, tell } from "./dialogs.js";
@@ -35,11 +36,11 @@ function rejectCollection(type, reason) {
 /** Throws if a head is paged, because the browser can't copy the elements and check both keys in one atomic step. */
 function rejectPaged(head, keepsOld) {
   const [verb, command] = keepsOld ? ["duplicate", "COPY"] : ["rename", "RENAME"];
-  if (head?.isPaged) throw new Error(`The browser can't ${verb} a ${KINDS[head.kind].name} that is stored in pages. Use the Redis command ${command}.`);
+  if (head?.isPaged) throw new Error(`The browser can't ${verb} a ${KINDS[head.kind].name} that ${whyPaged(head)}. Use the Redis command ${command}.`);
 }
 
 async function copyValue(key) {
-  const { bytes, type } = await api.read(key);
+  const { bytes, type } = await readStored(key);
   const found = parseHead(type, bytes) ? (await readAsJson(key, COPIED_CHARS_MAX)).join("") : text(bytes);
   if (found === null) tell("This value is binary. Download it instead.", true);
   else await copy(found, "Value");
@@ -48,7 +49,7 @@ async function copyValue(key) {
 const copySnippet = (language, key, snippets) => copy(snippets[language]({ server: api.SERVER, key, needsToken: access.value.token_required }), "Code");
 
 async function download(key) {
-  const { bytes, type } = await api.read(key);
+  const { bytes, type } = await readStored(key);
   const name = key.split("/").findLast(Boolean) ?? "value";
   if (!parseHead(type, bytes)) return saveFile(new Blob([bytes]), name);
   tell("Reading the elements…");
@@ -75,7 +76,7 @@ async function changeType(key, about) {
   const field = { label: "Media type", value: about.content_type ?? "", known: TYPES };
   const type = await ask({ title: "Change the media type", text: "The value itself does not change.", field, ok: "Set" });
   if (type === null) return;
-  const { bytes, revision, type: current } = await api.read(key);
+  const { bytes, revision, type: current } = await readStored(key);
   rejectCollection(current, WHY_NO_TYPE);
   const options = { type: type.trim(), revision, ttl: "keep" };
   announce([{ type: "put", ...await api.write(key, bytes, options).catch(stale) }]);
@@ -89,7 +90,7 @@ async function rename(key, { about, collection }, { keepsOld }) {
   if (typed === null || typed === field.value) return;
   const name = unescapeName(typed);
   if (name === key) return;
-  const { bytes, revision, type } = await api.read(key);
+  const { bytes, revision, type } = await readStored(key);
   // The key may have changed while the dialog was open.
   rejectPaged(parseHead(type, bytes), keepsOld);
   if (kindOf(type) !== kindOf(about.content_type)) stale({ status: 412 });

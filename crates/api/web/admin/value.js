@@ -87,7 +87,7 @@ export function Value({ name }) {
     ${entry?.isGone && html`<p class="empty">This key no longer exists.</p>`}
     ${entry?.about && html`
       <${Facts} entry=${entry} isUnsaved=${isUnsaved} />
-      ${entry.collection && html`<${Elements} key=${entry.collection.kind} name=${name} revision=${entry.revision} />`}
+      ${entry.collection && html`<${Elements} key=${entry.collection.kind} name=${name} revision=${entry.revision} hasFieldTtls=${entry.collection.hasFieldTtls} />`}
       <div class="modes" hidden=${Boolean(entry.collection)}>
         <${Forms} forms=${entry.forms} chosen=${form} choose=${choose} />
         ${!canWrite && html`<span class="quiet" id="read-only"><${Icon} name="lock" />Read only</span>`}

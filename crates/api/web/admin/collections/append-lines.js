@@ -6,6 +6,8 @@ import { itemOf } from "../batches.js";
 import { readContents } from "./contents.js";
 import { KINDS } from "./heads.js";
 
+/** @import { Contents } from "./contents.js" */
+/** @import { Head } from "./heads.js" */
 /** @typedef {{place: string, json: string, expiresAt: number | undefined}} Append */
 
 const LINE_FIELDS = ["key", "redis_name", "append", "expires_at"];
@@ -16,16 +18,30 @@ const ELEMENTS_MAX = 10_000;
 const LINE_ELEMENTS_BYTES_MAX = (64 << 20) - 4096;
 
 /**
- * Returns the lines for a collection, or no lines if it has been deleted since it was listed.
- * @param {{key: string, redisName: string | null, expiresAt: string | null}} entry
+ * Returns the elements of a collection, or null if it has been deleted since it was listed.
+ * @param {string} key
+ * @param {Head} head
  * @param {number} charsMax
- * @returns {Promise<string[]>}
+ * @returns {Promise<Pick<Contents, "kind" | "lastId" | "pages" | "groups"> | null>}
  */
-export async function exportLines({ key, redisName, expiresAt }, charsMax) {
-  const contents = await readContents(key, charsMax).catch((error) => {
+async function contentsOf(key, { kind, elements }, charsMax) {
+  // The head of a small hash with field TTLs is complete. A second read would fail if the last TTL had passed in the meantime.
+  if (elements) return { kind, pages: [JSON.stringify(elements)], groups: [] };
+
+  return readContents(key, charsMax).catch((error) => {
     if (error.status === 404) return null;
     throw error;
   });
+}
+
+/**
+ * Returns the lines for a collection, or no lines if it has been deleted since it was listed.
+ * @param {{key: string, redisName: string | null, expiresAt: string | null, head: Head}} entry
+ * @param {number} charsMax
+ * @returns {Promise<string[]>}
+ */
+export async function exportLines({ key, redisName, expiresAt, head }, charsMax) {
+  const contents = await contentsOf(key, head, charsMax);
   if (!contents) return [];
   if (contents.pages.some((json) => new TextEncoder().encode(json).length > LINE_ELEMENTS_BYTES_MAX)) {
     throw new Error(`The collection ${JSON.stringify(key)} has an element that is too large to import again. Use kvstore export.`);
@@ -52,9 +68,15 @@ export function isAppendLine(line) {
 }
 
 /**
+ * @param {unknown} element
+ * @returns {boolean}
+ */
+const isExpiredField = (element) => Array.isArray(element) && element.length === 3 && /^\d+$/u.test(element[2]) && Number(element[2]) <= Date.now();
+
+/**
  * Validates a line and returns the body of its request. The server validates the individual elements.
  * @param {Map<string, string>} line
- * @returns {{json: string, replaces: boolean}}
+ * @returns {{json: string, replaces: boolean, hasOnlyExpiredFields: boolean}}
  */
 export function parseAppendLine(line) {
   const json = line.get("append") ?? "{}";
@@ -66,7 +88,8 @@ export function parseAppendLine(line) {
     throw new Error(`"elements" must be an array of at most ${ELEMENTS_MAX.toLocaleString("en")} elements`);
   }
   const name = line.get("redis_name");
-  return { json: name ? `${json.trimEnd().slice(0, -1)},"redis_name":${name}}` : json, replaces: append.replace === true };
+  const hasOnlyExpiredFields = append.type === "hash" && append.elements.length > 0 && append.elements.every(isExpiredField);
+  return { json: name ? `${json.trimEnd().slice(0, -1)},"redis_name":${name}}` : json, replaces: append.replace === true, hasOnlyExpiredFields };
 }
 
 /**

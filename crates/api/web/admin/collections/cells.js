@@ -1,7 +1,7 @@
 // @ts-check
 // Shows the strings of a collection's element. Binary bytes become readable, and long strings are truncated.
 
-import { counted, visible } from "../words.js";
+import { counted, duration, exact, timeLeft, visible } from "../words.js";
 import { html, useState } from "../preact.js";
 
 const TRUNCATED_CHARS = 120;
@@ -45,4 +45,17 @@ export function Fields({ strings }) {
     <div><dt><${Bytes} text=${strings[2 * at]} /></dt><dd><${Bytes} text=${strings[2 * at + 1]} /></dd></div>`);
   return html`<dl>${pairs}</dl>${total > TRUNCATED_FIELDS && html`
     <${Expander} isExpanded=${isExpanded} isComplete=${shown === total} expand=${expand} label=${counted(total - shown, "more field")} />`}`;
+}
+
+/**
+ * Shows when a hash's field expires. `millis` is its deadline, if it has a TTL.
+ * @param {{millis?: string}} properties
+ * @returns {unknown}
+ */
+export function Deadline({ millis }) {
+  if (millis === undefined) return html`<span class="note">never</span>`;
+
+  const time = new Date(Number(millis)).toISOString();
+  const seconds = timeLeft(time);
+  return html`<time datetime=${time} title=${exact(time)}>${seconds > 0 ? `in ${duration(seconds)}` : "expired"}</time>`;
 }

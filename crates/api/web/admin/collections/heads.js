@@ -1,12 +1,13 @@
 // @ts-check
 // The types of collections, and their heads. A head is the entry under a collection's key. An inline head contains the elements, but a
 // paged head only refers to them, so it must never be copied, exported or restored as if it were the value.
+// The server does not accept the head of a hash with field TTLs as a value either, so that head counts as paged even if it is inline.
 
 import { counted } from "../words.js";
 
 /** @typedef {"list" | "set" | "zset" | "stream" | "hash"} Kind */
 /** @typedef {string | string[]} Element */
-/** @typedef {{kind: Kind, length: number, isPaged: boolean, bytes?: number, lastId?: string, groups?: number}} Head */
+/** @typedef {{kind: Kind, length: number, isPaged: boolean, hasFieldTtls: boolean, elements?: Element[], bytes?: number, lastId?: string, groups?: number}} Head */
 
 /** @type {Record<Kind, {name: string, one: string, many: string}>} */
 export const KINDS = {
@@ -32,6 +33,13 @@ export const kindOf = (type) => /** @type {Kind[]} */ (Object.keys(KINDS)).find(
 export const lengthInWords = ({ kind, length }) => counted(length, KINDS[kind].one, KINDS[kind].many);
 
 /**
+ * Says why a paged head is not a copy of its collection. The result completes the sentence "The collection ...".
+ * @param {Head} head
+ * @returns {string}
+ */
+export const whyPaged = (head) => (head.hasFieldTtls ? "has field TTLs" : "is stored in pages");
+
+/**
  * Parses a value as a head. Returns null if the media type is not that of a collection.
  * @param {string | null | undefined} type
  * @param {string | Uint8Array} value
@@ -41,8 +49,12 @@ export function parseHead(type, value) {
   const kind = kindOf(type);
   if (!kind) return null;
   try {
-    const { length, elements, bytes, last_id: lastId, groups } = JSON.parse(typeof value === "string" ? value : new TextDecoder().decode(value));
-    return Number.isInteger(length) ? { kind, length, isPaged: !Array.isArray(elements), bytes, lastId, groups: groups?.[0] } : null;
+    const { length, elements, bytes, last_id: lastId, groups, reminder } = JSON.parse(typeof value === "string" ? value : new TextDecoder().decode(value));
+    if (!Number.isInteger(length)) return null;
+
+    const hasFieldTtls = kind === "hash" && reminder !== undefined;
+    const isPaged = hasFieldTtls || !Array.isArray(elements);
+    return { kind, length, isPaged, hasFieldTtls, elements: hasFieldTtls ? elements : undefined, bytes, lastId, groups: groups?.[0] };
   } catch {
     // An earlier version accepted any value with these media types.
     return null;

@@ -3,7 +3,8 @@
 
 import * as api from "../api.js";
 import { html, useEffect, useRef, useState } from "../preact.js";
-import { Bytes, Fields } from "./cells.js";
+import { useClock } from "../value-facts.js";
+import { Bytes, Deadline, Fields } from "./cells.js";
 import { KINDS } from "./heads.js";
 
 /** @import { Element, Kind } from "./heads.js" */
@@ -38,6 +39,9 @@ const COLUMNS = {
   stream: [{ title: "ID", style: "id", cell: ([id]) => id }, { title: "Fields", cell: (strings) => html`<${Fields} strings=${strings.slice(1)} />` }],
   hash: [{ title: "Field", style: "field", cell: stringAt(0) }, { title: "Value", cell: stringAt(1) }],
 };
+
+/** @type {Column} */
+const EXPIRY_COLUMN = { title: "Expires", style: "expiry", cell: (strings) => html`<${Deadline} millis=${strings[2]} />` };
 
 /**
  * Reads the page at the last position of `trail`. Cursors only lead forward, so the trail keeps the positions of the earlier pages.
@@ -74,11 +78,12 @@ function usePage(key, revision) {
 }
 
 /**
- * @param {{kind: Kind, elements: Element[], start: number, step: number}} properties
+ * @param {{kind: Kind, elements: Element[], start: number, step: number, hasFieldTtls: boolean}} properties
  * @returns {unknown}
  */
-function Table({ kind, elements, start, step }) {
-  const columns = COLUMNS[kind];
+function Table({ kind, elements, start, step, hasFieldTtls }) {
+  useClock();
+  const columns = hasFieldTtls ? [...COLUMNS[kind], EXPIRY_COLUMN] : COLUMNS[kind];
   const rows = elements.map((element, at) => {
     const strings = typeof element === "string" ? [element] : element;
     return html`<tr key=${kind === "list" ? start + step * at : strings[0]}>
@@ -92,10 +97,10 @@ function Table({ kind, elements, start, step }) {
 }
 
 /**
- * @param {{name: string, revision: number}} properties
+ * @param {{name: string, revision: number, hasFieldTtls: boolean}} properties
  * @returns {unknown}
  */
-export function Elements({ name, revision }) {
+export function Elements({ name, revision, hasFieldTtls }) {
   const { shown, error, wantsReverse, go, retry } = usePage(name, revision);
   const top = useRef(/** @type {HTMLElement | null} */ (null));
   if (error) return html`<p class="empty">${error.message} <button type="button" onClick=${retry}>Try again</button></p>`;
@@ -125,5 +130,7 @@ export function Elements({ name, revision }) {
         <button type="button" id="next-page" disabled=${next === null} onClick=${turn([...trail, { cursor: next, start: start + elements.length, reverse }])}>Next</button>
       </nav>`}
     </div>
-    <${Table} kind=${kind} elements=${elements} start=${reverse ? length - 1 - start : start} step=${reverse ? -1 : 1} />`;
+    <${Table} kind=${kind} elements=${elements} start=${reverse ? length - 1 - start : start} step=${reverse ? -1 : 1} hasFieldTtls=${hasFieldTtls} />
+    ${hasFieldTtls && html`<p class="quiet">This hash can't be edited here, because saving it as JSON would remove its field TTLs.
+      Use Redis commands, such as HSETEX with KEEPTTL.</p>`}`;
 }

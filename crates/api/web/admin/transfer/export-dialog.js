@@ -3,6 +3,7 @@
 import * as api from "../api.js";
 import { saveFile } from "../bytes.js";
 import { exportLines } from "../collections/append-lines.js";
+import { whyPaged } from "../collections/heads.js";
 import { open, tell } from "../dialogs.js";
 import { escapeName } from "../redis/escapes.js";
 import { parseEntry } from "../stored.js";
@@ -55,7 +56,7 @@ async function exportEntries(title, found) {
     if (chars > CHARS_MAX) throw new Error("These entries are too large to export from the browser. Use kvstore export.");
     const entry = parseEntry(json);
     if (entry.head?.isPaged) {
-      if (choice.form !== "lines") throw new Error(`CSV can't hold the collection ${JSON.stringify(entry.key)}, because it is stored in pages. Export as NDJSON.`);
+      if (choice.form !== "lines") throw new Error(`CSV can't hold the collection ${JSON.stringify(entry.key)}, because it ${whyPaged(entry.head)}. Export as NDJSON.`);
       paged.push(entry);
     } else if (entries.push(entry) % 1000 === 0) tell(`${entries.length.toLocaleString("en")} read…`);
   }

@@ -71,5 +71,6 @@ export function read(text, examined, options) {
   const header = examined.isTable && findHeader(text, options);
   if (examined.isTable && !header) throw new Error(examined.keys.length ? `The file has no column ${quoted(options.key)}.` : examined.question);
   const notes = header ? readTable(text, header, options, items) : readJson(examined, options, items);
+  items.dropExpiredHashes();
   return { all: items.all, warnings: [...notes, ...items.warnings] };
 }

@@ -179,7 +179,7 @@ export class Items {
 
   /** Adds a line with elements of a collection. */
   #append(entry, place) {
-    const { json, replaces } = parseAppendLine(entry);
+    const { json, replaces, hasOnlyExpiredFields } = parseAppendLine(entry);
     const key = checkedKey(entry, this.#prefix);
     const { ttl, expiresAt = ttl && Date.now() + 1000 * ttl } = this.#expiry(entry);
     if (replaces && key !== this.#lastCollection) this.#checkRepetition(key, !(expiresAt <= Date.now()));
@@ -196,7 +196,16 @@ export class Items {
       if (!replaces) this.warn('had no "replace" field, and will keep any elements that are already stored');
       this.#items.set(key, { key, place });
     }
-    (this.#items.get(key).appends ??= []).push({ place, json, expiresAt });
+    (this.#items.get(key).appends ??= []).push({ place, json, expiresAt, hasOnlyExpiredFields });
+  }
+
+  /** Removes the hashes whose fields have all expired. Call this after the last line. */
+  dropExpiredHashes() {
+    for (const { key, json, appends } of this.#items.values()) {
+      if (json || !appends.every((append) => append.hasOnlyExpiredFields)) continue;
+      this.#items.delete(key);
+      this.warn("had expired, and will not be stored");
+    }
   }
 
   /** An export of a later version, known by its revision, may have more members. In any other item an unknown one is a mistake. */

@@ -18,7 +18,8 @@ use crate::support::{
 };
 
 /// A script that keeps each download in `window.saved` instead of writing a file.
-const KEEP_DOWNLOADS: &str = "URL.createObjectURL = (blob) => { window.saved = blob; return ''; };
+pub(super) const KEEP_DOWNLOADS: &str =
+    "URL.createObjectURL = (blob) => { window.saved = blob; return ''; };
     HTMLAnchorElement.prototype.click = function () { if (!this.download) location = this.href; }";
 
 fn append(key: &str, kind: &str, elements: &Value) -> Value {
@@ -31,7 +32,7 @@ fn jobs(count: usize) -> Value {
 
 /// Waits until the table has a row with these cells.
 #[track_caller]
-fn wait_for_cells(browser: &Browser, cells: &[&str]) {
+pub(super) fn wait_for_cells(browser: &Browser, cells: &[&str]) {
     let wanted = json!(cells.join("|"));
     browser.wait(
         &format!("the row {wanted}"),
@@ -43,7 +44,7 @@ fn wait_for_cells(browser: &Browser, cells: &[&str]) {
 }
 
 /// Clicks a button and returns the text of the file that the page saves.
-fn download(browser: &Browser, selector: &str) -> String {
+pub(super) fn download(browser: &Browser, selector: &str) -> String {
     browser.run("window.saved = null");
     browser.click(selector);
     browser.wait("the download", "window.saved");

@@ -3,6 +3,7 @@
 
 mod access;
 mod collections;
+mod field_ttls;
 mod list;
 mod overview;
 mod redis_data;
