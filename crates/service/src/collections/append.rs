@@ -218,8 +218,10 @@ impl AppendStep {
         let _reservation = view.reserve(self.elements.get().len())?;
         let elements = self.decode_elements(json_elements)?;
 
-        let has_field_ttls =
-            self.kind == CollectionKind::Hash && elements.iter().any(|it| it.deadline().is_some());
+        // A small hash whose TTLs have all passed would be saved as a JSON object, which the next
+        // append could not extend.
+        let has_field_ttls = self.kind == CollectionKind::Hash
+            && elements.iter().any(|it| it.deadline().is_some() && !it.has_expired(view.now()));
         if has_field_ttls && !collection.exists() {
             collection = Collection::empty_with_field_ttls(collection.key, None);
         }
