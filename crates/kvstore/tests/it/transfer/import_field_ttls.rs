@@ -6,12 +6,16 @@ use std::{
     sync::{Arc, Barrier},
 };
 
+use kvstore_testkit::RedisServer;
 use serde_json::{Value, json};
 
-use super::{redis_exact_imports::rdb, redis_import_reports::mock_redis, redis_migration::import};
+use super::{
+    import_foreign::redis_cli, redis_exact_imports::rdb, redis_import_reports::mock_redis,
+    redis_migration::import,
+};
 use crate::support::{
     resp_client::{RespClient, port, start},
-    running::{ServerProcess, expect_exit, kvstore, run, text},
+    running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
 
 /// Deadlines in Unix milliseconds.
@@ -80,6 +84,32 @@ fn rdb_files_and_a_running_kvstore_keep_their_field_ttls() {
 }
 
 #[test]
+fn running_redis_8_keeps_its_field_ttls() {
+    let redis = RedisServer::start_version_8(&[]).expect("Redis 8");
+    let script = include_str!("../../../../transfer/tests/rdb/field-ttls.txt");
+    let commands: Vec<_> = script.lines().filter(|line| !line.starts_with('#')).collect();
+    redis_cli(redis.port(), &[], commands.join("\n").as_bytes());
+
+    let mut wire = RespClient::connect_to_port(redis.port());
+    eventually("the last short TTL has passed", || {
+        wire.query("HEXISTS unpacked:expired gone") == ":0"
+    });
+    wire.query("ACL SETUSER reader on >secret ~* +@read +@connection");
+
+    let (server, _dir) = start(&[]);
+    let (_, stderr) = import(&server, &["--from-redis", &redis.url(), "--dry-run"], b"", 0);
+    assert!(!stderr.contains("HPEXPIREAT") && !stderr.contains("HPERSIST"), "{stderr}");
+    import(&server, &["--from-redis", &redis.url()], b"", 0);
+    assert_has_fixture(&server);
+
+    // This user may not run INFO or TIME, so the import copies the remaining TTLs.
+    let url = format!("redis://reader:secret@127.0.0.1:{}/0", redis.port());
+    import(&server, &["--from-redis", &url, "--prefix", "copy:"], b"", 0);
+    let found = deadlines(&server, "copy:small", "plain expiring");
+    assert!(found.starts_with(":4; [:-1 :410244"), "{found}");
+}
+
+#[test]
 fn rdb_file_of_redis_7_4_keeps_its_field_ttls() {
     let (server, _dir) = start(&[]);
     import(&server, &[&fixture("redis-7.4.7"), "--match", "*:ttl"], b"", 0);
@@ -102,7 +132,8 @@ fn deadline_that_only_valkey_accepts_is_reduced_with_a_warning() {
 fn running_server_gives_the_deadlines_or_the_hash_is_reported() {
     let counted = "$30\r\n# Keyspace\ndb0:a=1,subexpiry=1";
     let none_counted = "$30\r\n# Keyspace\ndb0:a=1,subexpiry=0";
-    let (no_info, unknown) = ("-NOPERM", "-ERR unknown command");
+    let no_info = "-NOPERM";
+    let unknown = "-ERR unknown command";
     let without_ttls = Some("[1 2]; [:-1 :-1]");
 
     for (info, reply, expected) in [
@@ -165,26 +196,28 @@ fn append_lines_keep_their_field_ttls_with_every_option() {
     }
 }
 
+/// Writes the hash `h`, with this deadline in its second line.
+fn write_two_lines(file: &str, deadline: &Value) {
+    let first = line("h", true, &json!([["a", "1", FUTURE]]));
+    let second = line("h", false, &json!([["b", "2", deadline]]));
+    std::fs::write(file, first + &second).expect("a file");
+}
+
 #[test]
 fn invalid_deadline_stops_the_import_which_resumes_inside_the_hash() {
     let (server, dir) = start(&[]);
     let path = dir.path().join("hash.ndjson");
     let file = path.to_str().expect("UTF-8");
-    let write = |deadline: &Value| {
-        let first = line("h", true, &json!([["a", "1", FUTURE]]));
-        let second = line("h", false, &json!([["b", "2", deadline]]));
-        std::fs::write(&path, first + &second).expect("a file");
-    };
 
     for deadline in [json!(5), json!(""), json!("+5"), json!("-1"), json!("70368744177664")] {
-        write(&deadline);
+        write_two_lines(file, &deadline);
         for option in ["--dry-run", "--skip-invalid"] {
             let (_, stderr) = import(&server, &[file, option], b"", 2);
             assert!(stderr.contains("line 2: element 0 has an invalid expiry time"), "{stderr}");
         }
     }
 
-    write(&json!(FUTURE));
+    write_two_lines(file, &json!(FUTURE));
     let (stdout, stderr) = import(&server, &[file, "--resume"], b"", 0);
     assert!(stderr.contains("resuming after line 1"), "{stderr}");
     assert_eq!(stdout, "1 entry stored\n");
