@@ -3,7 +3,6 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
-    sync::{Arc, Barrier},
 };
 
 use kvstore_testkit::RedisServer;
@@ -153,8 +152,9 @@ fn running_server_gives_the_deadlines_or_the_hash_is_reported() {
             ("SCAN", "*2\r\n+0\r\n*1\r\n$1\r\nh"),
             ("TYPE", "+hash"),
             ("PTTL", ":-1"),
-            ("HSCAN", "*2\r\n+0\r\n*4\r\n+a\r\n+1\r\n+b\r\n+2"),
+            ("HSCAN", "*2\r\n+0\r\n*4\r\n$1\r\na\r\n$1\r\n1\r\n$1\r\nb\r\n$1\r\n2"),
             ("HPTTL h FIELDS 2 a b", reply),
+            ("HPTTL", if reply == unknown { unknown } else { "-ERR wrong number of arguments" }),
         ]);
 
         let code = if expected.is_some() { 0 } else { 2 };
@@ -224,29 +224,35 @@ fn invalid_deadline_stops_the_import_which_resumes_inside_the_hash() {
     assert_eq!(deadlines(&server, "h", "a b"), format!(":2; [:{FUTURE} :{FUTURE}]"));
 }
 
-/// Starts an HTTP server that gives the same response to every request, but only once `concurrent`
-/// requests are waiting. Returns its URL.
-fn mock_server(status: u16, body: &Value, concurrent: usize) -> String {
+fn http_response(status: u16, media_type: &str, body: &Value) -> String {
+    let body = body.to_string();
+    format!(
+        "HTTP/1.1 {status} Status\r\nContent-Type: {media_type}\r\nConnection: close\r\n\
+         Content-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+/// Starts an HTTP server and returns its URL. It accepts the import's connection check. It rejects
+/// the next `concurrent` requests, but only once all of them are waiting.
+fn mock_server(status: u16, problem: &Value, concurrent: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("an address"));
-    let body = body.to_string();
-    let response = format!(
-        "HTTP/1.1 {status} Status\r\nContent-Type: application/problem+json\r\n\
-         Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
+    let no_results = json!({ "results": [] });
+    let rounds = [
+        (1, http_response(200, "application/json", &no_results)),
+        (concurrent, http_response(status, "application/problem+json", problem)),
+    ];
 
-    let barrier = Arc::new(Barrier::new(concurrent));
-    std::thread::spawn(move || {
-        for mut stream in listener.incoming().map_while(Result::ok) {
-            let barrier = Arc::clone(&barrier);
-            let response = response.clone();
-            std::thread::spawn(move || {
+    std::thread::spawn(move || -> Option<()> {
+        for (count, response) in rounds {
+            let waiting: Vec<_> = listener.incoming().map_while(Result::ok).take(count).collect();
+            for mut stream in waiting {
                 skip_request(&stream)?;
-                barrier.wait();
-                stream.write_all(response.as_bytes()).ok()
-            });
+                stream.write_all(response.as_bytes()).ok()?;
+            }
         }
+        Some(())
     });
     url
 }

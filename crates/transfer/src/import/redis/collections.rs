@@ -173,7 +173,7 @@ pub(super) struct CollectionCopy<'a, 'w> {
     pub(super) writer: &'a mut RedisWriter<'w>,
     pub(super) key: &'a RedisKey,
     pub(super) kind: CollectionKind,
-    pub(super) field_deadlines: &'a mut FieldDeadlines,
+    pub(super) field_deadlines: &'a FieldDeadlines,
 }
 
 impl CollectionCopy<'_, '_> {

@@ -4,7 +4,10 @@
 
 use redis::{Cmd, Value, cmd};
 
-use super::{connection::parse_reply, visitor::RedisElement};
+use super::{
+    connection::{RedisConnection, parse_reply},
+    visitor::RedisElement,
+};
 
 /// The reply for a field without a TTL. The reply for a missing field is lower.
 const NO_EXPIRY: i64 = -1;
@@ -12,12 +15,10 @@ const NO_EXPIRY: i64 = -1;
 /// What is known about the field TTLs of a server.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FieldTtlUse {
-    /// INFO has counted hashes with field TTLs.
-    Reported,
-    /// INFO has counted none.
+    /// Some hashes may have field TTLs.
+    Possible,
+    /// INFO has counted no hashes with field TTLs, so the user need not be allowed to read them.
     NotReported,
-    /// INFO is not available, or its counts can be outdated.
-    Unknown,
     /// The server does not have the commands.
     Unsupported,
 }
@@ -32,13 +33,24 @@ pub(super) struct FieldDeadlines {
 impl FieldDeadlines {
     /// `keyspace` is that section of INFO, if its counts are exact. It has the number of hashes
     /// with field TTLs as `subexpiry` in Redis and as `keys_with_volatile_items` in Valkey.
-    pub(super) fn new(keyspace: Option<&str>, copies_expiry_times: bool) -> Self {
+    pub(super) fn detect(
+        connection: &mut RedisConnection,
+        keyspace: Option<&str>,
+        copies_expiry_times: bool,
+    ) -> anyhow::Result<Self> {
+        // Send no arguments, because the error for an unknown command repeats them, and binary data
+        // in an error breaks the connection.
+        let error = connection.run::<Value>(&cmd("HPTTL"))?.err().unwrap_or_default();
+        let has_command =
+            error.contains("wrong number of arguments") || error.starts_with("NOPERM");
+
         let usage = match keyspace {
-            Some(keyspace) if reports_field_ttls(keyspace) => FieldTtlUse::Reported,
+            Some(keyspace) if reports_field_ttls(keyspace) => FieldTtlUse::Possible,
+            _ if !has_command => FieldTtlUse::Unsupported,
             Some(_) => FieldTtlUse::NotReported,
-            None => FieldTtlUse::Unknown,
+            None => FieldTtlUse::Possible,
         };
-        Self { usage, copies_expiry_times }
+        Ok(Self { usage, copies_expiry_times })
     }
 
     const fn command_name(&self) -> &'static str {
@@ -65,7 +77,7 @@ impl FieldDeadlines {
     /// Applies the reply to [`Self::request`]. It removes the fields that no longer exist, because
     /// they may have expired. Fails if any field may have a TTL that cannot be read.
     pub(super) fn apply(
-        &mut self,
+        &self,
         elements: &mut Vec<RedisElement>,
         reply: Option<Value>,
         now_millis: i64,
@@ -94,14 +106,10 @@ impl FieldDeadlines {
     }
 
     /// Accepts an error if the server is known to have no field TTLs.
-    fn tolerate(&mut self, error: &str) -> Result<(), String> {
-        if self.usage != FieldTtlUse::Reported && error.contains("unknown command") {
-            self.usage = FieldTtlUse::Unsupported;
-        }
-
+    fn tolerate(&self, error: &str) -> Result<(), String> {
         match self.usage {
             FieldTtlUse::NotReported | FieldTtlUse::Unsupported => Ok(()),
-            FieldTtlUse::Reported | FieldTtlUse::Unknown => Err(format!(
+            FieldTtlUse::Possible => Err(format!(
                 "its fields may have TTLs, but {} failed ({}); allow the Redis user to run that \
                  command, or import an RDB file",
                 self.command_name(),

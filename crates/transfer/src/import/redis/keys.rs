@@ -32,7 +32,7 @@ pub(super) struct KeyCopy<'a, 'w> {
     pub(super) is_kvstore: bool,
     /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
     pub(super) copies_expiry_times: bool,
-    pub(super) field_deadlines: &'a mut FieldDeadlines,
+    pub(super) field_deadlines: &'a FieldDeadlines,
 }
 
 /// The type of a key that can be imported.

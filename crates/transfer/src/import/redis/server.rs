@@ -29,6 +29,8 @@ use crate::{import::batcher::Batcher, limits::REDIS_CLOCK_DIFFERENCE_MS_MAX};
 const SCAN_COUNT: usize = 1_000;
 /// The maximum number of databases that are found with SELECT if INFO is not available.
 const DATABASES_PROBED_MAX: u64 = 16 * REDIS_DATABASES as u64;
+/// The field of INFO that only a kvstore server has.
+const KVSTORE_FIELD: &str = "kvstore_version:";
 
 /// A connected Redis server to import from.
 pub(crate) struct RedisSource {
@@ -41,6 +43,7 @@ pub(crate) struct RedisSource {
     databases: Vec<u64>,
     /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
     copies_expiry_times: bool,
+    field_deadlines: FieldDeadlines,
     /// If this is set, the commands that the server has served are checked with it.
     pub(crate) is_supported: Option<fn(&str) -> bool>,
     /// The number of keys, or `None` if the user is not allowed to run DBSIZE.
@@ -62,10 +65,14 @@ impl RedisSource {
         check_server_is_usable(&ping_error, &info)?;
 
         let copies_expiry_times = has_expiry_times(&mut connection)?;
+        let field_deadlines =
+            FieldDeadlines::detect(&mut connection, exact_keyspace(&info), copies_expiry_times)?;
+
         let mut source = Self {
             info,
             select_error: String::new(),
             copies_expiry_times,
+            field_deadlines,
             connection,
             databases: Vec::new(),
             is_supported: None,
@@ -117,7 +124,7 @@ impl RedisSource {
     }
 
     fn is_kvstore(&self) -> bool {
-        self.info.contains("kvstore_version:")
+        self.info.contains(KVSTORE_FIELD)
     }
 
     fn select(&mut self, database: u64) -> anyhow::Result<Result<Value, String>> {
@@ -178,7 +185,6 @@ impl RedisSource {
     ) -> anyhow::Result<()> {
         self.select_if_needed(database)?;
         let is_kvstore = self.is_kvstore();
-        let mut field_deadlines = self.field_deadlines();
 
         let mut cursor = 0;
         loop {
@@ -191,7 +197,7 @@ impl RedisSource {
                 bytes_read: &self.bytes_read,
                 is_kvstore,
                 copies_expiry_times: self.copies_expiry_times,
-                field_deadlines: &mut field_deadlines,
+                field_deadlines: &self.field_deadlines,
             };
             copy.run(keys)?;
             self.keys_seen.fetch_add(count, Ordering::Relaxed);
@@ -221,15 +227,6 @@ impl RedisSource {
         let keys =
             names.into_iter().map(|name| RedisKey { database, name, expires_at_millis: None });
         Ok((next_cursor, keys.collect()))
-    }
-
-    fn field_deadlines(&self) -> FieldDeadlines {
-        let keyspace = match self.info.split_once("# Keyspace") {
-            // The counts in kvstore's INFO can be outdated.
-            Some((_, keyspace)) if !self.is_kvstore() => Some(keyspace),
-            _ => None,
-        };
-        FieldDeadlines::new(keyspace, self.copies_expiry_times)
     }
 
     /// Reports every reason why this server or user may not see all keys.
@@ -324,6 +321,12 @@ fn scan_error(error: &str) -> anyhow::Error {
         ""
     };
     anyhow!("Redis rejected SCAN: {}{hint}", error.trim_end())
+}
+
+/// Returns the Keyspace section of INFO. Returns `None` for kvstore, whose counts can be outdated.
+fn exact_keyspace(info: &str) -> Option<&str> {
+    let (_, keyspace) = info.split_once("# Keyspace")?;
+    (!info.contains(KVSTORE_FIELD)).then_some(keyspace)
 }
 
 fn has_field(info: &str, field: &str) -> bool {
