@@ -106,6 +106,23 @@ fn sort_fields(command: &CommandArgs, reply: &mut WireReply) {
     }
 }
 
+/// Keeps only the first letters of an argument that an error repeats. Redis cuts it at a NUL, whereas
+/// kvstore cuts it at 128 bytes and replaces invalid UTF-8.
+fn shorten_unknown_argument(reply: &mut WireReply) {
+    const START: &str = "ERR unknown argument: ";
+    let text = match reply {
+        WireReply::List(_, items) => return items.iter_mut().for_each(shorten_unknown_argument),
+        WireReply::Line(_, text) => text.clone(),
+        WireReply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+    };
+
+    if let Some(argument) = text.strip_prefix(START) {
+        let letters: String =
+            argument.chars().take_while(char::is_ascii_alphanumeric).take(32).collect();
+        *reply = WireReply::Line('-', format!("{START}{letters}"));
+    }
+}
+
 /// Hides times and the sizes of Redis's data structures.
 fn mask_stream_details(items: &mut [WireReply]) {
     // A pending entry ends with a time and its number of deliveries.
@@ -215,6 +232,8 @@ pub(super) fn compare(
             for (command, (ours, theirs)) in &mut pairs {
                 sort_fields(command, ours);
                 sort_fields(command, theirs);
+                shorten_unknown_argument(ours);
+                shorten_unknown_argument(theirs);
             }
         }
         for (index, (command, (ours, theirs))) in pairs.iter().enumerate() {
