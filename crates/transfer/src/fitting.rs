@@ -146,14 +146,13 @@ impl AppendTarget<'_> {
         array: &RawValue,
         options: &AppendOptions,
     ) -> Result<AppendResponse, ClientError> {
-        let append = || self.client.append_elements(self.key, self.kind, array, options);
-        let mut result = append().await;
+        let mut result = self.client.append_elements(self.key, self.kind, array, options).await;
 
         let may_be_object = self.kind == CollectionKind::Hash
             && options.stage.is_none()
             && result.as_ref().is_err_and(|error| error.status() == Some(409));
         if may_be_object && small_hash::make_paged(self.client, self.key, options).await? {
-            result = append().await;
+            result = self.client.append_elements(self.key, self.kind, array, options).await;
         }
 
         let response = result?;

@@ -188,9 +188,9 @@ async fn read_page(
         Some(key) if field_ttls == FieldTtlHandling::Reject => Err(ApiProblem::new(
             ProblemKind::FieldTtlsOmitted,
             format!(
-                "The hash {key:?} has field TTLs, which this export would lose. Export with a \
-                 newer version of kvstore. In your own program, add field_ttls=true to the listing \
-                 to get the TTLs, or field_ttls=false to omit them."
+                "The hash {key:?} has field TTLs, which this export would lose. Retrying will \
+                 not help, so export with a newer version of kvstore. In your own program, add \
+                 field_ttls=true to the listing to get the TTLs, or field_ttls=false to omit them."
             ),
         )),
         _ => Ok(read),

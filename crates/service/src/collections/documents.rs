@@ -135,8 +135,10 @@ impl Service {
 
         let caller = Arc::clone(Caller::unrestricted());
         let keys = vec![key.clone()];
-        let read = move |view: &mut TransactionView| read_document_unless_field_ttls(view, &key);
-        Ok(self.read_snapshot(caller, keys, u32::MAX, read).await??)
+        let read = self.read_snapshot(caller, keys, u32::MAX, move |view| {
+            read_document_unless_field_ttls(view, &key)
+        });
+        Ok(read.await??)
     }
 
     /// Removes an entry's value. A hash gets the size and the media type of its JSON object.

@@ -183,8 +183,11 @@ impl<'a> CollectionReader<'a> {
             // The key now holds a string or a JSON document.
             Err(error) if error.status() == Some(409) => {
                 // Unlike a GET, a listing reveals whether the value has got field TTLs since then.
-                let list = || async { self.list_key(Projection::Full).next_page().await };
-                match self.outage.retry(list).await?.into_iter().flatten().next() {
+                let listing = self
+                    .outage
+                    .retry(|| async { self.list_key(Projection::Full).next_page().await })
+                    .await?;
+                match listing.into_iter().flatten().next() {
                     Some(entry) => self.ordinary_line(entry),
                     None => Ok(None),
                 }
@@ -228,8 +231,9 @@ impl<'a> CollectionReader<'a> {
         match self.salvage {
             Some(salvage) => salvage.elements(key, cursor, &mut self.position).await,
             None => {
-                let read = || self.client.read_elements_with_field_ttls(key, cursor, ELEMENTS_MAX);
-                self.outage.retry(read).await
+                self.outage
+                    .retry(|| self.client.read_elements_with_field_ttls(key, cursor, ELEMENTS_MAX))
+                    .await
             }
         }
     }

@@ -108,7 +108,7 @@ fn fields_that_have_expired_since_the_export_are_left_out() {
     append(&source, "small", &numbered_fields(3, "v", FAR_MS));
     append(&source, "gone", &Vec::from_iter(only_ttls(2)));
     append(&source, "paged-gone", &Vec::from_iter(only_ttls(1_200)));
-    // So little remains of the first line that the hash is a JSON object when the second arrives.
+    // Only a few fields remain of each line of this hash.
     let lasting = Vec::from_iter((0..20).map(|number| json!([format!("p{number}"), "v"])));
     append(&source, "shrunk", &[Vec::from_iter(only_ttls(2_500)), lasting].concat());
     append(
@@ -128,6 +128,26 @@ fn fields_that_have_expired_since_the_export_are_left_out() {
         Vec::from_iter(lengths),
         [(Some("large"), Some(21)), (Some("shrunk"), Some(20)), (Some("small"), Some(1))]
     );
+}
+
+#[test]
+fn import_continues_a_hash_that_has_become_a_json_object() {
+    let (server, _dir) = start(&[]);
+    let append = json!({ "type": "hash", "elements": [expiring("b", "2", FAR_MS)] });
+    let line = format!("{}\n", json!({ "key": "h", "append": append }));
+
+    call(&server, "PUT kv/h/", &json!({ "value": { "a": "1" }, "ttl": 86_400 }));
+    let expires_at = get(&server, "kv/h/")["expires_at"].clone();
+    import(&server, &line);
+    let fields = vec![json!(["a", "1"]), expiring("b", "2", FAR_MS)];
+    assert_eq!(contents(&server, "h"), (fields, expires_at));
+
+    // A hash cannot have become any of these values, so they must stay.
+    for value in [json!({ "a": 1 }), json!({}), json!(["a"]), json!("text")] {
+        call(&server, "PUT kv/h/", &json!({ "value": value }));
+        assert!(!server.client(&["import", "-"], line.as_bytes()).status.success(), "{value}");
+        assert_eq!(get(&server, "kv/h/")["value"], value);
+    }
 }
 
 #[test]
@@ -193,7 +213,7 @@ fn requests_of_an_earlier_export_fail_and_other_listings_succeed() {
 #[test]
 fn ordinary_reads_show_a_small_hash_as_a_json_object() {
     let (server, _dir) = start(&[]);
-    let cursor = get(&server, "changes/")["cursor"].as_str().expect("a cursor").to_owned();
+    let cursor = get(&server, "changes/")["next_cursor"].as_str().expect("a cursor").to_owned();
     append(&server, "h", &[json!(["a\"", "1\n"]), expiring("b", "2", FAR_MS)]);
     let object = r#"{"a\"":"1\n","b":"2"}"#;
 
@@ -235,7 +255,8 @@ fn hash_may_get_its_first_ttl_or_lose_its_last_during_an_export() {
     let field = format!("{:0300}", 3_999);
     for change in [expiring(&field, "v", FAR_MS), json!([field, "v"])] {
         let mut command = kvstore(&["export", "--url", &source.url]);
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("the export starts");
+        command.stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = command.spawn().expect("the export starts");
 
         // The first page does not fit into the pipe, so the second one is read after the change.
         let mut lines = String::new();
@@ -276,7 +297,7 @@ fn many_small_hashes_need_no_requests_of_their_own_and_can_be_resumed() {
         limited.env_clear().args(["-c", script, BINARY, &file, options, "--url", &server.url]);
         expect_exit(&run(limited, b""), 2);
 
-        assert_eq!(export(&server, &[&file, options, "--resume"]), "1,001 entries exported\n");
+        assert_eq!(export(&server, &[&file, options, "--resume"]), "1001 entries exported\n");
         assert!(fs::read_to_string(file).expect("the export") == complete, "{options}");
     }
 
