@@ -151,6 +151,23 @@ impl ClusterFault {
         matches!(self, Self::MajorityLost | Self::MajorityRolledBack)
     }
 
+    /// Returns whether the fault may remove one of the original members for a while, as
+    /// `cluster replace` also does.
+    pub(super) const fn may_remove_member(self) -> bool {
+        matches!(
+            self,
+            Self::NodeRemoved
+                | Self::NodeReplaced
+                | Self::LogByteFlipped
+                | Self::TableByteFlipped
+                | Self::DirectoryRolledBack
+                | Self::EngineRolledBack
+                | Self::MajorityRolledBack
+                | Self::KilledDuringSnapshot
+                | Self::SlowSnapshot
+        )
+    }
+
     /// Returns whether the fault must run without a second fault, which could undo it or mask the
     /// violation that it tests for.
     pub(super) const fn is_exclusive(self) -> bool {

@@ -58,7 +58,8 @@ pub(crate) struct ClusterTortureCommand {
     /// Number of times to shut down the leader gracefully, as in a rolling upgrade.
     #[arg(long, default_value_t = 50)]
     handovers: u32,
-    /// Path of an earlier release's server binary. Some nodes then run it during the rounds.
+    /// Path of an earlier release's server binary. It creates the cluster, and some nodes keep
+    /// running it during the rounds.
     #[arg(long, value_parser = |path: &str| std::fs::canonicalize(path))]
     earlier_binary: Option<PathBuf>,
 }
@@ -68,8 +69,10 @@ pub(crate) async fn run(
     options: &ClusterTortureCommand,
     summary: &mut TortureSummary,
 ) {
+    // A cluster that the current binary has created would reject the earlier one.
+    let first_binary = options.earlier_binary.as_ref().unwrap_or(&setup.binary);
     let mut deployment = match ClusterDeployment::start(
-        setup,
+        &TortureSetup { binary: first_binary.clone(), scratch: setup.scratch.clone() },
         options.nodes,
         ("KVSTORE_ELECTION_TIMEOUT_MS", &options.election_timeout_ms.to_string()),
     ) {
@@ -78,7 +81,6 @@ pub(crate) async fn run(
         Err(error) => return summary.add("cluster", Err(error)),
     };
     let rate = RequestRate(options.rate);
-    // The earlier binary could not open a directory that has stored a field TTL.
     let model_plan =
         if options.earlier_binary.is_some() { ModelPlan::MIXED_VERSIONS } else { ModelPlan::MIXED };
     if options.failovers > 0 {

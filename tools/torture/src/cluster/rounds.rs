@@ -99,7 +99,11 @@ impl ClusterRun {
     ) -> TestReport {
         let started_at = Instant::now();
         for round in 1..=count {
-            let steps: Vec<_> = plan.by_ref().take(STEPS_PER_ROUND).collect();
+            let mut steps: Vec<_> = plan.by_ref().take(STEPS_PER_ROUND).collect();
+            if self.versions.is_some() {
+                steps.retain(|step| MixedVersions::allows(step, round, self.deployment.count()));
+            }
+
             let names = steps.iter().map(FaultStep::to_string).collect::<Vec<_>>().join(", then ");
             print_line(&format!(
                 "{} round {round} of {count}: {names}",
