@@ -27,7 +27,7 @@ pub(super) fn assert_refuses_field_ttls(node: &ServerProcess) {
 }
 
 /// Creates the tables of the last version without field TTLs.
-fn existing_database() -> TestDatabase {
+pub(crate) fn existing_database() -> TestDatabase {
     let database = TestDatabase::create();
     expect_exit(&database.migrate(&[]), 0);
     database.sql(

@@ -5,7 +5,7 @@ mod changes;
 mod citus;
 mod clock;
 mod doctor;
-mod field_ttl_gate;
+pub(crate) mod field_ttl_gate;
 mod neighbors;
 mod nodes;
 mod operation;
