@@ -281,7 +281,11 @@ fn small_hashes_are_sent_concurrently_and_a_server_without_field_ttls_stops_the_
         "detail": "The request body is invalid.",
         "errors": [{ "pointer": "/elements", "detail": "element 0 must be a field and its value" }],
     });
-    let disabled = json!({ "status": 501, "detail": "Field TTLs are not enabled yet." });
+    let disabled = json!({
+        "type": "urn:kvstore:problem:not-supported",
+        "status": 501,
+        "detail": "Field TTLs are not enabled yet.",
+    });
 
     for (status, problem, cause) in [
         (400, &older, "fields with TTLs, which this version of the server does not support"),
