@@ -44,11 +44,20 @@ impl<E: Replica> LocalMember<E> {
             return Ok(());
         }
 
-        // A node of a new cluster must not ask for an upgrade while it waits for its first leader.
+        // A node that may only have missed the record must not ask for an upgrade.
         if matches!(*self.leader.borrow(), KnownLeader::None) {
             return Err(RejectionReason::NoLeader.into());
         }
+        if self.is_new() {
+            return Err(RejectionReason::NodeBehind.into());
+        }
         Err(NO_FIELD_TTLS)
+    }
+
+    /// Returns whether this node has neither data nor a feature. An empty cluster that has enabled
+    /// a feature is not new, and may be in the middle of an upgrade.
+    fn is_new(&self) -> bool {
+        self.engine.position().revision == Revision(0) && !self.has_enabled(&COLLECTIONS)
     }
 
     /// A member that is down counts with the version of its last reply, so that a failed node does
@@ -67,11 +76,8 @@ impl<E: Replica> LocalMember<E> {
     /// supports them as soon as it is ready.
     pub(crate) async fn enable_features_before_serving(&self, writer: &EngineWriter<E>) {
         // A new cluster does not wait for a member that is down. If that member runs an older
-        // version, it must be upgraded before it can join. An empty cluster that has enabled a
-        // feature is not new, and may be in the middle of an upgrade.
-        let is_empty = self.engine.position().revision == Revision(0);
-        let is_new = is_empty && !self.has_enabled(&COLLECTIONS);
-        let absent = if is_new { AbsentMembers::Ignore } else { AbsentMembers::Wait };
+        // version, it must be upgraded before it can join.
+        let absent = if self.is_new() { AbsentMembers::Ignore } else { AbsentMembers::Wait };
         self.try_enable_features(writer, absent).await;
     }
 

@@ -21,10 +21,9 @@ struct GatedFeature {
     earlier_binary: &'static str,
     /// Commands that store such data under `gated`, and may be repeated.
     write: &'static str,
-    /// A command that reads the data, its reply, and its reply if the write was refused.
+    /// A command that reads the data, and its reply.
     read: &'static str,
     stored: &'static str,
-    missing: &'static str,
     /// A part of the error until every member has been upgraded.
     refusal: &'static str,
 }
@@ -34,7 +33,6 @@ const COLLECTIONS: GatedFeature = GatedFeature {
     write: "DEL gated; LPUSH gated job",
     read: "LRANGE gated 0 -1",
     stored: "[job]",
-    missing: "[]",
     refusal: "every cluster member has been upgraded",
 };
 
@@ -43,7 +41,6 @@ const FIELD_TTLS: GatedFeature = GatedFeature {
     write: "HSETEX gated PXAT 7258118400000 FIELDS 1 f v",
     read: "HPEXPIRETIME gated FIELDS 1 f",
     stored: "[:7258118400000]",
-    missing: "[:-2]",
     refusal: "-ERR not supported: field TTLs are unavailable until every cluster member",
 };
 
@@ -186,7 +183,7 @@ fn assert_enabled_after_the_last_member(feature: &GatedFeature) {
         for server in upgraded {
             wait_for_reply(server, "SET k v", "+OK");
             wait_for_reply(server, feature.write, feature.refusal);
-            wait_for_reply(server, feature.read, feature.missing);
+            wait_for_reply(server, "EXISTS gated", ":0");
         }
     };
     assert_rejected(running.get(..2).expect("two nodes"));
