@@ -22,6 +22,12 @@ pub enum ServiceError {
         /// The value's index, if it is part of a batch.
         item: Option<usize>,
     },
+    /// The result of a patch could only be stored as a JSON document, which has no field TTLs.
+    #[error(
+        "the patch would remove the TTLs of a hash's fields; only set strings or remove fields, and \
+         change at most a few hundred fields at a time"
+    )]
+    PatchDropsFieldTtls,
     /// An absolute expiry time has passed only because the store clock is ahead.
     #[error(
         "the expiry time has already passed on the store clock, which is {ahead_seconds} seconds \

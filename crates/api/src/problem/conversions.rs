@@ -20,6 +20,9 @@ impl From<ServiceError> for ApiProblem {
             ServiceError::ExpiryPassed { item, .. } => {
                 invalid_field(ProblemKind::BadBody, item, "expires_at", &error)
             }
+            ServiceError::PatchDropsFieldTtls => {
+                Self::new(ProblemKind::PatchConflict, error.to_string())
+            }
             ServiceError::TooManyKeys { .. } => Self::new(ProblemKind::BadBody, error.to_string()),
             ServiceError::IdempotencyMismatch => Self::new(
                 ProblemKind::IdempotencyMismatch,

@@ -208,7 +208,7 @@ impl MergedBatch {
                 self.items.extend(paged.parts);
                 paged.head
             }
-            _ if patched.has_field_ttls => return Err(would_drop_field_ttls(index)),
+            _ if patched.has_field_ttls => return Err(ServiceError::PatchDropsFieldTtls),
             _ => patched.document.clone(),
         };
 
@@ -299,14 +299,6 @@ fn patch_hash(
 
 fn json_value(json: Bytes) -> Result<Value, ServiceError> {
     Value::new(json, Some(MediaType::json())).map_err(|_| ServiceError::unexpected_outcome())
-}
-
-fn would_drop_field_ttls(index: usize) -> ServiceError {
-    let reason = String::from(
-        "the hash has fields with TTLs, which this patch would remove; use a merge patch that sets \
-         strings or removes fields, and send at most a few hundred fields at a time",
-    );
-    ServiceError::InvalidCollection { reason, item: Some(index) }
 }
 
 /// Returns the fields of a merge patch, if a paged hash would show the same JSON for them.

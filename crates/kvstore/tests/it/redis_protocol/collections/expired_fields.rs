@@ -106,31 +106,31 @@ fn fields_that_expire_after_a_crash_are_reclaimed(backend: Backend) {
     }
 }
 
+/// The first server is killed at once, so the second one normally finds all fields still stored.
 #[test]
 fn full_disk_does_not_stop_the_reclaiming() {
-    let (server, storage) = Backend::Embedded.start(&LISTEN);
-    let mut wire = RespClient::connect(&server);
+    let (mut server, storage) = Backend::Embedded.start(&LISTEN);
+    let mut commands = Vec::new();
     for length in LENGTHS {
-        for key in [format!("whole{length}"), format!("partly{length}")] {
-            succeed(&mut wire, &expiring(&key, length, 3_600_000));
-        }
-        succeed(&mut wire, &format!("HSET partly{length} kept 1"));
+        commands.push(expiring(&format!("whole{length}"), length, 1_500));
+        commands.push(expiring(&format!("partly{length}"), length, 1_500));
+        commands.push(format!("HSET partly{length} kept 1"));
     }
-    server.stop();
+    succeed(&mut RespClient::connect(&server), &format!("MULTI; {}; EXEC", commands.join("; ")));
+    server.signal(Signal::KILL);
+    server.wait();
 
     let full = [&LISTEN[..], &["--free-space-floor-mb", "1000000000"]].concat();
     let server = storage.start_at(&free_address(), &full);
     let mut wire = RespClient::connect(&server);
     assert!(wire.query("HSET new a 1").starts_with("-OOM"));
-    for length in LENGTHS {
-        for key in ["whole", "partly"] {
-            succeed(&mut wire, &format!("HPEXPIRE {key}{length} 50 {}", first_fields(length)));
-        }
-    }
 
-    let fields = 2 * LENGTHS.iter().sum::<usize>() as u64;
-    eventually("the fields are reclaimed", || metric(&server, EXPIRED_FIELDS) == fields);
-    assert_eq!(wire.query("DBSIZE; HGETALL partly2; HGETALL partly300"), ":2; [kept 1]; [kept 1]");
+    eventually("the expired hashes are deleted", || wire.query("DBSIZE") == ":2");
+    for length in LENGTHS {
+        eventually("the other hash has lost its expired fields", || {
+            get(&server, &format!("kv/partly{length}/"))["value"] == json!({"kept": "1"})
+        });
+    }
 }
 
 fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
@@ -147,7 +147,7 @@ fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
             [json!({"merge": {"number": 1}}), json!({"merge": "text"}), json!({"merge": many})]
         {
             let response = request(&server, "PATCH kv/h/", "", &patch);
-            assert!(response.starts_with("HTTP/1.1 4") && response.contains("TTLs"), "{response}");
+            assert!(response.contains(" 409 ") && response.contains("TTLs"), "{response}");
         }
         call(&server, "PATCH kv/h/", &json!({"ttl": 3_600}));
         assert_eq!(wire.query(&read_times), format!("[:{FAR_MS} :{FAR_MS} :{FAR_MS}]"));
