@@ -226,6 +226,7 @@ impl Service {
     /// cache. A node that is cut off gets no extension, because it goes out of service.
     async fn reload_timeout(&self) {
         let start = tokio::time::Instant::now();
+
         loop {
             tokio::time::sleep(ELECTION_GRACE / 5).await;
 
