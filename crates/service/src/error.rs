@@ -122,12 +122,16 @@ impl ServiceError {
     #[must_use]
     pub const fn may_succeed_in_parts(&self) -> bool {
         let Self::Rejected(PendingRejection(rejection)) = self else { return false };
-        match (rejection.class, rejection.reason) {
-            (RejectionClass::OutcomeUnknown, _) => false,
-            (RejectionClass::NoSpace, _)
-            | (_, RejectionReason::MemoryFull | RejectionReason::LeaderOutdated) => true,
-            _ => rejection.is_partial,
+        if matches!(rejection.class, RejectionClass::OutcomeUnknown) {
+            return false;
         }
+
+        let is_disk_full = matches!(rejection.class, RejectionClass::NoSpace);
+        let depends_on_contents = matches!(
+            rejection.reason,
+            RejectionReason::MemoryFull | RejectionReason::LeaderOutdated
+        );
+        is_disk_full || depends_on_contents || rejection.is_partial
     }
 
     /// Returns whether a read's values exceed the size limit for one consistent read.

@@ -329,7 +329,8 @@ impl Service {
 
     /// Rejects the writes whose commit has not started, near the end of a shutdown.
     pub async fn reject_waiting_writes(&self) {
-        // The store closes at once, but a follower then also waits for its leader.
+        // The waits end while the store's call is still pending, because on a follower that call
+        // also waits for the leader. The store itself closes when it is first polled.
         let end_waits = async { self.transactions.end_waits() };
         tokio::join!(self.store.reject_waiting_writes(), end_waits);
     }
@@ -354,6 +355,8 @@ impl Service {
         claim: SpaceClaim,
     ) -> Result<BatchWriteOutcome, ServiceError> {
         let outcome = match self.store.write(Arc::clone(batch)).await {
+            // The low-space policy may accept the batch after all. A batch of deletes has nothing
+            // to gain from it, because the store already treats that batch as a removal.
             Err(error) if is_disk_full(&error) && !batch.only_deletes() => {
                 // Boxing keeps this rare case from enlarging the future of every write.
                 Box::pin(self.low_space.write(&*self.store, batch, claim, error)).await?

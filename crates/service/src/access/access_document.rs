@@ -140,12 +140,18 @@ impl AccessDocument {
     /// Fails if the document is corrupt or was written by a later version.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let document: Self = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        let names: HashSet<_> = document.tokens.iter().map(|token| &token.name).collect();
-        match document.format {
-            FORMAT if names.len() == document.tokens.len() => Ok(document),
-            FORMAT => Err("it contains a duplicate token name".to_owned()),
-            other => Err(format!("it has format {other}, which requires a later version")),
+        if document.format != FORMAT {
+            return Err(format!(
+                "it has format {}, which requires a later version",
+                document.format
+            ));
         }
+
+        let names: HashSet<_> = document.tokens.iter().map(|token| &token.name).collect();
+        if names.len() != document.tokens.len() {
+            return Err("it contains a duplicate token name".to_owned());
+        }
+        Ok(document)
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {

@@ -1,5 +1,8 @@
 //! Authorization: the permissions of a caller and the checks that enforce them. Authentication
 //! happens elsewhere.
+//!
+//! Two kinds of keys are hidden from all clients: the keys of published messages, and *parts*,
+//! which hold the elements of large collections.
 
 use std::{
     num::NonZeroU32,
@@ -24,6 +27,8 @@ use crate::{
 pub(crate) const ROOT_NAME: &str = "-";
 /// The maximum number of prefixes listed in a permission error.
 const LISTED_PREFIXES_MAX: usize = 5;
+/// The smallest valid key, at which a range without a lower bound starts.
+const SMALLEST_KEY: &str = "\u{1}";
 
 /// An authenticated identity and its permissions.
 #[derive(Debug)]
@@ -35,6 +40,7 @@ pub struct Caller {
     /// The permissions that cover all keys.
     unprefixed_bits: u8,
     /// Whether the service itself acts as this caller, and may use the heads of staged collections.
+    /// A staged collection is built under a hidden key before it becomes visible.
     may_stage: bool,
     expires_at: Option<Timestamp>,
     requests_per_second: Option<NonZeroU32>,
@@ -169,16 +175,19 @@ impl Caller {
     pub(crate) fn acquire_rate_limit(&self, commands: usize) -> Result<usize, RejectionReason> {
         let Some(rate) = &self.rate else { return Ok(commands) };
 
-        let all = u32::try_from(commands).ok().and_then(NonZeroU32::new);
-        if all.is_some_and(|all| matches!(rate.check_n(all), Ok(Ok(())))) {
-            return Ok(commands);
+        if let Some(count) = u32::try_from(commands).ok().and_then(NonZeroU32::new) {
+            let charge = rate.check_n(count);
+            if matches!(charge, Ok(Ok(()))) {
+                return Ok(commands);
+            }
         }
 
-        // The limit does not allow all of the commands, so admit as many as it does.
-        match (0..commands).take_while(|_| rate.check().is_ok()).count() {
-            0 if commands > 0 => Err(RejectionReason::RateLimited),
-            allowed => Ok(allowed),
+        // The limit does not allow all of the commands, so charge them one at a time.
+        let allowed = (0..commands).take_while(|_| rate.check().is_ok()).count();
+        if allowed == 0 && commands > 0 {
+            return Err(RejectionReason::RateLimited);
         }
+        Ok(allowed)
     }
 
     /// Checks that the caller has a permission, regardless of key prefixes.
@@ -215,7 +224,8 @@ impl Caller {
         self.covers(Permission::Reserve, |prefix| key.starts_with(prefix))
     }
 
-    /// Returns [`SpaceClass::Reserve`] if that permission covers every key that the batch stores.
+    /// Returns [`SpaceClass::Reserve`] if the caller has the `reserve` permission for every key
+    /// that the batch stores, apart from hidden keys.
     pub(crate) fn space_class(&self, batch: &WriteBatch) -> SpaceClass {
         let mut keys = batch
             .items()
@@ -293,6 +303,7 @@ impl Caller {
         Err(ServiceError::Forbidden { permission, keys: keys.into() })
     }
 
+    /// Returns whether `permission` is granted for all keys, or for a prefix that matches.
     fn covers(&self, permission: Permission, matches_prefix: impl Fn(&str) -> bool) -> bool {
         let covers_all_keys = self.unprefixed_bits & permission as u8 != 0;
         covers_all_keys
@@ -311,8 +322,9 @@ impl Caller {
         let first = prefixes.by_ref().take(LISTED_PREFIXES_MAX);
         let mut listed: Vec<_> = first.map(|prefix| format!("{prefix:?}")).collect();
 
-        if let more @ 1.. = prefixes.count() {
-            listed.push(format!("{more} more"));
+        let unlisted_count = prefixes.count();
+        if unlisted_count > 0 {
+            listed.push(format!("{unlisted_count} more"));
         }
         listed.join(" or ")
     }
@@ -326,7 +338,7 @@ fn permission_bits<'a>(grants: impl Iterator<Item = &'a PermissionGrant>) -> u8 
 /// Describes a range for a permission error.
 fn describe_range(range: &KeyRange) -> String {
     match range.lower_text() {
-        "\u{1}" => "a range without a prefix".to_owned(),
+        SMALLEST_KEY => "a range without a prefix".to_owned(),
         text => format!("part of the range that starts at {text:?}"),
     }
 }

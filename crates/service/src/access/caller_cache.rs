@@ -11,6 +11,7 @@ use crate::{AuthenticationFailure, Caller, Service};
 pub struct CallerCache(Option<CachedCaller>);
 
 struct CachedCaller {
+    /// The token cache's counter at the time of the lookup. A revocation changes the counter.
     generation: u64,
     token: Option<Box<[u8]>>,
     caller: Arc<Caller>,

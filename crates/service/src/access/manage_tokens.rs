@@ -21,6 +21,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_millis(1_500);
 const STARTUP_RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 /// How long the cache stays valid after a reload has stopped waiting for an election.
 const ELECTION_GRACE: Duration = Duration::from_millis(750);
+/// How often a pending reload extends the cache's validity, which must not run out in between.
+const ELECTION_POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// The longest time for which a reload waits for an election.
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(20);
 /// How long a request waits for other requests that list or change tokens.
@@ -136,6 +138,7 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Applies `change` to the stored document, and starts again if another node has changed it.
     async fn change_document(
         &self,
         class: SpaceClass,
@@ -191,8 +194,9 @@ impl Service {
         let Some(entry) = entry else { return Ok((AccessDocument::default(), Condition::Absent)) };
 
         let document = AccessDocument::parse(&entry.value.unwrap_or_default());
-        let public = document.as_ref().map_err(|_| "see the server log");
-        kvstore_storage::job_health::record("read the store's tokens", &public);
+        // The health response needs no token, so the details of an error go only to the log.
+        let public_result = document.as_ref().map_err(|_| "see the server log");
+        kvstore_storage::job_health::record("read the store's tokens", &public_result);
         let document = document.map_err(|reason| {
             tracing::error!(
                 reason,
@@ -213,22 +217,26 @@ impl Service {
             () = self.reload_timeout() => None,
         };
 
-        match result {
-            Some((document, _)) if consistency == Consistency::Stale => {
-                self.token_cache().update_from_stale(&document, self.now())
-            }
-            Some((document, _)) => self.token_cache().update(&document, self.now()),
-            None => self.token_cache().record_read_failure(),
+        let Some((document, _)) = result else {
+            self.token_cache().record_read_failure();
+            return;
+        };
+        if consistency == Consistency::Stale {
+            self.token_cache().update_from_stale(&document, self.now());
+        } else {
+            self.token_cache().update(&document, self.now());
         }
     }
 
     /// Completes when a reload must give up. An election extends that time and the validity of the
     /// cache. A node that is cut off gets no extension, because it goes out of service.
     async fn reload_timeout(&self) {
+        // The previous reload ended one interval ago, so its result expires after this time.
+        let ordinary_timeout = CACHE_TTL - RELOAD_INTERVAL;
         let start = tokio::time::Instant::now();
 
         loop {
-            tokio::time::sleep(ELECTION_GRACE / 5).await;
+            tokio::time::sleep(ELECTION_POLL_INTERVAL).await;
 
             let may_wait_for_election = self.is_replicated()
                 && !self.is_out_of_service()
@@ -236,7 +244,7 @@ impl Service {
                 && start.elapsed() < ELECTION_WAIT_MAX;
             if may_wait_for_election {
                 self.token_cache().keep_for(ELECTION_GRACE);
-            } else if start.elapsed() >= CACHE_TTL - RELOAD_INTERVAL {
+            } else if start.elapsed() >= ordinary_timeout {
                 return;
             }
         }
@@ -247,10 +255,11 @@ impl Service {
         loop {
             self.reload_tokens(Consistency::Linearizable).await;
 
-            // The linearizable read failed, so fall back to this node's local data. It may be newer
-            // than the cached tokens, because a cluster node may have applied more of its log since
-            // it started or was partitioned.
-            if self.store.capabilities().store_wide_order && !self.token_cache().is_current() {
+            // If the linearizable read has failed, fall back to this node's local data. It may be
+            // newer than the cached tokens, because a cluster node may have applied more of its log
+            // since it started or was partitioned.
+            let has_local_data = self.store.capabilities().store_wide_order;
+            if has_local_data && !self.token_cache().is_current() {
                 self.reload_tokens(Consistency::Stale).await;
             }
 

@@ -21,7 +21,8 @@ pub enum Permission {
 
 impl Permission {
     pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Admin, Self::Metrics, Self::Reserve];
-    /// The permissions of the root token. Producers use that token too, so it lacks `Reserve`.
+    /// The permissions of the root token. It lacks `Reserve`, because clients that add jobs to
+    /// queues use the root token too, and they must not use up the space that is kept for workers.
     pub(crate) const OF_ROOT: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Metrics];
 
     /// Returns the permission's name in the API.

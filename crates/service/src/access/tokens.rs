@@ -119,6 +119,17 @@ impl TokenTable {
         !self.is_unreadable && !self.has_tokens
     }
 
+    /// Returns the caller for all requests on a node that has no root token.
+    fn caller_without_root(&self) -> Result<Arc<Caller>, AuthenticationFailure> {
+        if self.is_unreadable {
+            return Err(AuthenticationFailure::Unreadable);
+        }
+        if self.has_tokens {
+            return Err(AuthenticationFailure::NotConfigured);
+        }
+        Ok(Arc::clone(Caller::unrestricted()))
+    }
+
     /// Returns the error for a token that is not in the table.
     const fn lookup_failure(&self) -> AuthenticationFailure {
         if self.is_unreadable {
@@ -193,11 +204,7 @@ impl TokenCache {
         let table = self.table.load();
 
         let Some(root) = &*root else {
-            return match &**table {
-                TokenTable { is_unreadable: true, .. } => Err(AuthenticationFailure::Unreadable),
-                TokenTable { has_tokens: true, .. } => Err(AuthenticationFailure::NotConfigured),
-                _ => Ok(Arc::clone(Caller::unrestricted())),
-            };
+            return table.caller_without_root();
         };
 
         let hash = blake3::hash(token.ok_or(AuthenticationFailure::NoToken)?);
@@ -247,9 +254,15 @@ impl TokenCache {
     /// Updates the cache from the document. Callers whose tokens were removed or changed are
     /// revoked.
     pub(crate) fn update(&self, document: &AccessDocument, now: Timestamp) {
-        while !self.try_update(&self.table.load_full(), document, now) {}
+        loop {
+            let is_updated = self.try_update(&self.table.load_full(), document, now);
+            if is_updated {
+                return;
+            }
+        }
     }
 
+    /// Returns `false` without any change if another thread has replaced the table `before`.
     fn try_update(
         &self,
         before: &Arc<TokenTable>,
@@ -281,18 +294,21 @@ impl TokenCache {
     /// may only read the metrics.
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
-        let is_first = before.valid_until.is_none() && !before.has_tokens;
+        let is_first_read = before.valid_until.is_none() && !before.has_tokens;
 
-        // A node with a root token does not trust an empty document, because it may be about to
-        // receive the tokens from the cluster that it joins.
-        if is_first && document.tokens.is_empty() && !self.has_root() {
+        // Only a node without a root token trusts an empty document. A node with a root token may
+        // be about to receive the tokens from the cluster that it joins.
+        if is_first_read && document.tokens.is_empty() && !self.has_root() {
             self.update(document, now);
             return;
         }
 
+        // A confirmed table is better than a stale document. The exception is a table without
+        // tokens, which would keep the store open to everyone although it now has tokens.
+        let has_confirmed_table = !is_first_read && !before.is_unreadable;
         let has_gained_tokens = !before.has_tokens && !document.tokens.is_empty();
-        if is_first || before.is_unreadable || has_gained_tokens {
-            let is_unconfirmed = is_first || before.is_unconfirmed;
+        if !has_confirmed_table || has_gained_tokens {
+            let is_unconfirmed = is_first_read || before.is_unconfirmed;
             let outdated = TokenTable::outdated(document.tokens.iter());
             self.replace(&before, TokenTable { is_unconfirmed, ..outdated });
         }
@@ -302,16 +318,20 @@ impl TokenCache {
     pub(crate) fn keep_for(&self, duration: Duration) {
         let table = self.table.load_full();
         let now = Instant::now();
-        if table.valid_until.is_some_and(|at| (now..now + duration).contains(&at)) {
-            let valid_until = Some(now + duration);
-            self.replace(&table, TokenTable { valid_until, ..(*table).clone() });
+        let new_expiry = now + duration;
+
+        let expires_earlier =
+            table.valid_until.is_some_and(|expiry| (now..new_expiry).contains(&expiry));
+        if expires_earlier {
+            self.replace(&table, TokenTable { valid_until: Some(new_expiry), ..(*table).clone() });
         }
     }
 
     /// Records that the document could not be read. A recently cached document remains valid.
     pub(crate) fn record_read_failure(&self) {
         let table = self.table.load_full();
-        if table.valid_until.is_none() && !table.is_unreadable {
+        let is_first_read = table.valid_until.is_none() && !table.is_unreadable;
+        if is_first_read {
             self.replace(&table, TokenTable { is_unreadable: true, ..TokenTable::default() });
         }
         self.invalidate_if_expired();
@@ -322,12 +342,17 @@ impl TokenCache {
     fn invalidate_if_expired(&self) {
         let table = self.table.load();
         // A store without tokens is open to everyone, and it stays open while it cannot be read.
-        if !table.has_tokens || table.valid_until.is_none_or(|at| Instant::now() <= at) {
+        if !table.has_tokens {
+            return;
+        }
+        let has_expired = table.valid_until.is_some_and(|expiry| Instant::now() > expiry);
+        if !has_expired {
             return;
         }
 
         let outdated = TokenTable::outdated(table.by_hash.values().map(|token| &token.record));
-        if self.replace(&table, outdated) {
+        let is_replaced = self.replace(&table, outdated);
+        if is_replaced {
             tracing::warn!(
                 "cannot read the store's tokens; until this is resolved, this node accepts \
                  KVSTORE_TOKEN for all requests and other tokens only for /metrics"
@@ -335,15 +360,16 @@ impl TokenCache {
         }
     }
 
-    /// Replaces the table if it is still `before`, and returns whether it did.
+    /// Replaces the table if it is still `before`, and returns whether it did. The callers that the
+    /// new table lacks are revoked.
     fn replace(&self, before: &Arc<TokenTable>, table: TokenTable) -> bool {
         let table = Arc::new(table);
-        let is_replaced =
-            Arc::ptr_eq(&self.table.compare_and_swap(before, Arc::clone(&table)), before);
-        if !is_replaced {
+        let previous = self.table.compare_and_swap(before, Arc::clone(&table));
+        if !Arc::ptr_eq(&previous, before) {
             return false;
         }
 
+        // An open store has no caller to revoke, but connections must still authenticate again.
         if before.is_open() != table.is_open() {
             self.generation.fetch_add(1, Ordering::Release);
         }

@@ -68,6 +68,7 @@ impl BackupTracker {
         }
     }
 
+    /// Records a failed backup. Corruption stays on record until a backup succeeds.
     pub(crate) fn failed(&self, has_found_damage: bool) {
         if let Some(state) = &mut *self.lock() {
             state.has_failed = true;
@@ -75,12 +76,13 @@ impl BackupTracker {
         }
     }
 
+    /// Returns a warning for the health response if a backup has found corrupt data in the store.
     pub(crate) fn damage(&self) -> Option<String> {
-        self.lock().as_ref()?.has_found_damage.then(|| {
-            "a scheduled backup found corrupt data in the store, so the earlier backups are kept, \
-             but backups no longer cover new writes. Check the disk, and see the log for details"
-                .to_owned()
-        })
+        let warning = "a scheduled backup found corrupt data in the store, so the earlier backups \
+            are kept, but backups no longer cover new writes. Check the disk, and see the log for \
+            details";
+        let has_found_damage = self.lock().as_ref()?.has_found_damage;
+        has_found_damage.then(|| warning.to_owned())
     }
 
     pub(crate) fn health(&self) -> Option<BackupHealth> {

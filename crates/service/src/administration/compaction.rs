@@ -13,10 +13,11 @@ impl Session<'_> {
     /// # Errors
     /// Fails like [`Self::compaction`].
     pub fn start_compaction(&self) -> Result<Option<CompactionProgress>, ServiceError> {
-        self.compaction()?;
+        self.check_may_compact()?;
 
         let mut last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
-        if last.as_ref().is_none_or(|progress| progress.borrow().result.is_some()) {
+        let is_running = last.as_ref().is_some_and(|progress| progress.borrow().result.is_none());
+        if !is_running {
             tracing::info!(by = self.caller.name(), "compaction requested");
             *last = Some(self.spawn_compaction());
         }
@@ -30,15 +31,22 @@ impl Session<'_> {
     /// # Errors
     /// Fails if the caller is not an administrator, or if this node has no data directory.
     pub fn compaction(&self) -> Result<Option<CompactionProgress>, ServiceError> {
+        self.check_may_compact()?;
+
+        let last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(last.as_ref().map(|progress| progress.borrow().clone()))
+    }
+
+    fn check_may_compact(&self) -> Result<(), ServiceError> {
         self.caller.check(Permission::Admin)?;
-        if self.store.status().disk_free_bytes.is_none() {
+
+        let has_data_directory = self.store.status().disk_free_bytes.is_some();
+        if !has_data_directory {
             let reason = "this node has no data directory to compact. PostgreSQL reclaims space \
                 with VACUUM";
             return Err(StoreError::NotSupported(reason).into());
         }
-
-        let last = self.last_compaction.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(last.as_ref().map(|progress| progress.borrow().clone()))
+        Ok(())
     }
 
     /// Starts a compaction that ends at shutdown, and returns the receiver of its progress.

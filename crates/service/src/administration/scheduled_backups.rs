@@ -114,6 +114,8 @@ impl Service {
         let last = last_backup_before(&backups, clock.wall()).await;
         self.backup_tracker.start(schedule.interval, last, Arc::clone(&clock));
 
+        // Backups are dated by `clock.wall()`, but they are scheduled by `clock.now()`, which does
+        // not follow jumps of the wall clock.
         let next_in_seconds =
             last.map_or(0, |last| seconds_until(plus(last, schedule.interval), clock.wall()));
         let mut due = clock.now().plus_seconds(next_in_seconds);
@@ -201,9 +203,9 @@ impl Service {
 
         let backups = backups.clone();
         let schedule = schedule.clone();
-        // This token is a child of `stop`.
-        let stop = backup.transfer().revoked().clone();
-        on_background_thread(move || write(&backups, &schedule, new, backup, stop)).await?
+        // This token is a child of `stop`, and it is also canceled if the store's disk stays full.
+        let abort = backup.transfer().revoked().clone();
+        on_background_thread(move || write(&backups, &schedule, new, backup, abort)).await?
     }
 }
 
@@ -260,6 +262,7 @@ fn verify(
     mut throttle: IoThrottle,
 ) -> Result<(), ScheduledBackupError> {
     let backup_dir = BackupDir::open_metadata(new.path())?;
+    // The throttle fails only if the backup is canceled, which is checked below.
     let errors = backup_dir.verify(&mut |bytes| drop(throttle.wait_blocking(bytes)));
     if let Some(error) = errors.into_iter().next() {
         return Err(ScheduledBackupError::ChecksumMismatch(match error {
@@ -268,8 +271,11 @@ fn verify(
         }));
     }
 
-    match first_finding(schedule.check_database, &backup_dir.data_dir(), &mut throttle) {
-        _ if throttle.is_cancelled() => Err(ScheduledBackupError::Interrupted),
+    let finding = first_finding(schedule.check_database, &backup_dir.data_dir(), &mut throttle);
+    if throttle.is_cancelled() {
+        return Err(ScheduledBackupError::Interrupted);
+    }
+    match finding {
         Some(CheckFinding { location, description, .. }) => {
             Err(ScheduledBackupError::StoreCorrupt(format!("{location}: {description}")))
         }
@@ -309,6 +315,6 @@ fn plus(time: Timestamp, wait: Duration) -> Timestamp {
 /// Returns the retry delay. It grows exponentially so that a disk that stays full does not flood
 /// the log.
 fn retry_delay(failures: u32) -> Duration {
-    let doubled = BACKUP_RETRY_SECONDS_MIN.saturating_mul(1 << failures.min(16));
+    let doubled = BACKUP_RETRY_SECONDS_MIN.saturating_mul(2_u64.saturating_pow(failures));
     Duration::from_secs(doubled.min(BACKUP_RETRY_SECONDS_MAX))
 }

@@ -1,6 +1,9 @@
 //! Measures the space that one page of keys uses. The client adds up the pages, so the server keeps
 //! no state for a scan. Only headers, the heads of collections, consumer groups and samples of large
 //! hashes are read.
+//!
+//! The *head* of a collection is the entry under its key, which records its length and size. A
+//! *scope* is a key prefix that the caller may read.
 
 use std::sync::Arc;
 
@@ -79,32 +82,38 @@ impl Session<'_> {
     ) -> Result<UsagePage, ServiceError> {
         let mut usage = UsagePage::default();
         let mut scopes = self.readable_scopes(prefix)?.into_iter().peekable();
-        while usage.next.is_none()
-            && let Some(scope) = scopes.next()
-        {
-            // A cursor before the scope does not restrict it, and a cursor past the scope skips it.
-            let after = after.clone().filter(|after| after.as_str() >= scope);
-            if after.as_ref().is_some_and(|after| !after.as_str().starts_with(scope)) {
-                continue;
-            }
-
-            let range = KeyRange::prefix(scope);
-            let query =
-                RangeQuery { after, projection: Projection::Header, ..RangeQuery::of(range) };
+        while let Some(scope) = scopes.next() {
+            let Some(query) = scope_query(scope, after.as_ref()) else { continue };
             let read = read_page(&*self.store, &query, Consistency::Linearizable).await?;
-            let entries = &read.value.entries;
-
-            let sizes = self.collection_sizes(entries).await?;
-            let measured = entries.get(..sizes.len()).unwrap_or(entries);
-            let names = record_sizes(&*self.store, measured).await?;
-            for ((entry, size), name_bytes) in measured.iter().zip(sizes).zip(names) {
-                usage.add(entry, size, name_bytes, folder(entry.key.as_str(), prefix, delimiter));
-            }
+            let measured =
+                self.measure_entries(&read.value.entries, prefix, delimiter, &mut usage).await?;
 
             let has_more_scopes = scopes.peek().is_some();
             usage.next = next_cursor(&read.value, measured, has_more_scopes).cloned();
+            if usage.next.is_some() {
+                break;
+            }
         }
         Ok(usage)
+    }
+
+    /// Adds entries to `usage` until the cost limit of a page is reached, and returns those
+    /// entries.
+    async fn measure_entries<'a>(
+        &self,
+        entries: &'a [Entry],
+        prefix: &str,
+        delimiter: Option<&str>,
+        usage: &mut UsagePage,
+    ) -> Result<&'a [Entry], ServiceError> {
+        let sizes = self.collection_sizes(entries).await?;
+        let measured = entries.get(..sizes.len()).unwrap_or(entries);
+        let name_sizes = record_sizes(&*self.store, measured).await?;
+
+        for ((entry, size), name_bytes) in measured.iter().zip(sizes).zip(name_sizes) {
+            usage.add(entry, size, name_bytes, folder(entry.key.as_str(), prefix, delimiter));
+        }
+        Ok(measured)
     }
 
     /// Returns sorted, disjoint prefixes that cover the readable keys under `prefix`.
@@ -121,23 +130,23 @@ impl Session<'_> {
         if scopes.is_empty() { Err(forbidden) } else { Ok(scopes) }
     }
 
-    /// Returns a size for each entry that is still a collection. The result ends early if the
-    /// entries have many consumer groups or large hashes.
+    /// Returns the sizes of each entry in order. They are empty unless the entry is a collection.
+    /// The result ends early if the entries have many consumer groups or large hashes.
     async fn collection_sizes(
         &self,
         entries: &[Entry],
     ) -> Result<Vec<CollectionSizes>, ServiceError> {
         let mut sizes = Vec::with_capacity(entries.len());
         let mut cost = 0;
-        let heads: Vec<_> = (entries.iter().enumerate())
+        let collections: Vec<_> = (entries.iter().enumerate())
             .filter(|(_, entry)| CollectionKind::of(entry.media_type.as_ref()).is_some())
             .collect();
 
-        for heads in heads.chunks(USAGE_HEADS_PER_READ) {
-            let keys: Vec<_> = heads.iter().map(|(_, entry)| entry.key.clone()).collect();
+        for chunk in collections.chunks(USAGE_HEADS_PER_READ) {
+            let keys: Vec<_> = chunk.iter().map(|(_, entry)| entry.key.clone()).collect();
             let read = self.store.read_many(&keys, Consistency::Linearizable).await?;
 
-            for ((index, _), head) in heads.iter().zip(&read.value) {
+            for ((index, _), head) in chunk.iter().zip(&read.value) {
                 let Some(head) = head else { continue };
                 let size = self.measure_collection(head, &mut cost).await?;
                 // The entries since the previous collection have no sizes.
@@ -164,15 +173,20 @@ impl Session<'_> {
             return Ok(CollectionSizes::default());
         };
 
+        // The head of a hash counts JSON escapes that are not stored, so a sample estimates them.
         // Sampling small hashes or huge fields would make the scan read most of the data.
-        if is_hash_head(head) && (1..size.length).contains(&(size.bytes / USAGE_SAMPLE_BYTES)) {
+        let size_in_samples = size.bytes / USAGE_SAMPLE_BYTES;
+        let is_large = size_in_samples >= 1;
+        let has_small_fields = size_in_samples < size.length;
+        if is_hash_head(head) && is_large && has_small_fields {
             let escapes = self.read_escape_bytes(&head.key).await?;
             size.bytes = size.bytes.saturating_sub(escapes);
             *cost += 1;
         }
 
         let mut groups = GroupsSize::default();
-        if size.grouped_last_id.is_some() {
+        let has_consumer_groups = size.grouped_last_id.is_some();
+        if has_consumer_groups {
             groups = self.groups_size(head).await?;
             *cost += groups.groups.max(1);
         }
@@ -184,7 +198,8 @@ impl Session<'_> {
         let caller = Arc::clone(Caller::unrestricted());
         let keys = vec![key.clone()];
         let key = key.clone();
-        let read = self.read_snapshot(caller, keys, u32::MAX, move |view: &mut TransactionView| {
+        let retries = u32::MAX;
+        let read = self.read_snapshot(caller, keys, retries, move |view: &mut TransactionView| {
             escape_bytes(view, &key)
         });
         Ok(read.await??)
@@ -271,6 +286,24 @@ impl KeyUsage {
     }
 }
 
+/// Returns the query for the headers in `scope` that follow `cursor`, or `None` if the cursor is
+/// already past the scope.
+fn scope_query(scope: &str, cursor: Option<&Key>) -> Option<RangeQuery> {
+    // A cursor before the scope does not restrict the query.
+    let after = cursor.filter(|cursor| cursor.as_str() >= scope);
+    let is_past_scope = after.is_some_and(|after| !after.as_str().starts_with(scope));
+    if is_past_scope {
+        return None;
+    }
+
+    let range = KeyRange::prefix(scope);
+    Some(RangeQuery {
+        after: after.cloned(),
+        projection: Projection::Header,
+        ..RangeQuery::of(range)
+    })
+}
+
 /// Returns the key after which the scan continues, or `None` if the scope is finished and either
 /// is the last one or had no keys on this page.
 fn next_cursor<'a>(
@@ -278,15 +311,17 @@ fn next_cursor<'a>(
     measured: &'a [Entry],
     has_more_scopes: bool,
 ) -> Option<&'a Key> {
-    if measured.len() < page.entries.len()
-        && let Some(last) = measured.last()
-    {
-        Some(&last.key)
-    } else if page.next.is_none() && has_more_scopes {
-        page.entries.last().map(|entry| &entry.key)
-    } else {
-        page.next.as_ref()
+    let has_unmeasured_entries = measured.len() < page.entries.len();
+    if has_unmeasured_entries && let Some(last) = measured.last() {
+        return Some(&last.key);
     }
+
+    // The next request skips the rest of this scope, which is empty, and reads the next scope.
+    let is_scope_finished = page.next.is_none();
+    if is_scope_finished && has_more_scopes {
+        return page.entries.last().map(|entry| &entry.key);
+    }
+    page.next.as_ref()
 }
 
 /// Returns the size of a collection's elements, including the scores of a sorted set.
@@ -309,18 +344,23 @@ fn escape_bytes(view: &mut TransactionView, key: &Key) -> Result<u64, ViewError>
         hash => hash?,
     };
 
-    let mut sampled = 0;
-    let mut escapes = 0;
-    hash.visit(view, 0..hash.len(), false, |_, element| {
+    let mut sampled_bytes = 0;
+    let mut sampled_escapes = 0;
+    let reverse = false;
+    hash.visit(view, 0..hash.len(), reverse, |_, element| {
         for field in element.fields() {
             let json = serde_json::Value::from(&*escape::to_text(&field)).to_string();
-            sampled += (json.len() + ",".len()) as u64;
-            escapes += json.len().saturating_sub(field.len() + r#""""#.len()) as u64;
+            let quoted_length = field.len() + "\"\"".len();
+            sampled_bytes += (json.len() + ",".len()) as u64;
+            sampled_escapes += json.len().saturating_sub(quoted_length) as u64;
         }
-        Ok::<_, ViewError>(sampled < USAGE_SAMPLE_BYTES)
+        let needs_more = sampled_bytes < USAGE_SAMPLE_BYTES;
+        Ok::<_, ViewError>(needs_more)
     })?;
 
-    Ok(hash.paged_bytes().unwrap_or(0).saturating_mul(escapes) / sampled.max(1))
+    // The whole hash is assumed to have the same share of escapes as the sample.
+    let total_bytes = hash.paged_bytes().unwrap_or(0);
+    Ok(total_bytes.saturating_mul(sampled_escapes) / sampled_bytes.max(1))
 }
 
 /// The keys with which a key competes for a place in a ranking.
@@ -354,6 +394,7 @@ fn rank<T: Ord>(
     ranking.insert(place, usage.clone());
 }
 
+/// Returns `key` up to and including the first delimiter after `prefix`, if there is a delimiter.
 fn folder<'a>(key: &'a str, prefix: &str, delimiter: Option<&str>) -> Option<&'a str> {
     let rest = key.strip_prefix(prefix)?;
     let (_, name) = match delimiter {

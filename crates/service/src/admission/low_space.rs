@@ -4,6 +4,9 @@
 //! A class normally follows from what the write is and who sends it. Deletes, pops and trims are
 //! removals, and a token with the `reserve` permission may write anything. Any other batch is
 //! compared with the stored entries, to find the small writes that help to drain a queue.
+//!
+//! Such a write is an *exception*. Its growth is charged to an *allowance*, which limits the bytes
+//! that all exceptions together may add.
 
 mod job_libraries;
 mod key_change;
@@ -63,18 +66,22 @@ impl LowSpacePolicy {
         claim: SpaceClaim,
         mut rejection: StoreError,
     ) -> Result<Outcome, StoreError> {
-        if store.status().disk_free_bytes.is_none() {
+        let has_local_disk = store.status().disk_free_bytes.is_some();
+        if !has_local_disk {
             return Err(rejection);
         }
 
         let now = store.time().unwrap_or_default();
-        match claim.class {
-            SpaceClass::Ordinary => {}
-            SpaceClass::Removal => return self.write_removal(store, batch, now).await,
-            class => match store.write_as(Arc::clone(batch), class).await {
+        if claim.class == SpaceClass::Removal {
+            return self.write_removal(store, batch, now).await;
+        }
+
+        // The store has already rejected the batch as an ordinary write.
+        if claim.class != SpaceClass::Ordinary {
+            match store.write_as(Arc::clone(batch), claim.class).await {
                 Err(error) if is_disk_full(&error) => rejection = error,
                 result => return result,
-            },
+            }
         }
 
         if claim.is_divisible {
@@ -146,11 +153,14 @@ impl LowSpacePolicy {
 
     /// Credits `bytes` to the allowance. A negative number has no effect.
     fn refund(&self, bytes: i64) {
-        self.charge(-bytes.max(0), 0);
+        // A cost that is not positive is accepted with any allowance.
+        let cost = -bytes.max(0);
+        self.charge(cost, i64::MAX);
     }
 }
 
 impl SpaceException {
+    /// Returns the terms of the first rule that the batch meets, if there is one.
     fn find(batch: &WriteBatch, changes: &BatchChanges, now: Timestamp) -> Option<Self> {
         let keys = &changes.keys;
         let growth = changes.growth();
@@ -158,31 +168,41 @@ impl SpaceException {
         let takes_job = keys.iter().any(KeyChange::takes_job);
         let library = job_libraries::recognize(batch, keys, now);
 
-        // Saving one byte of a large value writes all of its other bytes again.
-        let shrinking_cost = growth + stored_bytes(batch) + rewritten_bytes;
-        let is_cheap_pop = growth < 0 && takes_job && shrinking_cost <= WORKER_GROWTH_BYTES_MAX;
-        let frees_space = shrinking_cost < 0 || is_cheap_pop;
+        // Saving one byte of a large value writes all of its other bytes again, so the growth on
+        // disk includes everything that the batch stores.
+        let disk_growth = growth + stored_bytes(batch) + rewritten_bytes;
+        let is_cheap_pop = growth < 0 && takes_job && disk_growth <= WORKER_GROWTH_BYTES_MAX;
+        let frees_space = disk_growth < 0 || is_cheap_pop;
 
         // Pops always succeed, so the writes that keep a popped job must be the last ones to fail.
         if frees_space || library == Some(LibraryWrite::KeepsJob) {
             return Some(Self::essential(growth));
         }
 
-        if keys.is_empty() && changes.rewritten_bytes > LEASE_BYTES_MAX as u64 {
+        // A change of an expiry adds no data, but it writes the value again. Only the renewal of a
+        // lease is small enough to be free.
+        let only_changes_expiries = keys.is_empty();
+        if only_changes_expiries && changes.rewritten_bytes > LEASE_BYTES_MAX as u64 {
             return Some(Self::for_worker(rewritten_bytes));
         }
 
-        let is_small_step = growth <= WORKER_GROWTH_BYTES_MAX
-            && (takes_job || keys.iter().all(|change| change.is_lease || change.is_message));
+        // These steps are never charged, so they succeed even if the allowance is used up.
+        let only_leases_and_messages =
+            keys.iter().all(|change| change.is_lease || change.is_message);
+        let is_small_step =
+            growth <= WORKER_GROWTH_BYTES_MAX && (takes_job || only_leases_and_messages);
         if is_small_step {
-            Some(Self::for_worker(growth.min(0)))
-        } else if growth < 0 {
-            Some(Self::for_worker(shrinking_cost))
-        } else if library.is_some() {
-            Some(Self::for_worker(growth))
-        } else {
-            None
+            return Some(Self::for_worker(growth.min(0)));
         }
+
+        let shrinks_data = growth < 0;
+        if shrinks_data {
+            return Some(Self::for_worker(disk_growth));
+        }
+        if library == Some(LibraryWrite::Record) {
+            return Some(Self::for_worker(growth));
+        }
+        None
     }
 
     const fn essential(cost: i64) -> Self {

@@ -11,6 +11,7 @@ use metrics::{counter, describe_counter};
 /// not also flood its log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
+/// One rate limiter for each reason, indexed by the reason's discriminant.
 static LOG_LIMITS: LazyLock<Vec<DefaultDirectRateLimiter>> = LazyLock::new(|| {
     RejectionReason::ALL
         .iter()
@@ -30,7 +31,9 @@ impl PendingRejection {
     pub fn report(self) -> Rejection {
         let reason = self.0.reason;
         count(reason, 1);
-        if LOG_LIMITS.get(reason as usize).is_some_and(|limit| limit.check().is_ok()) {
+
+        let may_log = LOG_LIMITS.get(reason as usize).is_some_and(|limit| limit.check().is_ok());
+        if may_log {
             tracing::warn!(reason = reason.code(), detail = self.to_string(), "rejecting requests");
         }
         self.0

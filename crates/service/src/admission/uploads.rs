@@ -28,7 +28,8 @@ pub(crate) struct Uploads(Mutex<UploadQueue>);
 
 #[derive(Debug, Default)]
 struct UploadQueue {
-    next: u64,
+    last_number: u64,
+    /// The signal that aborts each upload, by the number of its ticket.
     in_progress: BTreeMap<u64, Arc<Notify>>,
 }
 
@@ -50,9 +51,9 @@ impl UploadTicket {
     fn enqueue(uploads: &Arc<Uploads>) -> Self {
         let displacement = Arc::new(Notify::new());
         let number = uploads.with(|queue| {
-            queue.next += 1;
-            queue.in_progress.insert(queue.next, Arc::clone(&displacement));
-            queue.next
+            queue.last_number += 1;
+            queue.in_progress.insert(queue.last_number, Arc::clone(&displacement));
+            queue.last_number
         });
         Self { number, displacement, uploads: Arc::clone(uploads) }
     }
@@ -109,7 +110,11 @@ impl<'a> Upload<'a> {
         let mut deadline = None;
         while !self.reservation.resize(bytes) {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + MEMORY_WAIT_TIMEOUT);
-            let is_oldest = self.ticket.as_ref().is_some_and(UploadTicket::displace_newest);
+            let Some(ticket) = &self.ticket else {
+                return Err(RejectionReason::MemoryFull.into());
+            };
+
+            let is_oldest = ticket.displace_newest();
             if !is_oldest || Instant::now() > deadline {
                 return Err(RejectionReason::MemoryFull.into());
             }

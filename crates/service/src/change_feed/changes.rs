@@ -178,8 +178,10 @@ impl Service {
         let query =
             ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection };
 
+        // An internal watcher does not count against the limit on waiting clients.
         let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
-        Ok(Watcher { is_internal: true, ..session.watch(query, false).await? })
+        let waits = false;
+        Ok(Watcher { is_internal: true, ..session.watch(query, waits).await? })
     }
 
     /// Returns a token that is canceled when clients must stop waiting, at shutdown.
@@ -259,13 +261,14 @@ impl Watcher {
             page => page?,
         };
 
-        page.has_updates =
-            !page.events.is_empty() || page.is_reset || (page.is_current && !self.is_current);
+        let has_become_current = page.is_current && !self.is_current;
+        page.has_updates = !page.events.is_empty() || page.is_reset || has_become_current;
         self.is_current |= page.is_current;
         self.cursor = page.next.clone();
         Ok(Some(page))
     }
 
+    /// Builds one page from the next listed entries, if a listing is in progress, and the changes.
     async fn page_after(
         &self,
         cursor: &ChangesCursor,
@@ -281,15 +284,20 @@ impl Watcher {
 
         // Finding the end of the feed costs a database query on PostgreSQL, so skip it if this page
         // cannot bring the client up to date.
-        let may_be_current =
-            page.next.known == KnownKeys::All && (is_listing || self.query.from_beginning);
+        let is_listing_complete = page.next.known == KnownKeys::All;
+        let has_requested_listing = is_listing || self.query.from_beginning;
+        let may_be_current = is_listing_complete && has_requested_listing;
         let mut end = None;
         if may_be_current {
             match self.service.store.changes_end().await.map_err(ServiceError::from) {
                 Ok(position) => end = Some(position),
-                // A client that waits for changes also waits for the store to recover.
-                Err(error) if error.is_retryable() && !is_listing && Instant::now() < deadline => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    // A client that waits for changes also waits for the store to recover.
+                    let may_wait = !is_listing && Instant::now() < deadline;
+                    if !error.is_retryable() || !may_wait {
+                        return Err(error);
+                    }
+                }
             }
         }
 
@@ -302,6 +310,8 @@ impl Watcher {
                 changes => changes?,
             };
 
+        // The changes of keys that are not listed yet are left out, because the listing covers
+        // them.
         page.events.extend(
             changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
         );
@@ -324,15 +334,19 @@ impl Watcher {
         let consistency = Consistency::Linearizable;
         let ReservedRead { value: mut listed, reservation } =
             read_page(&*self.service.store, &scan, consistency).await?;
-        let last =
+        let shortened_after =
             self.service.assemble_documents(&mut listed.entries, projection, consistency).await?;
 
         page.events.extend(listed.entries.into_iter().map(ChangeEvent::Put));
-        page.next.known = last.or(listed.next).map_or(KnownKeys::All, KnownKeys::UpTo);
+        page.next.known = match shortened_after.or(listed.next) {
+            Some(last_listed) => KnownKeys::UpTo(last_listed),
+            None => KnownKeys::All,
+        };
         page.reservations.push(reservation);
         Ok(())
     }
 
+    /// Reads the next changes that the client may see, and waits for them until `deadline`.
     async fn changes_after(
         &self,
         cursor: &ChangesCursor,
@@ -345,50 +359,62 @@ impl Watcher {
 
         loop {
             let wait = deadline.saturating_duration_since(Instant::now());
-            let read = self.service.store.read_changes(query.clone(), wait).await;
-            let mut page = match read.map_err(ServiceError::from) {
-                Err(error) if error.is_retryable() && !wait.is_zero() => {
-                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
+            let mut page = match self.read_feed(&query, wait).await {
+                Ok(page) => page,
+                Err(error) => {
+                    wait_to_retry(error, wait).await?;
                     continue;
                 }
-                page => page?,
             };
-
-            let mut events = std::mem::take(&mut page.value.events);
-            if !self.service.store.capabilities().store_wide_order {
-                messages::sort_within_batches(&mut events);
-            }
-            if self.is_internal || events.is_empty() {
-                page.value.events = events;
+            if self.is_internal || page.value.events.is_empty() {
                 return Ok(page);
             }
 
-            match documents.assemble(&self.service, &query, visible_events(events, prefix)).await {
-                Ok(AssembledPage::Events(events)) => page.value.events = events,
+            let visible = visible_events(std::mem::take(&mut page.value.events), prefix);
+            match documents.assemble(&self.service, &query, visible).await {
+                Ok(AssembledPage::Events(events)) => {
+                    if !events.is_empty() || Instant::now() >= skip_deadline {
+                        page.value.events = events;
+                        return Ok(page);
+                    }
+                    // Every change was hidden, so keep reading. An empty page would end a long poll
+                    // early, or make the client think that it has caught up.
+                    query.after = page.value.next;
+                }
                 Ok(AssembledPage::Outdated) => {
-                    // A read that may wait does not necessarily reach the latest change.
+                    // A read that may wait does not necessarily reach the latest change. Asking for
+                    // the end of the feed makes the store catch up before the page is read again.
                     let _ = self.service.store.changes_end().await;
-                    continue;
                 }
                 Ok(AssembledPage::TooLarge) => {
                     query.limit = (query.limit / LIMIT_REDUCTION_FACTOR).max(1);
-                    continue;
                 }
-                Err(error) if error.is_retryable() && !wait.is_zero() => {
-                    tokio::time::sleep(RETRY_DELAY.min(wait)).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
+                Err(error) => wait_to_retry(error, wait).await?,
             }
-
-            // If every change was filtered out above, keep reading. Returning an empty page would
-            // end a long poll early, or make the client think that it has caught up.
-            if !page.value.events.is_empty() || Instant::now() >= skip_deadline {
-                return Ok(page);
-            }
-            query.after = page.value.next;
         }
     }
+
+    /// Reads one unfiltered page, with the messages of each batch in the order of publication.
+    async fn read_feed(
+        &self,
+        query: &FeedQuery,
+        wait: Duration,
+    ) -> Result<ReservedRead<FeedPage>, ServiceError> {
+        let mut page = self.service.store.read_changes(query.clone(), wait).await?;
+        if !self.service.store.capabilities().store_wide_order {
+            messages::sort_within_batches(&mut page.value.events);
+        }
+        Ok(page)
+    }
+}
+
+/// Waits before a retry. Returns `error` instead if it is permanent or no time is left.
+async fn wait_to_retry(error: ServiceError, time_left: Duration) -> Result<(), ServiceError> {
+    if !error.is_retryable() || time_left.is_zero() {
+        return Err(error);
+    }
+    tokio::time::sleep(RETRY_DELAY.min(time_left)).await;
+    Ok(())
 }
 
 /// Returns the changes as a client that watches `prefix` may see them.

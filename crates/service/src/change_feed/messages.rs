@@ -51,14 +51,16 @@ impl Channel {
             return None;
         }
 
-        // A character has at most four bytes, so this much shows whether the name fits.
-        let text = escape::to_text(name.get(..=NAME_CHARS_MAX * 4).unwrap_or(name));
+        // A character has at most four bytes, so a name with more bytes than this cannot fit, and
+        // the remaining bytes need not be converted.
+        let examined_bytes = NAME_CHARS_MAX * 4 + 1;
+        let text = escape::to_text(name.get(..examined_bytes).unwrap_or(name));
         if text.chars().count() <= NAME_CHARS_MAX {
             return Self::with_stored_name(&text);
         }
 
         let hash = blake3::hash(name).to_hex();
-        let beginning = text.chars().take(NAME_CHARS_MAX - 1 - HASH_DIGITS);
+        let beginning = text.chars().take(NAME_CHARS_MAX - HASH_MARKER.len_utf8() - HASH_DIGITS);
         let shortened: String =
             beginning.chain([HASH_MARKER]).chain(hash.chars().take(HASH_DIGITS)).collect();
         let long_name = Some(Bytes::copy_from_slice(name));
@@ -67,7 +69,8 @@ impl Channel {
 
     /// Returns the messages among a page of changes, each with its channel.
     pub fn messages(events: &[ChangeEvent]) -> impl Iterator<Item = (Self, &Entry)> {
-        // These are the silence markers and the long names.
+        // The notes are the silence markers and the long names. A note applies to the entries of
+        // its batch, which all have the same revision.
         let notes: HashMap<_, _> = stored_entries(events)
             .filter(|entry| is_note(entry.key.as_str()))
             .map(|entry| ((entry.header.revision, entry.key.as_str()), &entry.value))
@@ -75,13 +78,15 @@ impl Channel {
 
         stored_entries(events).filter_map(move |entry| {
             let revision = entry.header.revision;
-            if !is_reserved(entry.key.as_str()) && notes.contains_key(&(revision, SILENCE_MARKER)) {
+            let is_ordinary_key = !is_reserved(entry.key.as_str());
+            if is_ordinary_key && notes.contains_key(&(revision, SILENCE_MARKER)) {
                 return None;
             }
 
             let channel = Self::from_key(&entry.key)?;
             let long_name = channel.name_key().and_then(|key| {
-                notes.get(&(revision, key.as_str()))?.as_deref().map(Bytes::copy_from_slice)
+                let name = notes.get(&(revision, key.as_str()))?;
+                name.as_deref().map(Bytes::copy_from_slice)
             });
             Some((Self { long_name, ..channel }, entry))
         })
@@ -117,6 +122,8 @@ impl Channel {
         Some((self.name_key()?, name))
     }
 
+    /// Returns the key of the entry that carries the whole name, if the stored name looks
+    /// shortened.
     fn name_key(&self) -> Option<Key> {
         let (_, hash) = self.stored_name().rsplit_once(HASH_MARKER)?;
         if hash.len() != HASH_DIGITS {
@@ -145,6 +152,7 @@ pub(crate) fn is_reserved(key: &str) -> bool {
 /// that report the changes of a batch in key order.
 pub(crate) fn sort_within_batches(events: &mut [ChangeEvent]) {
     for batch in events.chunk_by_mut(is_same_batch) {
+        // The sort is stable, so the other changes come first and keep their order.
         batch.sort_by_key(message_number);
     }
 }
@@ -196,7 +204,7 @@ fn stored_entries(events: &[ChangeEvent]) -> impl Iterator<Item = &Entry> {
 /// Returns whether `key` belongs to a long name or the silence marker. Unlike the key of a message,
 /// these keys have no colon after the prefix.
 fn is_note(key: &str) -> bool {
-    is_reserved(key) && key.rfind(':') < Some(PREFIX.len())
+    is_reserved(key) && key.strip_prefix(PREFIX).is_some_and(|name| !name.contains(':'))
 }
 
 fn is_same_batch(left: &ChangeEvent, right: &ChangeEvent) -> bool {

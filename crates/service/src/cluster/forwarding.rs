@@ -61,10 +61,12 @@ impl Service {
         let Some(cluster) = self.store.cluster() else { return };
 
         let mut requests = cluster.forwarded_requests(topic);
-        while let Some(Some(request)) = shutdown.run_until_cancelled(requests.recv()).await {
+        // The loop ends at shutdown or when the channel is closed.
+        while let Some(request) = shutdown.run_until_cancelled(requests.recv()).await.flatten() {
             tokio::spawn(handle(request));
         }
 
+        // Decline the queued requests, so that their senders know that nothing was applied.
         requests.close();
         while let Some(request) = requests.recv().await {
             let _ = request.response.send(None);

@@ -90,6 +90,7 @@ impl Session<'_> {
 
         match &item.mutation {
             Mutation::Patch(patch) if patch.edit.increment().is_some() => {
+                // The result of an increment reveals the stored value.
                 self.caller.check_key(Permission::Read, &item.key)
             }
             Mutation::Put { value, ttl } => {
@@ -135,8 +136,8 @@ impl Session<'_> {
         Ok(())
     }
 
-    /// Returns the items that the service adds to a batch: the name records, and the silence marker
-    /// if an undo would otherwise publish a message.
+    /// Returns the items that the service adds to a batch. These are the records of the original
+    /// names, and for an undo a marker that keeps its keys under `pubsub:` from being published.
     fn hidden_items(&self, batch: &WriteBatch, extras: &BatchExtras) -> Vec<Item> {
         let mut hidden: Vec<_> =
             extras.names.iter().filter_map(|name| name.to_item(&*self.store)).collect();
@@ -167,6 +168,7 @@ impl Session<'_> {
     /// Returns the result of each item, without the values that the caller may not read.
     fn applied_outcome(&self, batch: &WriteBatch, applied: Applied) -> BatchOutcome {
         let Applied { revision, items: outcomes, values, replayed, .. } = applied;
+        // The store returns values only for patches, each with the index of its item.
         let mut patched_values = values.into_iter().peekable();
 
         let mut items = Vec::with_capacity(outcomes.len());
@@ -206,6 +208,7 @@ fn unchanged_outcome(batch: &WriteBatch) -> BatchOutcome {
     BatchOutcome::Committed { revision: None, items, replayed: false }
 }
 
+/// Builds the result of an item. `outcome` has a header if the item has stored a value.
 fn item_outcome(item: &Item, outcome: &ItemOutcome, patched: Option<Value>) -> BatchItemOutcome {
     let key = item.key.clone();
     match (&item.mutation, outcome.header) {

@@ -69,6 +69,7 @@ impl Session<'_> {
     ) -> Result<usize, ServiceError> {
         let items =
             keys.into_iter().map(|key| Item { key, mutation: Mutation::Delete, condition: None });
+        // Building the batch fails if there are no keys.
         let Ok(batch) = WriteBatch::last_of_each(items.collect()) else { return Ok(0) };
         self.write_deletes(batch, audit).await
     }
@@ -84,8 +85,10 @@ impl Session<'_> {
         page.entries.retain(|entry| includes(&entry.key));
         let next = page.next.take();
 
+        // A large batch takes long to build and check, so it must not occupy an async worker.
         let is_long = page.entries.len() >= long_work::ITEMS_MIN;
         let delete = async {
+            // Building the batch fails if the page has no keys.
             let Ok(batch) = WriteBatch::deleting(page) else { return Ok(0) };
             self.write_deletes(batch, audit).await
         };

@@ -78,7 +78,7 @@ impl Session<'_> {
     }
 }
 
-/// What a write of one key has stored.
+/// The result of a write that has stored one key.
 pub(super) struct StoredItem {
     pub(super) header: Header,
     /// Whether the write created the key.

@@ -24,6 +24,7 @@ impl Session<'_> {
             .take_while(|key| !key.is_empty() && self.caller.may_read_str(key))
             .count();
         if permitted == 0 {
+            // The first key is either forbidden or invalid. An invalid key is reported as missing.
             if let Some(key) = keys.first().and_then(|key| Key::new(key).ok()) {
                 self.caller.check_key(Permission::Read, &key)?;
             }
@@ -31,6 +32,7 @@ impl Session<'_> {
             return Ok(());
         }
 
+        // A single key uses the store's ordinary read.
         let keys = keys.get(..permitted).unwrap_or_default();
         if let [key] = keys
             && let Ok(key) = Key::new(key)

@@ -1,4 +1,7 @@
 //! Reads multiple keys, either from one consistent snapshot or independently.
+//!
+//! The entry of a *paged* hash is only a *head*, because its fields are stored separately. A read
+//! replaces the head with the whole hash as a JSON *document*.
 
 use futures_util::future::join_all;
 use kvstore_storage::{EngineError, Reservation, ReservedRead, ResponseReservation, StoreError};
@@ -38,29 +41,42 @@ impl Session<'_> {
         self.check_read_keys(keys)?;
         let applied = self.stale_read_revision(consistency);
 
-        let mut attempts_left = DOCUMENT_ATTEMPTS_MAX;
-        'attempt: loop {
-            attempts_left -= 1;
+        let mut attempts = 0;
+        loop {
             let ReservedRead { value: mut entries, reservation } =
                 self.store.read_many(keys, consistency).await?;
             self.check_document_sizes(&entries)?;
 
-            for entry in &mut entries {
-                let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
-                let revision = head.header.revision;
-                *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
-
-                // If a paged hash changes during the last attempt too, it is returned in a newer
-                // state than the other entries.
-                let has_changed =
-                    entry.as_ref().is_none_or(|read| read.header.revision != revision);
-                if has_changed && attempts_left > 0 {
-                    continue 'attempt;
-                }
+            // If a paged hash changes during the last attempt too, it is returned in a newer state
+            // than the other entries.
+            attempts += 1;
+            let accepts_newer = attempts == DOCUMENT_ATTEMPTS_MAX;
+            let is_complete = self.replace_heads(&mut entries, consistency, accepts_newer).await?;
+            if is_complete {
+                return Ok(ReadManyResult { entries, applied, reservation });
             }
-
-            return Ok(ReadManyResult { entries, applied, reservation });
         }
+    }
+
+    /// Replaces the heads of paged hashes with their documents. Unless `accepts_newer` is set, this
+    /// stops and returns `false` at the first hash that has changed since its head was read.
+    async fn replace_heads(
+        &self,
+        entries: &mut [Option<Entry>],
+        consistency: Consistency,
+        accepts_newer: bool,
+    ) -> Result<bool, ServiceError> {
+        for entry in entries {
+            let Some(head) = entry.take_if(|entry| is_hash_head(entry)) else { continue };
+            let revision = head.header.revision;
+            *entry = Box::pin(self.document_of(head, Projection::Full, consistency)).await?;
+
+            let has_changed = entry.as_ref().is_none_or(|read| read.header.revision != revision);
+            if has_changed && !accepts_newer {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Reads each key like [`Self::read_value`], so the reads use the same caches and do not wait
@@ -78,9 +94,9 @@ impl Session<'_> {
 
         let mut memory = ResponseReservation::new(self.budget());
         let mut entries = Vec::with_capacity(keys.len());
-        for keys in keys.chunks(INDEPENDENT_READS_MAX) {
+        for chunk in keys.chunks(INDEPENDENT_READS_MAX) {
             let reads =
-                keys.iter().map(|key| self.store.start_read(key, Projection::Full, consistency));
+                chunk.iter().map(|key| self.store.start_read(key, Projection::Full, consistency));
 
             // Wait for all reads even after an error. An abandoned read would still hold its memory
             // when the client repeats the reads singly.

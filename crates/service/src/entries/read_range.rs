@@ -73,9 +73,11 @@ impl Session<'_> {
 
         let ReservedRead { value: mut page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
-        let last =
+
+        // Assembling large hashes from their fields can shorten the page.
+        let shortened_after =
             self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
-        page.next = last.or(page.next);
+        page.next = shortened_after.or(page.next);
         Ok(ReadRangeResult { page, reservation })
     }
 
@@ -86,18 +88,23 @@ impl Session<'_> {
     /// Fails if the memory budget is exhausted or the store fails.
     pub async fn names_on_page(&self, page: &mut Page) -> Result<Vec<(Key, Bytes)>, ServiceError> {
         let keys: Vec<Key> = page.entries.iter().map(|entry| entry.key.clone()).collect();
-        let mut rest = keys.iter();
         let mut names = Vec::new();
         let mut bytes = 0;
+        let mut examined_count = 0;
 
-        while rest.len() > 0 {
-            for name in self.original_names(rest.as_slice()).await? {
-                let (Some(key), Some(name)) = (rest.next(), name) else { continue };
+        while examined_count < keys.len() {
+            // One read may cover only the first few of the remaining keys.
+            let (_, remaining) = keys.split_at(examined_count);
+            let found = self.original_names(remaining).await?;
+
+            for (key, name) in remaining.iter().zip(found) {
+                examined_count += 1;
+                let Some(name) = name else { continue };
                 bytes += name.len();
                 names.push((key.clone(), name));
 
-                if bytes >= PAGE_NAME_BYTES_MAX && rest.len() > 0 {
-                    page.entries.truncate(keys.len() - rest.len());
+                if bytes >= PAGE_NAME_BYTES_MAX && examined_count < keys.len() {
+                    page.entries.truncate(examined_count);
                     page.next = Some(key.clone());
                     return Ok(names);
                 }

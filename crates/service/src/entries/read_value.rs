@@ -29,6 +29,8 @@ impl Session<'_> {
 
         let applied = self.stale_read_revision(consistency);
         let entry = match self.store.read(key, projection, consistency).await? {
+            // The fields of a large hash are stored separately, and are assembled into a JSON
+            // object.
             Some(head) if is_hash_head(&head) => {
                 Box::pin(self.document_of(head, projection, consistency)).await?
             }

@@ -48,8 +48,10 @@ impl Session<'_> {
         Ok(outcome)
     }
 
-    /// Each record expires shortly after its key. The collector would otherwise write to the store
-    /// when a key expires, and any other write ends a restore.
+    /// Adds a record with the original name of each shortened key.
+    ///
+    /// Each record expires shortly after its key. The garbage collector would otherwise write to
+    /// the store when a key expires, and any other write ends a restore.
     fn with_name_records(&self, batch: &RestoreBatch, names: &[LongName]) -> Option<RestoreBatch> {
         let names: HashMap<_, _> = names.iter().map(|name| (&name.key, name)).collect();
         let mut items = batch.items().to_vec();

@@ -79,27 +79,42 @@ impl DeletionAudit {
         keys.len()
     }
 
+    /// Returns whether this operation has destroyed the value of a key whose write ended as `kind`.
     fn is_affected(&self, key: &Key, kind: Kind) -> bool {
-        match &self.keys {
-            Some(keys) => matches!(kind, Kind::Deleted | Kind::Updated) && keys.contains(key),
-            None if self.replaces => kind == Kind::Updated,
-            None => kind == Kind::Deleted,
+        if let Some(own_keys) = &self.keys {
+            // A key also loses its value if the same commit stores a new value under it.
+            return matches!(kind, Kind::Deleted | Kind::Updated) && own_keys.contains(key);
         }
+
+        let destroying_kind = if self.replaces { Kind::Updated } else { Kind::Deleted };
+        kind == destroying_kind
     }
 
-    fn log(&self, keys: &[&str], revision: Option<Revision>) {
-        let mut prefix = self.prefix.clone();
+    /// Returns the longest prefix that the operation's range and all of `keys` share.
+    fn shared_prefix(&self, keys: &[&str]) -> Option<String> {
+        let mut prefix = match &self.prefix {
+            Some(prefix) => prefix.clone(),
+            None => (*keys.first()?).to_owned(),
+        };
+
         for key in keys {
-            let prefix = prefix.get_or_insert_with(|| (*key).into());
-            while !key.starts_with(&**prefix) {
+            while !key.starts_with(&prefix) {
                 prefix.pop();
             }
         }
+        Some(prefix)
+    }
 
-        // A client in database 0 can name the keys of other databases.
+    fn log(&self, keys: &[&str], revision: Option<Revision>) {
+        let prefix = self.shared_prefix(keys);
+
+        // A client in database 0 can name the keys of other databases. The line then names none.
         let database =
             self.database.filter(|number| keys.iter().all(|key| split_database(key).0 == *number));
+
+        // An undo restores the state of the revision before the commit.
         let revision = revision.map(|revision| revision.0);
+        let undo_at = revision.map(|revision| revision.saturating_sub(1));
 
         tracing::info!(
             by = self.by,
@@ -109,7 +124,7 @@ impl DeletionAudit {
             replaced = self.replaces.then_some(keys.len()),
             prefix,
             database,
-            undo_at = revision.map(|revision| revision.saturating_sub(1)),
+            undo_at,
             deleted_at = if self.replaces { None } else { revision },
             "{} a range of keys",
             if self.replaces { "replaced" } else { "deleted" }

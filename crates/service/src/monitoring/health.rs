@@ -50,8 +50,9 @@ impl Service {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;
         let mut status = self.store.status();
 
-        let clock_ahead_seconds = (status.clock_ahead_micros.abs() > CLOCK_TOLERANCE_MICROS)
-            .then_some(status.clock_ahead_micros / 1_000_000);
+        let is_clock_wrong = status.clock_ahead_micros.abs() > CLOCK_TOLERANCE_MICROS;
+        let clock_ahead_seconds = is_clock_wrong.then_some(status.clock_ahead_micros / 1_000_000);
+
         let damage = status.damage.clone().or_else(|| self.backup_tracker.damage());
         let warnings =
             [damage, clock_ahead_seconds.map(describe_clock_difference), job_health::problem()];

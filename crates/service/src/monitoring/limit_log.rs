@@ -24,6 +24,7 @@ pub fn log_limit_once(name: &'static str, detail: &dyn Display) {
     }
 }
 
+/// Records that the limit `name` was exceeded, and returns whether this is the first time.
 fn is_first(name: &'static str) -> bool {
     static LOGGED: Mutex<Vec<&str>> = Mutex::new(Vec::new());
     let mut logged = LOGGED.lock().unwrap_or_else(PoisonError::into_inner);

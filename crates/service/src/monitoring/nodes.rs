@@ -68,7 +68,7 @@ impl fmt::Display for NodeProbeState {
 #[derive(Debug)]
 struct OtherNode {
     url: String,
-    /// An index into `NodeProbeState::ALL`.
+    /// An index into `NodeProbeState::ALL`, which starts with `NotProbed`.
     state: AtomicU8,
 }
 

@@ -37,6 +37,7 @@ impl LongName {
         Some(Self { key: key.clone(), record: [&[database], name].concat().into() })
     }
 
+    /// Returns the original name, which follows the database number in the record.
     #[must_use]
     pub fn name(&self) -> Bytes {
         self.record.slice(1..)
@@ -52,7 +53,9 @@ impl LongName {
         let record = entry.value.clone()?;
         let (database, name) = record.split_first()?;
         let key = Key::new(&redis_names::stored_key(*database, name)?).ok()?;
-        (name_record_key(&key) == entry.key).then_some(Self { key, record })
+
+        let is_record_of_key = name_record_key(&key) == entry.key;
+        is_record_of_key.then_some(Self { key, record })
     }
 
     pub(crate) fn record(&self) -> Value {

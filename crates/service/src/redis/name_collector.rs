@@ -19,6 +19,12 @@ use crate::{
     limits::{COLLECTED_NAMES_MAX, NAME_COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
 };
 
+/// Whether any record of a page needed a write. The collector rests for longer after an idle page.
+enum PageWork {
+    Idle,
+    HadGarbage,
+}
+
 impl Service {
     pub(crate) async fn run_name_collector(&self) {
         loop {
@@ -43,28 +49,48 @@ impl Service {
             let started = Instant::now();
             let read = self.store.read_range(&query, Consistency::Linearizable).await?;
 
-            // Each record has its own batch, so that one busy key cannot fail the others.
-            let mut updates = stream::iter(read.value.entries)
-                .map(|record| self.update_name_expiry(record))
-                .buffer_unordered(COLLECTED_NAMES_MAX);
-            let mut rest_factor = NAME_COLLECTOR_REST_FACTOR;
-            while let Some(update) = updates.next().await {
-                match update {
-                    Ok(true) => rest_factor = 1,
-                    Ok(false) => {}
-                    // Only the first error of the round is reported.
-                    Err(error) => result = result.and(Err(error)),
-                }
-            }
+            let rest_factor = match self.update_page(read.value.entries, &mut result).await {
+                PageWork::HadGarbage => 1,
+                PageWork::Idle => NAME_COLLECTOR_REST_FACTOR,
+            };
             drop(read.reservation);
 
-            if read.value.next <= query.after {
+            let Some(next) = read.value.next else { break };
+            let has_advanced = query.after.as_ref().is_none_or(|previous| next > *previous);
+            if !has_advanced {
                 break;
             }
-            query.after = read.value.next;
+
+            query.after = Some(next);
             sleep(started.elapsed() * rest_factor).await;
         }
         result
+    }
+
+    /// Updates the expiries of a page of records. The first error of the round is kept in `result`.
+    async fn update_page(
+        &self,
+        records: Vec<Entry>,
+        result: &mut Result<(), ServiceError>,
+    ) -> PageWork {
+        // Each record has its own batch, so that one busy key cannot fail the others.
+        let mut updates = stream::iter(records)
+            .map(|record| self.update_name_expiry(record))
+            .buffer_unordered(COLLECTED_NAMES_MAX);
+
+        let mut work = PageWork::Idle;
+        while let Some(update) = updates.next().await {
+            match update {
+                Ok(true) => work = PageWork::HadGarbage,
+                Ok(false) => {}
+                Err(error) => {
+                    if result.is_ok() {
+                        *result = Err(error);
+                    }
+                }
+            }
+        }
+        work
     }
 
     /// Returns whether the record needed a write.
@@ -73,12 +99,17 @@ impl Service {
         let entry = self.store.read_retained(&name.key, Projection::Header).await?;
 
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
-        let (condition, ttl) = match (entry, record.header.expires_at) {
-            (None, end) if end.is_none_or(|end| end > grace_end) => {
-                (Condition::Absent, Some(Ttl::until(grace_end)))
-            }
-            (Some(entry), Some(end)) if entry.header.is_live(end) => (Condition::Present, None),
-            _ => return Ok(false),
+        let record_expiry = record.header.expires_at;
+        let is_orphaned = entry.is_none() && record_expiry.is_none_or(|expiry| expiry > grace_end);
+        let expires_before_key = entry
+            .is_some_and(|entry| record_expiry.is_some_and(|expiry| entry.header.is_live(expiry)));
+
+        let (condition, ttl) = if is_orphaned {
+            (Condition::Absent, Some(Ttl::until(grace_end)))
+        } else if expires_before_key {
+            (Condition::Present, None)
+        } else {
+            return Ok(false);
         };
 
         let update = Item {

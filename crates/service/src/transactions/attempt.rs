@@ -3,6 +3,8 @@
 //!
 //! An attempt reports outcomes, and `next_step.rs` decides what follows from them. The attempt itself
 //! chooses just the thread for the jobs, and the source of the next attempt's reads after a conflict.
+//!
+//! A *job* is one transaction, and a *bundle* is a list of jobs that share one read and one commit.
 
 use std::time::Instant;
 
@@ -60,7 +62,7 @@ impl TransactionBundle {
         };
 
         // Jobs that already have their own outcome leave before the commit.
-        self.take_next_steps(None);
+        self.settle_own_outcomes();
         if self.jobs.is_empty() {
             return Ok(AttemptOutcome::Committed);
         }
@@ -93,11 +95,16 @@ impl TransactionBundle {
                 if let Some(view) = snapshot {
                     return Ok(view);
                 }
+                // The store has no snapshots, so the keys are read as usual.
             }
         }
 
-        // A cluster's read barrier would keep the store waiting, and the commit validates the reads.
+        // The view needs no permissions yet, because each job sets its own caller.
         let mut view = Box::new(service.view(Caller::anonymous(), keys.len()));
+
+        // If the store is holding back a commit for this bundle, a cluster's read barrier would
+        // keep the store waiting. The barrier can be skipped, because the commit validates the
+        // reads.
         view.may_be_stale = service.is_replicated() && self.holds_back_next_commit();
         let consistency =
             if view.may_be_stale { Consistency::Stale } else { Consistency::Linearizable };
@@ -114,10 +121,12 @@ impl TransactionBundle {
         match result {
             Ok(reservations) => {
                 view.reservations = reservations;
-                view.allow_undeclared_reads(!keys.is_empty());
+                let has_read = !keys.is_empty();
+                view.allow_undeclared_reads(has_read);
                 Ok(view)
             }
             Err(error) => {
+                // Release the values that were read, because memory may be short.
                 drop(view);
                 let keys = keys_read_in_full(keys);
                 Err(service.classify_read_error(error.into(), &keys).await)
@@ -168,10 +177,13 @@ impl TransactionBundle {
     fn must_separate(&self, changes: &PendingCommit) -> bool {
         match self.kind {
             BundleKind::Single => false,
-            _ if changes.needs_own_commit => true,
-            BundleKind::Queued => false,
+            BundleKind::Queued => changes.needs_own_commit,
             BundleKind::Combined => {
-                changes.batch.as_ref().is_some_and(|batch| delays_smaller_job(batch, &self.jobs))
+                changes.needs_own_commit
+                    || changes
+                        .batch
+                        .as_ref()
+                        .is_some_and(|batch| delays_smaller_job(batch, &self.jobs))
             }
         }
     }
@@ -185,13 +197,21 @@ pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)>
     let mut seen = HashSet::with_capacity(count);
 
     for (key, need) in declared_keys(jobs) {
-        if *need >= ReadRequirement::Bytes && seen.insert(key) {
+        if *need < ReadRequirement::Bytes {
+            continue;
+        }
+        let is_new = seen.insert(key);
+        if is_new {
             reads.push((key, Projection::Full));
         }
     }
 
     for (key, need) in declared_keys(jobs) {
-        if *need == ReadRequirement::Header && seen.insert(key) {
+        if *need != ReadRequirement::Header {
+            continue;
+        }
+        let is_new = seen.insert(key);
+        if is_new {
             reads.push((key, Projection::Header));
         }
     }
@@ -222,8 +242,11 @@ fn pool_for<'a>(
     let is_heavy = view.is_heavy_write(steps, parsed_keys);
 
     let slowest_mode = jobs.iter().map(|job| job.state.mode).max()?;
+    // Every read from a snapshot blocks.
+    if view.snapshot.is_some() {
+        return Some(&threads.blocking);
+    }
     match slowest_mode {
-        _ if view.snapshot.is_some() => Some(&threads.blocking),
         JobMode::Quick => is_heavy.then_some(&threads.heavy_writes),
         JobMode::Trial => is_heavy.then_some(&threads.blocking),
         JobMode::Thread | JobMode::Alone => Some(&threads.blocking),

@@ -1,5 +1,7 @@
 //! A bundle of jobs that hold their locks. It makes attempts, and takes the step that
 //! [`next_step`] chooses for each job, until no job is left.
+//!
+//! A *job* is one transaction. The jobs of a bundle share one read and one commit per attempt.
 
 use std::{
     collections::VecDeque,
@@ -26,6 +28,9 @@ use crate::{
     limits::{OVERDUE_CHECK_MS, RETRY_DELAY_MS_MAX},
 };
 
+/// The number of conflicts after which a bundle still retries at once.
+const IMMEDIATE_RETRIES_MAX: u32 = 2;
+
 /// Dropping a bundle, even during a panic, releases its locks and starts the waiting bundles.
 pub(super) struct TransactionBundle {
     pub(super) service: Arc<Service>,
@@ -46,7 +51,9 @@ pub(super) struct TransactionBundle {
 /// The state that a bundle on busy keys passes on to the bundles that it releases.
 #[derive(Default, Clone)]
 pub(super) struct Handover {
+    /// Makes the store postpone its next commit until the released bundles have their batches.
     pub(super) hold: Option<CommitHold>,
+    /// The pages of collections as of the last commit, which need not be read again.
     pub(super) pages: Option<Arc<CommittedPages>>,
 }
 
@@ -101,24 +108,22 @@ impl TransactionBundle {
         let mut conflicts = 0;
         let mut leader_locks = None;
         while !self.jobs.is_empty() {
-            if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
-                self.kind = BundleKind::Single;
-            }
+            self.become_single_if_one_job_is_left();
             if self.needs_leader_locks() {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
 
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::BundleFailed);
-            if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
+            let is_finished =
+                matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty();
+            if is_finished {
                 drop(leader_locks);
                 return self.finish().await;
             }
 
             self.take_next_steps(Some(&outcome));
             if self.jobs.is_empty() {
-                // The next of the separated jobs starts afresh.
-                self.jobs.extend(self.in_turn.pop_front());
-                self.source = ReadSource::Store;
+                self.start_next_in_turn();
                 conflicts = 0;
             } else if matches!(outcome, AttemptOutcome::Conflict) {
                 conflicts += 1;
@@ -127,23 +132,36 @@ impl TransactionBundle {
         }
     }
 
+    fn become_single_if_one_job_is_left(&mut self) {
+        if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
+            self.kind = BundleKind::Single;
+        }
+    }
+
+    /// Makes the next of the jobs that run one at a time the current job, with a fresh read.
+    fn start_next_in_turn(&mut self) {
+        self.jobs.extend(self.in_turn.pop_front());
+        self.source = ReadSource::Store;
+    }
+
     /// Replies to the jobs after their commit, and passes the locks on.
     async fn finish(&mut self) {
         let service = Arc::clone(&self.service);
-        let wait = if self.holds_back_next_commit() {
+        let returning_clients = if self.holds_back_next_commit() {
             service.transactions.returning.expect(self.jobs.len(), self.commit_time)
         } else {
             None
         };
 
-        if wait.is_none() {
-            // A client's next command should find its keys free.
+        if let Some(returning_clients) = returning_clients {
+            // The keys stay locked until the bundle is dropped, so the clients' next commands
+            // gather in the lock queue and share one commit.
+            self.take_next_steps(Some(&AttemptOutcome::Committed));
+            Box::pin(returning_clients).await;
+        } else {
+            // Unlock before replying, so that a client's next command finds its keys free.
             self.unlock();
-        }
-        self.take_next_steps(Some(&AttemptOutcome::Committed));
-
-        if let Some(wait) = wait {
-            Box::pin(wait).await;
+            self.take_next_steps(Some(&AttemptOutcome::Committed));
         }
     }
 
@@ -161,22 +179,25 @@ impl TransactionBundle {
             return;
         }
 
-        // The new request would wait for the old locks.
+        // Release the old locks first, because the new request would wait for them.
         *locks = None;
         *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
     }
 
-    /// Takes the next step for each job that has its own outcome, or else the `shared` one.
-    pub(super) fn take_next_steps(&mut self, shared: Option<&AttemptOutcome>) {
-        if shared.is_none() && self.jobs.iter().all(|job| job.outcome.is_none()) {
-            return;
+    /// Takes the next step for the jobs that have their own outcome. The other jobs stay.
+    pub(super) fn settle_own_outcomes(&mut self) {
+        if self.jobs.iter().any(|job| job.outcome.is_some()) {
+            self.take_next_steps(None);
         }
+    }
 
+    /// Takes the next step for each job, based on its own outcome or else on the `shared` one.
+    fn take_next_steps(&mut self, shared: Option<&AttemptOutcome>) {
         let mut requeued = Vec::new();
         let mut split = Vec::new();
         for mut job in std::mem::take(&mut self.jobs) {
-            let own = job.outcome.take();
-            let outcome = own.as_ref().or(shared);
+            let own_outcome = job.outcome.take();
+            let outcome = own_outcome.as_ref().or(shared);
             match outcome.map(|outcome| next_step(outcome, job.state, self.kind)) {
                 None | Some(NextStep::Retry) => self.jobs.push(job),
                 Some(NextStep::Reply) => job.work.finish(JobEnd::Committed),
@@ -251,7 +272,8 @@ fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, hando
 
 /// Ends overdue jobs for as long as any job waits for locks, so that no job needs its own timer.
 pub(super) fn watch_lock_queue(service: &Arc<Service>) {
-    if service.transactions.locks.begin_watch() {
+    let is_first_watcher = service.transactions.locks.begin_watch();
+    if is_first_watcher {
         tokio::spawn(end_overdue_jobs(Arc::clone(service)));
     }
 }
@@ -259,6 +281,7 @@ pub(super) fn watch_lock_queue(service: &Arc<Service>) {
 /// Runs until the lock queue is empty. During a shutdown, every waiting job is overdue.
 async fn end_overdue_jobs(service: Arc<Service>) {
     let locks = &service.transactions.locks;
+    // This bundle holds no locks and never runs. It only replies to the overdue jobs.
     let mut overdue = TransactionBundle::new(&service, Vec::new(), BundleKind::Queued);
 
     loop {
@@ -284,7 +307,7 @@ async fn end_overdue_jobs(service: Arc<Service>) {
 
 /// Waits for a random time, because nodes that retry in lockstep would conflict again.
 async fn back_off(conflicts: u32) {
-    if conflicts > 2 {
+    if conflicts > IMMEDIATE_RETRIES_MAX {
         let delay_ms = getrandom::u32().unwrap_or_default() % conflicts.min(RETRY_DELAY_MS_MAX);
         tokio::time::sleep(Duration::from_millis(delay_ms.into())).await;
     }

@@ -2,6 +2,8 @@
 //!
 //! Reading, committing and waiting for the store cost much more than a typical transaction itself.
 //! Short jobs that are ready at the same time therefore form one bundle, even if they share no keys.
+//!
+//! The cost of a job is measured in *steps*, an estimate of its number of small operations.
 
 use std::collections::BTreeMap;
 
@@ -27,11 +29,12 @@ pub(super) fn bundle_released(
     // The total cost of the last bundle in `combined`.
     let mut combined_steps = 0;
 
-    for jobs in split_by_keys(jobs) {
-        let steps: usize = jobs.iter().map(steps_of).sum();
-        let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
-        if !may_combine || !is_short || steps > COMBINED_STEPS_MAX {
-            bundles.push((BundleKind::Queued, jobs));
+    for group in split_by_keys(jobs) {
+        let steps: usize = group.iter().map(steps_of).sum();
+        let is_short = group.iter().all(|job| job.mode() <= JobMode::Trial);
+        let is_combinable = may_combine && is_short && steps <= COMBINED_STEPS_MAX;
+        if !is_combinable {
+            bundles.push((BundleKind::Queued, group));
             continue;
         }
 
@@ -39,10 +42,11 @@ pub(super) fn bundle_released(
             && let Some((kind, earlier_jobs)) = combined.last_mut()
         {
             *kind = BundleKind::Combined;
-            earlier_jobs.extend(jobs);
+            earlier_jobs.extend(group);
             combined_steps += steps;
         } else {
-            combined.push((BundleKind::Queued, jobs));
+            // The bundle counts as combined only once a second group joins it.
+            combined.push((BundleKind::Queued, group));
             combined_steps = steps;
         }
     }
@@ -70,7 +74,9 @@ pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJo
 /// Returns whether the batch of a combined bundle has a larger size class than one of its jobs. That
 /// job would then wait behind bulk writes only because of an unrelated command.
 pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) -> bool {
-    let shared_size = WriteSize::of_cost(WriteSize::cost(batch, batch.weight()) / jobs.len());
+    // The store classifies a shared batch by its average cost per request.
+    let average_cost = WriteSize::cost(batch, batch.weight()) / jobs.len();
+    let shared_size = WriteSize::of_cost(average_cost);
     if shared_size == WriteSize::Small {
         return false;
     }

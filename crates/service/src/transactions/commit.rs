@@ -30,12 +30,16 @@ impl TransactionBundle {
         let is_read_only = batch.as_ref().is_none_or(only_checks);
 
         if is_read_only && may_be_stale {
-            // Without a write, only a read barrier shows that this node is still the leader.
+            // Without a write, only a read barrier shows that this node is still the leader. The
+            // next attempt waits for that barrier, because it has no handover.
             self.handover = None;
             return Ok(AttemptOutcome::Invalidated);
         }
-        if !is_read_only && !self.lock_undeclared_keys() {
-            return Ok(AttemptOutcome::Invalidated);
+        if !is_read_only {
+            let has_all_locks = self.lock_undeclared_keys();
+            if !has_all_locks {
+                return Ok(AttemptOutcome::Invalidated);
+            }
         }
 
         // A key that changed while the jobs ran is a conflict already, so the store is not asked.
@@ -43,8 +47,10 @@ impl TransactionBundle {
         if let Some(batch) = batch
             && changed_keys.is_empty()
         {
+            // The store checks the conditions of a read-only batch too, if a read cannot do that.
             if is_read_only && let Some(view) = self.read_for_validation(&batch).await? {
                 changed_keys.extend(view.failed_conditions(&batch));
+                // After a conflict, the next attempt runs on the entries that were just read.
                 self.source = ReadSource::Validation(view);
             } else {
                 match self.write(batch, pages).await {
@@ -58,6 +64,7 @@ impl TransactionBundle {
         }
 
         self.count_conflicts(&changed_keys);
+        // The pages of a busy collection could change during every attempt, except in a snapshot.
         if is_read_only && has_read_parts {
             self.source = ReadSource::Snapshot;
         }
@@ -76,7 +83,9 @@ impl TransactionBundle {
             let missing: Vec<Key> =
                 job.usage.keys.iter().filter(|key| !held.contains(*key)).cloned().collect();
 
-            if missing.is_empty() || self.service.transactions.locks.try_lock(&missing) {
+            let is_locked =
+                missing.is_empty() || self.service.transactions.locks.try_lock(&missing);
+            if is_locked {
                 held.extend(missing.iter().cloned());
                 self.keys.extend(missing);
             } else {
@@ -118,7 +127,8 @@ impl TransactionBundle {
         let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
         view.insert_all(&keys, read);
         view.snapshot_slot_count = keys.len();
-        view.allow_undeclared_reads(true);
+        let has_read = true;
+        view.allow_undeclared_reads(has_read);
         Ok(Some(view))
     }
 
@@ -131,6 +141,8 @@ impl TransactionBundle {
         let claim = self.space_claim(&batch);
         let batch = self.complete_batch(batch);
 
+        // For a batch with a successor, the store postpones its next commit and returns a hold,
+        // which this bundle passes on to the bundles that it releases.
         let started = batch.has_successor().then(Instant::now);
         let outcome = self.service.write_ignoring_locks(&batch, claim).await;
         if let Some(started) = started
@@ -161,6 +173,7 @@ impl TransactionBundle {
         }
     }
 
+    /// Returns the terms on which the batch may be written if disk space is low.
     fn space_claim(&self, batch: &WriteBatch) -> SpaceClaim {
         let is_divisible =
             self.kind != BundleKind::Single || self.jobs.iter().any(|job| job.spec.is_divisible);
@@ -183,7 +196,10 @@ impl TransactionBundle {
         &mut self,
         error: ServiceError,
     ) -> Result<AttemptOutcome, ServiceError> {
-        if error.is_unavailable() && error.reason() == Some(RejectionReason::NoLeader) {
+        // A job has a receipt if it was forwarded by another node.
+        let has_lost_leadership =
+            error.is_unavailable() && error.reason() == Some(RejectionReason::NoLeader);
+        if has_lost_leadership {
             for job in self.jobs.iter_mut().filter(|job| job.usage.receipt.is_some()) {
                 job.outcome = Some(AttemptOutcome::Failed(error.clone()));
             }
@@ -211,6 +227,7 @@ fn only_checks(batch: &WriteBatch) -> bool {
 }
 
 fn used_only_declared_keys(job: &TransactionJob) -> bool {
+    // A quick job is not allowed to use undeclared keys, so its keys need no comparison.
     job.state.mode == JobMode::Quick || job.keys().eq(&job.usage.keys)
 }
 

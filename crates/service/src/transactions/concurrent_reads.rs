@@ -72,38 +72,23 @@ pub(super) async fn read_limited(
         return Ok(Vec::new());
     }
 
-    // Single reads are the fastest for as long as the values are in memory.
-    let limit = (PAGE_BYTES_MAX as u64).min(budget_bytes / 4);
-    let mut bytes = 0;
-    let mut is_in_memory = store.capabilities().store_wide_order;
-    while is_in_memory && let Some((key, projection)) = values.split_off_first() {
-        if bytes > limit {
-            return Err(StoreError::TooLarge { limit });
-        }
-
-        let mut read = store.start_read(key, *projection, consistency);
-        let entry = match poll!(&mut read) {
-            Poll::Ready(entry) => entry?,
-            Poll::Pending => {
-                // The first read may only be waiting for the read barrier.
-                is_in_memory = consistency != Consistency::Stale;
-                read.await?
-            }
-        };
-
+    // Single reads are the fastest for as long as the values are in local memory.
+    if store.capabilities().store_wide_order {
+        let limit = (PAGE_BYTES_MAX as u64).min(budget_bytes / 4);
+        let read_count =
+            read_while_in_memory(store, values, consistency, &mut found, limit).await?;
+        (_, values) = values.split_at(read_count);
         consistency = Consistency::Stale;
-        bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
-        found(key, entry);
     }
 
-    // The store limits the size of a read of several keys.
-    let values: Vec<Key> = values.iter().map(|(key, _)| (*key).clone()).collect();
-    let reads = values.chunks(READ_KEYS_MAX).map(|keys| store.read_many(keys, consistency));
-    let (reads, headers_read) =
+    // The remaining values are read in chunks, because the store limits the size of such a read.
+    let value_keys: Vec<Key> = values.iter().map(|(key, _)| (*key).clone()).collect();
+    let reads = value_keys.chunks(READ_KEYS_MAX).map(|keys| store.read_many(keys, consistency));
+    let (results, headers_read) =
         tokio::join!(join_all(reads), read_concurrently(store, headers, consistency, &mut found));
 
     let mut reservations = Vec::new();
-    for (keys, read) in values.chunks(READ_KEYS_MAX).zip(reads) {
+    for (keys, read) in value_keys.chunks(READ_KEYS_MAX).zip(results) {
         let read = read?;
         for (key, entry) in keys.iter().zip(read.value) {
             found(key, entry);
@@ -113,4 +98,44 @@ pub(super) async fn read_limited(
 
     headers_read?;
     Ok(reservations)
+}
+
+/// Reads keys one at a time, up to and including the first key that needs the disk, and returns
+/// their number. Fails if the values exceed `limit` bytes and another key would have to be read.
+async fn read_while_in_memory(
+    store: &dyn Store,
+    keys: &[(&Key, Projection)],
+    mut consistency: Consistency,
+    found: &mut impl FnMut(&Key, Option<Entry>),
+    limit: u64,
+) -> Result<usize, StoreError> {
+    let mut read_count = 0;
+    let mut bytes = 0;
+    for (key, projection) in keys {
+        if bytes > limit {
+            return Err(StoreError::TooLarge { limit });
+        }
+
+        let mut read = store.start_read(key, *projection, consistency);
+        let mut needs_disk = false;
+        let entry = match poll!(&mut read) {
+            Poll::Ready(entry) => entry?,
+            Poll::Pending => {
+                // A linearizable read may only be waiting for the read barrier.
+                needs_disk = consistency == Consistency::Stale;
+                read.await?
+            }
+        };
+
+        bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
+        found(key, entry);
+        read_count += 1;
+        if needs_disk {
+            break;
+        }
+
+        // After one read barrier, a cluster node's own data is recent enough.
+        consistency = Consistency::Stale;
+    }
+    Ok(read_count)
 }

@@ -134,7 +134,8 @@ impl Job<dyn TransactionWork> {
         *self.spec.deadline.get_or_insert_with(|| now + limits.lock_wait)
     }
 
-    /// Returns `None` if the job's outcome depends on the commit.
+    /// Runs the job once. Returns `None` if its outcome depends on the commit. `bundle_end` is the
+    /// time limit that the jobs of a bundle share, if there are several.
     fn run(
         &mut self,
         view: &mut TransactionView,
@@ -144,20 +145,19 @@ impl Job<dyn TransactionWork> {
         if now > self.deadline(now, view.time_limits()) {
             return Some(AttemptOutcome::Overdue);
         }
-        if self.state.mode != JobMode::Quick && bundle_end.is_some_and(|end| now >= end) {
+        let has_missed_turn =
+            self.state.mode != JobMode::Quick && bundle_end.is_some_and(|end| now >= end);
+        if has_missed_turn {
             // Bundles have more time on a thread, so more jobs can share each commit on a busy key.
             return Some(AttemptOutcome::NeedsThread);
         }
 
-        let time_limit = if self.state.mode == JobMode::Quick {
-            None
-        } else if view.is_on_thread() {
-            self.state.mode = self.state.mode.max(JobMode::Thread);
-            bundle_end
-        } else {
-            let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
-            Some(now + view.time_limits().inline * factor)
-        };
+        // Record that the job has had a thread. If it is still too slow, it then gets its own
+        // bundle instead of another try on a shared thread.
+        if self.state.mode == JobMode::Trial && view.is_on_thread() {
+            self.state.mode = JobMode::Thread;
+        }
+        let time_limit = self.time_limit(view, now, bundle_end);
 
         view.begin_job(&self.spec.caller, now, time_limit);
         let result = view.atomically(|view| {
@@ -172,12 +172,33 @@ impl Job<dyn TransactionWork> {
             return is_finished.then_some(AttemptOutcome::Committed);
         }
 
-        // The closure's own error is its result, which is valid once the commit has checked its reads.
-        let is_late = time_limit.is_some_and(|limit| Instant::now() >= limit);
-        match view.interruption.take() {
-            None if is_late => Some(AttemptOutcome::TooSlow),
-            interruption => interruption,
+        if let Some(interruption) = view.interruption.take() {
+            return Some(interruption);
         }
+
+        // Unless the closure has run out of time, its own error is its result. That result is valid
+        // once the commit has checked its reads.
+        let is_late = time_limit.is_some_and(|limit| Instant::now() >= limit);
+        is_late.then_some(AttemptOutcome::TooSlow)
+    }
+
+    /// Returns the time at which the job must stop so that it does not delay others, if any.
+    fn time_limit(
+        &self,
+        view: &TransactionView,
+        now: Instant,
+        bundle_end: Option<Instant>,
+    ) -> Option<Instant> {
+        if self.state.mode == JobMode::Quick {
+            return None;
+        }
+        if view.is_on_thread() {
+            return bundle_end;
+        }
+
+        // On an async worker, a job with many steps gets proportionally more time.
+        let factor = 1 + (self.spec.steps / INLINE_TIME_STEPS) as u32;
+        Some(now + view.time_limits().inline * factor)
     }
 }
 
@@ -208,7 +229,8 @@ pub(super) fn run_jobs(
 
     for (index, job) in jobs.iter_mut().enumerate() {
         // Quick jobs on an async worker take so little time that they share one clock reading.
-        if index > 0 && (job.state.mode > JobMode::Quick || view.is_on_thread()) {
+        let may_be_slow = job.state.mode > JobMode::Quick || view.is_on_thread();
+        if index > 0 && may_be_slow {
             now = Instant::now();
         }
         job.outcome = job.run(&mut view, now, bundle_end);

@@ -146,13 +146,7 @@ impl<J: LockRequest> KeyLocks<J> {
             table.held.remove(key);
         }
 
-        if !table.releases.is_empty() {
-            for key in keys {
-                if let Some(release) = table.releases.remove(key) {
-                    release.cancel();
-                }
-            }
-        }
+        table.signal_releases(keys);
 
         if keys.iter().any(|key| table.awaited.contains_key(key)) {
             return self.ready_lists(&mut table);
@@ -212,6 +206,19 @@ impl<J: LockRequest> LockTable<J> {
         self.held.contains(key) || self.awaited.contains_key(key)
     }
 
+    /// Wakes the plain writes that are waiting for these keys.
+    fn signal_releases(&mut self, keys: &[Key]) {
+        if self.releases.is_empty() {
+            return;
+        }
+
+        for key in keys {
+            if let Some(release) = self.releases.remove(key) {
+                release.cancel();
+            }
+        }
+    }
+
     fn enqueue(&mut self, job: J) {
         for key in job.keys() {
             *self.awaited.entry(key.clone()).or_default() += 1;
@@ -223,7 +230,7 @@ impl<J: LockRequest> LockTable<J> {
 
     fn stop_awaiting(&mut self, key: &Key) {
         match self.awaited.get_mut(key) {
-            Some(count @ 2..) => *count -= 1,
+            Some(count) if *count > 1 => *count -= 1,
             _ => {
                 self.awaited.remove(key);
             }
@@ -233,31 +240,39 @@ impl<J: LockRequest> LockTable<J> {
     /// Dequeues and locks the next list of waiting jobs whose keys are free. A job never overtakes
     /// an earlier job that shares a key with it.
     fn take_ready(&mut self) -> Vec<J> {
+        let ready = self.dequeue_ready();
+        for key in ready.iter().flat_map(LockRequest::keys) {
+            self.stop_awaiting(key);
+            // Jobs can share a key, and the check avoids cloning it for each of them.
+            if !self.held.contains(key) {
+                self.held.insert(key.clone());
+            }
+        }
+        ready
+    }
+
+    /// Removes as many jobs with free keys from the queue as may share one bundle.
+    fn dequeue_ready(&mut self) -> Vec<J> {
         let mut ready = Vec::new();
-        let mut ready_keys = 0;
-        let mut mode = JobMode::Quick;
+        let mut ready_key_count = 0;
+        let mut is_exclusive = false;
         // The keys of the earlier jobs that stay in the queue.
         let mut blocked = HashSet::new();
 
         for job in std::mem::take(&mut self.waiting) {
-            let keys = job.keys().count();
-            let is_compatible = mode.max(job.mode()) != JobMode::Alone;
-            let fits = ready.is_empty() || (is_compatible && ready_keys + keys <= BUNDLE_KEYS_MAX);
+            let key_count = job.keys().count();
+            let runs_alone = job.mode() == JobMode::Alone;
+            let may_join =
+                !is_exclusive && !runs_alone && ready_key_count + key_count <= BUNDLE_KEYS_MAX;
+            let fits = ready.is_empty() || may_join;
 
             if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                ready_keys += keys;
-                mode = mode.max(job.mode());
+                ready_key_count += key_count;
+                is_exclusive = runs_alone;
                 ready.push(job);
             } else {
                 blocked.extend(job.keys().cloned());
                 self.waiting.push_back(job);
-            }
-        }
-
-        for key in ready.iter().flat_map(LockRequest::keys) {
-            self.stop_awaiting(key);
-            if !self.held.contains(key) {
-                self.held.insert(key.clone());
             }
         }
         ready

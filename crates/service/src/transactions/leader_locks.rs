@@ -71,7 +71,9 @@ impl Drop for LeaderLocks {
 
 async fn send(store: &dyn Store, message: &LockMessage) {
     if let (Some(cluster), Ok(body)) = (store.cluster(), serde_json::to_vec(message)) {
-        // The write reports its own error if the leader is unreachable.
-        let _ = cluster.forward(ForwardTopic::KeyLocks, Bytes::from(body), &|| true).await;
+        // An abandoned request is not repeated after a failover. Errors are ignored too, because
+        // the write reports its own error if the leader is unreachable.
+        let is_abandoned = &|| true;
+        let _ = cluster.forward(ForwardTopic::KeyLocks, Bytes::from(body), is_abandoned).await;
     }
 }

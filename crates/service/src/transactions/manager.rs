@@ -67,6 +67,7 @@ impl TransactionManager {
         };
         let mut job = self.job(spec, JobMode::Alone, no_work);
 
+        // The bundle of this job sends itself to the owner as the guard, instead of running.
         let (owner, guard) = oneshot::channel();
         job.lock_owner = Some(owner);
         self.submit(job);
@@ -94,10 +95,12 @@ impl TransactionManager {
     fn submit(&self, job: TransactionJob) {
         let Some(job) = self.service.transactions.locks.lock(job) else {
             self.service.transactions.returning.record_arrival();
-            return watch_lock_queue(&self.service);
+            watch_lock_queue(&self.service);
+            return;
         };
         if job.state.mode == JobMode::Alone {
-            return TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
+            TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
+            return;
         }
 
         // The first arrival spawns the task that starts all of them.
@@ -113,6 +116,7 @@ impl TransactionManager {
         // Tokio resumes this task after the other ready tasks, which may add their jobs first.
         tokio::task::yield_now().await;
 
+        // Unlike `mem::take`, this leaves the list its capacity for the next arrivals.
         let mut jobs = self.arrivals().split_off(0);
         while !jobs.is_empty() {
             let combined = take_combined(&mut jobs);

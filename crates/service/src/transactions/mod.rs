@@ -142,10 +142,12 @@ impl Session<'_> {
         });
 
         let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
-        let result = if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
+        // The job is submitted before the returned future is polled.
+        let submitted =
+            if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
         async move {
-            let result = result.ok_or(ViewError::TooManyKeys)?;
-            Ok(result.await?)
+            let submitted = submitted.ok_or(ViewError::TooManyKeys)?;
+            Ok(submitted.await?)
         }
     }
 

@@ -74,31 +74,56 @@ pub(super) enum NextStep {
     RunInTurn,
 }
 
+/// Chooses what happens to a job after an attempt.
 pub(super) fn next_step(outcome: &AttemptOutcome, job: JobState, bundle: BundleKind) -> NextStep {
-    use AttemptOutcome as Outcome;
-    use BundleKind::{Combined, Queued, Single};
-
-    match (outcome, bundle) {
-        (Outcome::Committed, _) => NextStep::Reply,
-        (Outcome::Conflict, _) if job.conflicts > job.conflicts_max => NextStep::GiveUp,
-        (Outcome::Conflict | Outcome::CannotShare, Combined) => NextStep::Split,
-        (Outcome::Conflict | Outcome::Invalidated, _) => NextStep::Retry,
-        (Outcome::TooSlow, _) if job.mode >= JobMode::Thread => NextStep::Requeue(JobMode::Alone),
-        (Outcome::TooSlow | Outcome::NeedsThread, _) => {
-            NextStep::Requeue(job.mode.max(JobMode::Thread))
+    match outcome {
+        AttemptOutcome::Committed => NextStep::Reply,
+        AttemptOutcome::Conflict => after_conflict(job, bundle),
+        AttemptOutcome::Invalidated => NextStep::Retry,
+        AttemptOutcome::NeedsThread => NextStep::Requeue(job.mode.max(JobMode::Thread)),
+        AttemptOutcome::TooSlow => match job.mode {
+            JobMode::Quick | JobMode::Trial => NextStep::Requeue(JobMode::Thread),
+            JobMode::Thread | JobMode::Alone => NextStep::Requeue(JobMode::Alone),
+        },
+        AttemptOutcome::MissingLocks => NextStep::Requeue(job.mode),
+        AttemptOutcome::CannotShare => match bundle {
+            BundleKind::Combined => NextStep::Split,
+            BundleKind::Queued | BundleKind::Single => NextStep::RunInTurn,
+        },
+        AttemptOutcome::Overdue => {
+            if job.conflicts > 0 {
+                NextStep::GiveUp
+            } else {
+                NextStep::Fail(RejectionReason::WriteQueueTimeout.into())
+            }
         }
-        (Outcome::MissingLocks, _) => NextStep::Requeue(job.mode),
-        (Outcome::CannotShare, Queued | Single) => NextStep::RunInTurn,
-        (Outcome::Overdue, _) if job.conflicts > 0 => NextStep::GiveUp,
-        (Outcome::Overdue, _) => NextStep::Fail(RejectionReason::WriteQueueTimeout.into()),
-        (Outcome::BundleFailed(error), Combined)
-            if may_spare_some_jobs(error) || !job.has_written =>
-        {
-            NextStep::Split
-        }
-        (Outcome::BundleFailed(error), Queued) if may_spare_some_jobs(error) => NextStep::RunInTurn,
-        (Outcome::Failed(error) | Outcome::BundleFailed(error), _) => NextStep::Fail(error.clone()),
+        AttemptOutcome::Failed(error) => NextStep::Fail(error.clone()),
+        AttemptOutcome::BundleFailed(error) => after_bundle_failure(error, job, bundle),
     }
+}
+
+fn after_conflict(job: JobState, bundle: BundleKind) -> NextStep {
+    if job.conflicts > job.conflicts_max {
+        NextStep::GiveUp
+    } else if bundle == BundleKind::Combined {
+        // The jobs for other keys must not keep repeating because of this conflict.
+        NextStep::Split
+    } else {
+        NextStep::Retry
+    }
+}
+
+fn after_bundle_failure(error: &ServiceError, job: JobState, bundle: BundleKind) -> NextStep {
+    let may_succeed_separately = may_spare_some_jobs(error);
+
+    // A job that wrote nothing can be repeated even if the outcome of the commit is unknown.
+    if bundle == BundleKind::Combined && (may_succeed_separately || !job.has_written) {
+        return NextStep::Split;
+    }
+    if bundle == BundleKind::Queued && may_succeed_separately {
+        return NextStep::RunInTurn;
+    }
+    NextStep::Fail(error.clone())
 }
 
 /// Nothing was applied after these errors. A store error, such as corruption, may concern one key.

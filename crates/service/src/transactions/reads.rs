@@ -4,6 +4,9 @@
 //! on demand through the store's caches, and their heads are checked afterward. If a head has
 //! changed, the read runs again on a snapshot, which cannot conflict. Only a store without
 //! snapshots falls back to a transaction.
+//!
+//! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
+//! entries that hold its elements.
 
 use std::sync::Arc;
 
@@ -22,6 +25,9 @@ use super::{
     view_error::ViewError,
 };
 use crate::{Caller, Permission, Service, ServiceError, Session, limits::INLINE_READ_ATTEMPTS_MAX};
+
+/// Lets a transaction retry until its deadline.
+const UNLIMITED_RETRIES: u32 = u32::MAX;
 
 /// How an attempt to read on an async worker ended.
 pub enum InlineRead<T> {
@@ -48,39 +54,52 @@ impl Session<'_> {
         view: &mut TransactionView,
         mut read: impl FnMut(&mut TransactionView) -> T,
     ) -> Result<InlineRead<T>, ServiceError> {
-        let mut attempt = 0;
+        let mut conflicts = 0;
         loop {
             view.begin_read();
             let result = read(view);
 
-            if view.interruption.take().is_some() {
+            // A read is interrupted if it needs data that is not in memory.
+            let was_interrupted = view.interruption.take().is_some();
+            if was_interrupted {
                 drop(result);
-                if Box::pin(view.fetch_awaited_part()).await? {
+                let has_fetched_part = Box::pin(view.fetch_awaited_part()).await?;
+                if has_fetched_part {
                     continue;
                 }
                 return Ok(InlineRead::Unfinished(ReadObstacle::NeedsThread(ReadPool::Parts)));
             }
 
-            if view.validate_parts().await? {
+            let is_consistent = view.validate_parts().await?;
+            if is_consistent {
                 return Ok(InlineRead::Finished(result));
             }
 
-            // A head has changed, so read the keys again if that is cheap.
-            attempt += 1;
-            let keys = view.keys();
-            if attempt >= INLINE_READ_ATTEMPTS_MAX
-                || keys.len() > READ_KEYS_MAX
-                || !view.reads_locally()
-            {
-                break;
+            conflicts += 1;
+            let is_reloaded =
+                conflicts < INLINE_READ_ATTEMPTS_MAX && self.reload_if_cheap(view).await;
+            if !is_reloaded {
+                return Ok(InlineRead::Unfinished(ReadObstacle::Conflict));
             }
-
-            let Ok(entries) = self.store.read_many(&keys, Consistency::Stale).await else { break };
-            *view = self.view(&view.caller, keys.len());
-            view.insert_all(&keys, entries);
-            view.allow_undeclared_reads(true);
         }
-        Ok(InlineRead::Unfinished(ReadObstacle::Conflict))
+    }
+
+    /// Replaces a view whose heads have changed, if one local read can fetch all of its keys.
+    /// Returns whether it did.
+    async fn reload_if_cheap(&self, view: &mut TransactionView) -> bool {
+        let keys = view.keys();
+        if keys.len() > READ_KEYS_MAX || !view.reads_locally() {
+            return false;
+        }
+        let Ok(entries) = self.store.read_many(&keys, Consistency::Stale).await else {
+            return false;
+        };
+
+        *view = self.view(&view.caller, keys.len());
+        view.insert_all(&keys, entries);
+        let has_read = true;
+        view.allow_undeclared_reads(has_read);
+        true
     }
 
     /// Runs `read` on a thread until it has seen one consistent state. The view is returned if
@@ -104,11 +123,12 @@ impl Session<'_> {
             read = finished.read;
         }
 
+        // A head has changed during the read, so repeat the read on a snapshot.
         let caller = Arc::clone(&view.caller);
         let keys = view.keys();
         drop(view);
 
-        let result = Box::pin(self.read_snapshot(caller, keys, u32::MAX, read)).await?;
+        let result = Box::pin(self.read_snapshot(caller, keys, UNLIMITED_RETRIES, read)).await?;
         Ok((result, None))
     }
 
@@ -152,20 +172,21 @@ impl Session<'_> {
         let projection = if needs_values { Projection::Full } else { Projection::Header };
         let mut distinct = SmallVec::<[Key; 1]>::with_capacity(keys.len());
         for (key, _) in keys {
-            if self.caller.may_read(&key) && view.declare(&key) {
+            let is_new = self.caller.may_read(&key) && view.declare(&key);
+            if is_new {
                 distinct.push(key);
             }
         }
 
+        // A single key needs no snapshot.
         let mut reads_separately = distinct.len() == 1;
-        let mut chunks = distinct.chunks(READ_KEYS_MAX);
-        while !reads_separately && let Some(keys) = chunks.next() {
-            match self.store.read_many(keys, consistency).await {
+        if !reads_separately {
+            match self.load_chunks(view, &distinct, consistency).await {
                 Err(StoreError::TooLarge { .. }) if may_split => {
                     *view = self.view(&view.caller, distinct.len());
                     reads_separately = true;
                 }
-                entries => view.insert_all(keys, entries?),
+                result => result?,
             }
         }
 
@@ -184,7 +205,22 @@ impl Session<'_> {
             }
         }
 
-        view.allow_undeclared_reads(!distinct.is_empty());
+        let has_read = !distinct.is_empty();
+        view.allow_undeclared_reads(has_read);
+        Ok(())
+    }
+
+    /// Reads keys into the view, with one snapshot for each chunk.
+    async fn load_chunks(
+        &self,
+        view: &mut TransactionView,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<(), StoreError> {
+        for chunk in keys.chunks(READ_KEYS_MAX) {
+            let entries = self.store.read_many(chunk, consistency).await?;
+            view.insert_all(chunk, entries);
+        }
         Ok(())
     }
 }
@@ -221,7 +257,8 @@ impl Service {
     ) -> Result<Option<T>, ServiceError> {
         let mut view = Box::new(self.view(Caller::unrestricted(), 1));
         view.insert(&head.key.clone(), Some(head));
-        view.allow_undeclared_reads(true);
+        let has_read = true;
+        view.allow_undeclared_reads(has_read);
 
         let thread = self.read_thread(ReadPool::Parts).await?;
         let mut finished = read_on_thread(thread, view, read).await?;
@@ -252,7 +289,8 @@ impl Service {
         result.ok_or(RejectionReason::Contention)?
     }
 
-    /// Creates a view that reads from a snapshot, if the store provides one. Take a thread first.
+    /// Creates a view that reads from a snapshot, if the store provides one. Acquire a thread
+    /// first, because a database ends a snapshot that is idle while it waits for a thread.
     pub(super) async fn snapshot_view(
         &self,
         caller: &Arc<Caller>,

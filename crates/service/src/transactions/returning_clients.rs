@@ -59,13 +59,17 @@ impl ReturningClients {
             return None;
         }
 
+        // Register for the signal first, so that an arrival right after the count is not missed.
         let all_returned = self.all_returned.notified();
         self.expected.fetch_add(jobs * QUARTERS_PER_REPLY, Relaxed);
 
-        // The other half of the hold is for running the next bundles.
+        // The store postpones its next commit for `hold_time`. Half of that time must remain for
+        // running the next bundles.
         let limit = hold_time(commit_time) / 2;
         Some(async move {
-            if timeout(limit, all_returned).await.is_err() {
+            let result = timeout(limit, all_returned).await;
+            if result.is_err() {
+                // The clients have not returned, so end the waits of all bundles and pause waiting.
                 *self.paused_until() = Some(Instant::now() + limit * RETURN_PAUSE_COMMITS);
                 self.expected.store(0, Relaxed);
                 self.all_returned.notify_waiters();

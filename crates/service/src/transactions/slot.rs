@@ -48,7 +48,7 @@ impl ReadDependency {
     }
 }
 
-/// What a transaction knows about the stored entry of a key.
+/// The state of a key in the store, as far as the transaction has read it.
 #[derive(Clone)]
 pub(super) enum StoredEntry {
     Unread,
@@ -62,7 +62,7 @@ impl From<Option<Entry>> for StoredEntry {
     }
 }
 
-/// What the commit will do to a key.
+/// The change that the commit will apply to a key.
 #[derive(Clone)]
 pub(super) enum PendingWrite {
     Unchanged,
@@ -96,7 +96,7 @@ pub(super) struct KeySlot {
     pub(super) change: PendingWrite,
     /// The latest pending value that is known to be valid JSON.
     valid_json: Option<Bytes>,
-    /// The number of the last job that used the key.
+    /// The number of the last job that used the key, or 0 for none.
     pub(super) last_job: usize,
     /// The nesting depth of the innermost savepoint whose undo log covers the slot, or 0 for none.
     pub(super) saved_at_depth: u32,
@@ -139,11 +139,12 @@ impl KeySlot {
             PendingWrite::Unchanged => self.entry().is_none() || stored_json.is_some(),
             PendingWrite::Delete => true,
             PendingWrite::Put(value) => {
-                // These buffers are kept alive, so no other value can have their address.
+                // A value is known to be valid if it is the very buffer of a valid value. These
+                // buffers are kept alive, so no other value can have their address.
                 let stored_bytes = stored_json.and_then(|entry| entry.value.as_ref());
-                let mut valid = self.valid_json.iter().chain(stored_bytes);
+                let mut valid_buffers = self.valid_json.iter().chain(stored_bytes);
                 is_json(value.media_type.as_ref())
-                    && valid.any(|bytes| std::ptr::eq(&**bytes, &*value.bytes))
+                    && valid_buffers.any(|bytes| std::ptr::eq(&**bytes, &*value.bytes))
             }
         }
     }
@@ -169,7 +170,8 @@ impl KeySlot {
                 // of an earlier version could not decode.
                 let current_ttl = header.and_then(|header| header.expires_at).map(Ttl::until);
                 let is_header_checked = self.dependency == ReadDependency::Revision;
-                if is_header_checked && ttl.is_some() && ttl == current_ttl {
+                let keeps_expiry = ttl.is_some() && ttl == current_ttl;
+                if is_header_checked && keeps_expiry {
                     Mutation::Update { value }
                 } else {
                     Mutation::Put { value, ttl }

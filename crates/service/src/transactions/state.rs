@@ -48,11 +48,13 @@ impl TransactionState {
     }
 
     pub(super) fn lend(&self, id: u64, locks: LentLocks) {
-        // Dropping a guard starts other jobs, so it happens after the mutex is released.
+        // A repeated request replaces earlier locks. Dropping their guard starts other jobs, so the
+        // variable keeps the guard until the mutex has been released.
         let _repeated = self.lent().insert(id, locks);
     }
 
     pub(super) fn take_back(&self, id: u64) {
+        // As in `lend`, the guard must be dropped after the mutex has been released.
         let _locks = self.lent().remove(&id);
     }
 
@@ -63,6 +65,7 @@ impl TransactionState {
     /// Returns whether a batch comes from a follower that holds the lock of one of its keys. Like a
     /// transaction of this node, such a batch must not wait for other locks while it holds its own.
     fn is_from_holder(&self, batch: &WriteBatch) -> bool {
+        // The receipts of a batch identify the follower that has forwarded it.
         batch.receipts().iter().any(|(origin, _)| {
             self.lent().values().any(|locks| {
                 locks.sender == origin.sender

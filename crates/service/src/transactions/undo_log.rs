@@ -43,18 +43,18 @@ impl UndoLog {
     pub(super) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
         self.depth -= 1;
 
-        // Each slot has one record here, so their order does not matter.
-        let mut at = start;
-        while let Some(record) = self.records.get(at) {
+        // Each slot has one record here, so `swap_remove` may change their order.
+        let mut index = start;
+        while let Some(record) = self.records.get(index) {
             if let Some(slot) = slots.get_mut(record.slot) {
                 slot.saved_at_depth = self.depth;
             }
 
             let is_saved_by_enclosing = record.saved_at_depth == self.depth;
             if is_saved_by_enclosing {
-                self.records.swap_remove(at);
+                self.records.swap_remove(index);
             } else {
-                at += 1;
+                index += 1;
             }
         }
     }

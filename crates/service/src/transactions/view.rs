@@ -1,6 +1,9 @@
 //! Defines `TransactionView`, which holds a transaction's read set and write set in memory. It
 //! checks the caller's permissions on every access, and it is finally converted into the batch that
 //! commits the transaction.
+//!
+//! A *job* is one transaction, and the jobs of a *bundle* run one after another on the same view. A
+//! *part* is a hidden entry that holds elements of a paged collection.
 
 mod clock;
 mod cost;
@@ -107,6 +110,7 @@ pub struct TransactionView {
     written_keys: usize,
     /// The memory of undeclared keys and of parts that has not been reserved yet.
     unreserved_bytes: usize,
+    /// The number of messages that have been published, which gives each of them a distinct key.
     messages: usize,
     /// Whether the store keeps its data on this node. Undeclared keys are then read even on an
     /// async worker if they are in memory, and only the first read needs to be linearizable.
@@ -130,7 +134,8 @@ pub struct TransactionView {
     pub(super) torn: Vec<Key>,
     /// The number of leading slots that were read from one snapshot.
     pub(super) snapshot_slot_count: usize,
-    /// The number of the running job. `usage`, `started` and `time_limit` belong to that job.
+    /// The number of the running job, counted from 1. `usage`, `started` and `time_limit` belong to
+    /// that job.
     job: usize,
     pub(super) usage: KeyUsage,
     started: Option<Instant>,
@@ -144,7 +149,7 @@ pub struct TransactionView {
     /// The slot that was used last. The next access is usually to that slot or the following one.
     last_slot: usize,
     undo_log: UndoLog,
-    /// The names to store with those of these keys that are written.
+    /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
 }
 
@@ -266,6 +271,7 @@ impl TransactionView {
         key: &Key,
         revision: Option<Revision>,
     ) -> Result<bool, ViewError> {
+        // This checks the permission, loads the entry, and makes its revision a condition.
         self.get(key, Projection::Header)?;
         let (_, slot) = self.slot(key)?;
         Ok(slot.change.is_unchanged() && revision_of(slot.entry()) == revision)
@@ -339,11 +345,13 @@ impl TransactionView {
             self.undo_log.roll_back(savepoint, &mut self.slots);
             self.written_bytes = written_bytes;
             self.written_keys = written_keys;
+            // The cached pages may contain writes that were rolled back.
             self.parts.pages.clear();
         }
         result
     }
 
+    /// Prepares the view for the next job of its bundle.
     pub(super) fn begin_job(
         &mut self,
         caller: &Arc<Caller>,

@@ -28,6 +28,7 @@ pub(super) enum LibraryWrite {
     Record,
 }
 
+/// Returns the purpose of a batch if it looks like the write of a worker.
 pub(super) fn recognize(
     batch: &WriteBatch,
     changes: &[KeyChange],
@@ -59,8 +60,14 @@ fn is_needed_by_celery(change: &KeyChange) -> bool {
 
 /// Returns whether the changes look like something that a worker stores apart from taking a job.
 fn is_worker_record(changes: &[KeyChange]) -> bool {
-    let is_job_in_progress = matches!(changes, [a, b]
-        if (is_sorted_set(a) && b.after.is_hash) || (a.after.is_hash && is_sorted_set(b)));
+    // A worker records a job in progress in one sorted set and one hash, in either order.
+    let is_job_in_progress = match changes {
+        [first, second] => {
+            (is_sorted_set(first) && second.after.is_hash)
+                || (first.after.is_hash && is_sorted_set(second))
+        }
+        _ => false,
+    };
     // BullMQ takes a lease in the same script that registers its active jobs.
     let is_registration = changes.iter().all(|change| change.after.is_small_set || change.is_lease);
     let is_published_result = changes.iter().all(|change| change.expires)
@@ -76,7 +83,9 @@ fn is_sorted_set(change: &KeyChange) -> bool {
 /// Returns whether a BullMQ job adds a line to its log, or reports its progress. A report adds an
 /// event, and it updates the job's hash unless the progress is the same as before.
 fn is_progress_report(batch: &WriteBatch, changes: &[KeyChange]) -> bool {
-    let uses_job = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count() > 1;
+    // Besides the stream or the log, the batch must write or check a second key: the job's hash.
+    let key_count = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count();
+    let uses_job = key_count > 1;
     uses_job
         && changes.iter().any(is_event_or_log)
         && changes.iter().all(|change| is_event_or_log(change) || updates_hash(change))
@@ -104,8 +113,9 @@ fn puts_job_back(batch: &WriteBatch, now: Timestamp) -> bool {
     });
 
     let newest = texts.clone().filter_map(|text| newest_sidekiq_job(&text)).max();
-    newest.is_some_and(|created| created.plus_seconds(NEW_JOB_SECONDS_MAX) < now)
-        || texts.any(|text| has_celery_retry(&text))
+    let has_only_old_jobs =
+        newest.is_some_and(|created| created.plus_seconds(NEW_JOB_SECONDS_MAX) < now);
+    has_only_old_jobs || texts.any(|text| has_celery_retry(&text))
 }
 
 /// Only pages mix jobs with binary data, and they are small. A large binary value is therefore not
@@ -133,10 +143,12 @@ fn sidekiq_time_to_micros(time: f64) -> i64 {
     (time * micros_per_unit) as i64
 }
 
-/// Returns the numeric values of a JSON field. `name` includes only the opening quote.
+/// Returns the numeric values of a JSON field. `name` includes only the opening quote, because the
+/// closing quote has backslashes in front of it if the job is nested in a JSON string.
 fn numbers(text: &str, name: &str) -> impl Iterator<Item = f64> {
-    text.split(name).skip(1).filter_map(|rest| {
-        let value = rest.trim_start_matches('\\').strip_prefix("\":")?;
+    let texts_after_name = text.split(name).skip(1);
+    texts_after_name.filter_map(|after_name| {
+        let value = after_name.trim_start_matches('\\').strip_prefix("\":")?;
         value.split([',', '}']).next()?.trim().parse().ok()
     })
 }

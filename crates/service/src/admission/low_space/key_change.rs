@@ -1,4 +1,7 @@
 //! Compares the items of a batch with the stored entries.
+//!
+//! A large collection consists of a *head*, which is the entry under its key, and of hidden *parts*
+//! that hold its elements.
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{
@@ -32,7 +35,8 @@ impl BatchChanges {
         let mut changes = Self::default();
         let mut consistency = Consistency::Linearizable;
         for item in batch.items() {
-            // The head of a collection accounts for its parts.
+            // The head of a collection accounts for its parts. A staged collection, which a client
+            // is still building, has a hidden head that looks like a part.
             let key = item.key.as_str();
             if is_part(key) && !is_staged_head(key) {
                 continue;
@@ -44,6 +48,8 @@ impl BatchChanges {
                 Comparison::Unchanged => {}
                 Comparison::Outdated => return Ok(None),
             }
+
+            // The first read has waited for the read barrier, so local data is now recent enough.
             consistency = Consistency::Stale;
         }
 
@@ -61,6 +67,7 @@ enum Comparison {
     /// The expiry changes, which writes the same value of this length again.
     Rewritten(u64),
     Unchanged,
+    /// The item is certain to fail its condition.
     Outdated,
 }
 
@@ -95,6 +102,10 @@ impl KeyContents {
         Self::new(item, entry.media_type.as_ref(), entry.header.value_len, value)
     }
 
+    fn of_plain_value(item: &Item, value_len: u64) -> Self {
+        Self::new(item, None, value_len, &[])
+    }
+
     /// `value` is needed only for a collection.
     fn new(item: &Item, media_type: Option<&MediaType>, value_len: u64, value: &[u8]) -> Self {
         let kind = CollectionKind::of(media_type);
@@ -107,18 +118,21 @@ impl KeyContents {
         });
 
         // A hash has the size of its JSON object, so converting it does not count as growth.
-        let separators = if kind == Some(CollectionKind::Hash) { 2 } else { size.length };
+        let is_paged_hash = kind == Some(CollectionKind::Hash);
+        let separators = if is_paged_hash { "{}".len() as u64 } else { size.length };
         let key_bytes = item.key.as_bytes().len() as u64;
+
+        // A small hash is stored as a JSON object.
+        let is_json_object = kind.is_none() && value.starts_with(b"{");
+        let is_set = matches!(kind, Some(CollectionKind::Set | CollectionKind::SortedSet));
 
         Self {
             bytes: ENTRY_OVERHEAD_BYTES + key_bytes + size.bytes + separators,
             length: size.length,
             grouped_last_id: size.grouped_last_id,
             kind,
-            // A small hash is stored as a JSON object.
-            is_hash: kind.map_or(value.starts_with(b"{"), |kind| kind == CollectionKind::Hash),
-            is_small_set: matches!(kind, Some(CollectionKind::Set | CollectionKind::SortedSet))
-                && !size.is_paged,
+            is_hash: is_paged_hash || is_json_object,
+            is_small_set: is_set && !size.is_paged,
         }
     }
 }
@@ -166,18 +180,20 @@ impl KeyChange {
             }
             Mutation::Patch(patch) => match &patch.edit {
                 Edit::Keep => return Comparison::Rewritten(old_length),
+                // The result of a patch is not known yet. A merge adds at most its own text, and
+                // any other edit is assumed to keep the size.
                 Edit::Merge(text) => {
-                    KeyContents::new(item, None, before.bytes + text.len() as u64, &[])
+                    KeyContents::of_plain_value(item, before.bytes + text.len() as u64)
                 }
-                _ => KeyContents::new(item, None, before.bytes, &[]),
+                _ => KeyContents::of_plain_value(item, before.bytes),
             },
         };
 
         // Deliveries and acknowledgments change only the groups of a stream.
-        if after.grouped_last_id.is_some()
+        let changes_only_groups = after.grouped_last_id.is_some()
             && after.grouped_last_id == before.grouped_last_id
-            && after.bytes == before.bytes
-        {
+            && after.bytes == before.bytes;
+        if changes_only_groups {
             return Comparison::Unchanged;
         }
 

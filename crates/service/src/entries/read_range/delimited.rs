@@ -44,6 +44,29 @@ impl DelimitedPage {
     fn result_count(&self) -> usize {
         self.entries.len() + self.prefixes.len()
     }
+
+    /// Adds entries until one of them has a common prefix, and adds that prefix instead. Returns
+    /// the cursor that skips the prefix, or `None` if no entry had one.
+    fn add_until_prefix(
+        &mut self,
+        entries: Vec<Entry>,
+        query: &DelimitedQuery<'_>,
+    ) -> Result<Option<Key>, ServiceError> {
+        for entry in entries {
+            if let Some(shared_prefix) = common_prefix(&entry.key, query.prefix, query.delimiter) {
+                let cursor = cursor_after(shared_prefix, query.scan.reverse)?;
+                self.prefixes.push(shared_prefix.to_owned());
+                return Ok(Some(cursor));
+            }
+
+            // The filter for `prefixes_only` also passes keys that end with the delimiter, which
+            // are entries and not common prefixes.
+            if !query.prefixes_only {
+                self.entries.push(entry);
+            }
+        }
+        Ok(None)
+    }
 }
 
 impl Session<'_> {
@@ -53,57 +76,43 @@ impl Session<'_> {
     /// Fails if the memory budget is exhausted or the store fails.
     pub async fn read_delimited(
         &self,
-        query: DelimitedQuery<'_>,
+        mut query: DelimitedQuery<'_>,
     ) -> Result<DelimitedPage, ServiceError> {
-        let DelimitedQuery { scan: mut query, prefix, delimiter, prefixes_only } = query;
-        self.caller.check_range(Permission::Read, &query.range)?;
-        if prefixes_only {
-            query.filter = Some(KeyFilter::contains_behind(prefix, delimiter));
-            query.projection = Projection::Header;
+        let DelimitedQuery { prefix, delimiter, .. } = query;
+        let RangeQuery { limit, reverse, .. } = query.scan;
+        self.caller.check_range(Permission::Read, &query.scan.range)?;
+        if query.prefixes_only {
+            query.scan.filter = Some(KeyFilter::contains_behind(prefix, delimiter));
+            query.scan.projection = Projection::Header;
         }
 
         let mut listing = DelimitedPage::default();
-        let limit = query.limit;
+        let mut cursor = query.scan.after.take();
         let started = Instant::now();
 
         // Read only one key at first, because a common prefix is often followed by another, and any
         // keys read after a common prefix are discarded. The number of keys doubles after each read
         // that finds no common prefix.
-        let mut step = 1;
-        let next = loop {
-            query.after =
-                query.after.map(|after| expand_cursor(after, prefix, delimiter, query.reverse));
-            let remaining = limit - listing.result_count();
-            query.limit = step.min(remaining);
+        let mut keys_per_read = 1;
+        loop {
+            query.scan.after = cursor.map(|after| expand_cursor(after, prefix, delimiter, reverse));
+            query.scan.limit = keys_per_read.min(limit - listing.result_count());
             let ReservedRead { value: page, reservation } =
-                read_page(&*self.store, &query, Consistency::Linearizable).await?;
+                read_page(&*self.store, &query.scan, Consistency::Linearizable).await?;
             listing.reservations.push(reservation);
 
-            step *= 2;
-            let mut next = page.next;
-            for entry in page.entries {
-                match common_prefix(&entry.key, prefix, delimiter) {
-                    // The key ends with the delimiter, so it is an entry and not a common prefix.
-                    None if prefixes_only => {}
-                    None => listing.entries.push(entry),
-                    Some(shared_prefix) => {
-                        next = Some(cursor_after(shared_prefix, query.reverse)?);
-                        listing.prefixes.push(shared_prefix.to_owned());
-                        step = 1;
-                        break;
-                    }
-                }
-            }
+            let prefix_cursor = listing.add_until_prefix(page.entries, &query)?;
+            keys_per_read = if prefix_cursor.is_some() { 1 } else { keys_per_read * 2 };
+            cursor = prefix_cursor.or(page.next);
 
-            let is_full =
-                listing.result_count() >= limit || started.elapsed() > self.limits().time.scan;
-            if next.is_none() || is_full {
-                break next;
+            let is_full = listing.result_count() >= limit;
+            let is_out_of_time = started.elapsed() > self.limits().time.scan;
+            if cursor.is_none() || is_full || is_out_of_time {
+                break;
             }
-            query.after = next;
-        };
+        }
 
-        self.finish_listing(listing, next, &query).await
+        self.finish_listing(listing, cursor, &query.scan).await
     }
 
     /// Assembles the paged hashes of a listing and sets its cursor. If that shortens the page, the
@@ -115,13 +124,17 @@ impl Session<'_> {
         query: &RangeQuery,
     ) -> Result<DelimitedPage, ServiceError> {
         let consistency = Consistency::Linearizable;
-        let last =
+        let shortened_after =
             self.assemble_documents(&mut listing.entries, query.projection, consistency).await?;
 
-        if let Some(last) = &last {
-            listing.prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != query.reverse);
+        if let Some(last) = &shortened_after {
+            if query.reverse {
+                listing.prefixes.retain(|prefix| prefix.as_str() >= last.as_str());
+            } else {
+                listing.prefixes.retain(|prefix| prefix.as_str() < last.as_str());
+            }
         }
-        listing.next = last.or(next);
+        listing.next = shortened_after.or(next);
         Ok(listing)
     }
 }
@@ -137,6 +150,7 @@ fn common_prefix<'a>(key: &'a Key, prefix: &str, delimiter: &str) -> Option<&'a 
 /// Returns the cursor that marks a common prefix as listed. A key that equals the common prefix is
 /// an ordinary entry, and it sorts before all keys under that prefix.
 fn cursor_after(common_prefix: &str, reverse: bool) -> Result<Key, ServiceError> {
+    // The suffix is the last possible character in scan order.
     let suffix = if reverse { '\u{1}' } else { char::MAX };
     Key::new(&format!("{common_prefix}{suffix}")).map_err(|_| ServiceError::unexpected_outcome())
 }
@@ -147,10 +161,13 @@ fn expand_cursor(after: Key, prefix: &str, delimiter: &str, reverse: bool) -> Ke
     let is_prefix_cursor = common_prefix(&after, prefix, delimiter).is_some_and(|shared_prefix| {
         cursor_after(shared_prefix, reverse).is_ok_and(|prefix_cursor| prefix_cursor == after)
     });
+
+    // A reverse cursor already is the smallest key under its prefix.
     if reverse || !is_prefix_cursor {
         return after;
     }
 
+    // A forward cursor is followed by the longer keys that start with it, so fill it up.
     let padding = std::iter::repeat_n(char::MAX, KEY_CHARS_MAX - after.as_str().chars().count());
     let last_key: String = after.as_str().chars().chain(padding).collect();
     Key::new(&last_key).unwrap_or(after)

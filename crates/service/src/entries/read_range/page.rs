@@ -1,5 +1,7 @@
 //! Reads a page of a range without the entries that clients must not see: the parts of collections
 //! and published messages. Every listing uses this module instead of [`Store::read_range`].
+//!
+//! *Parts* are the hidden entries that hold the elements of large collections.
 
 use kvstore_storage::{ReservedRead, Store, StoreError};
 use kvstore_types::{
@@ -29,7 +31,8 @@ pub(crate) async fn read_page(
     };
 
     let mut read = read_without_messages(store, &first, consistency).await?;
-    if read.value.next.is_some() {
+    let is_page_full = read.value.next.is_some();
+    if is_page_full {
         return Ok(read);
     }
 
@@ -41,9 +44,11 @@ pub(crate) async fn read_page(
         return read_without_messages(store, &second, consistency).await;
     };
 
+    // If the second side has no keys, the range ends here and the page needs no cursor.
     let probe = RangeQuery { limit: 1, projection: Projection::Header, ..second.clone() };
     let beyond = store.read_range(&probe, consistency).await?.value;
-    if beyond.entries.is_empty() && beyond.next.is_none() {
+    let is_second_side_empty = beyond.entries.is_empty() && beyond.next.is_none();
+    if is_second_side_empty {
         return Ok(read);
     }
 
@@ -77,6 +82,7 @@ fn with_range(query: &RangeQuery, range: KeyRange) -> RangeQuery {
     RangeQuery { range, ..query.clone() }
 }
 
+/// Returns a query that finds nothing, because its only key is a bound that no entry has.
 fn empty_query() -> Result<RangeQuery, StoreError> {
     let bound: &Key = &BEFORE_PARTS;
     let range = KeyRange::new(Some(bound.clone()), Some(bound.clone()), None);
@@ -103,7 +109,9 @@ async fn read_without_messages(
 ) -> Result<ReservedRead<Page>, StoreError> {
     let mut reserved_page = store.read_range(query, consistency).await?;
     let removed = remove_messages(&mut reserved_page.value);
-    if removed == 0 || reserved_page.value.next.is_none() || query.limit >= PAGE_ENTRIES_MAX {
+    let is_short_of_entries = removed > 0 && reserved_page.value.next.is_some();
+    let can_raise_limit = query.limit < PAGE_ENTRIES_MAX;
+    if !is_short_of_entries || !can_raise_limit {
         return Ok(reserved_page);
     }
 

@@ -51,18 +51,20 @@ impl Session<'_> {
 
         let mut reservations = Vec::new();
         let mut small: Vec<_> = entries.iter_mut().filter(|entry| is_previewable(entry)).collect();
-        let mut rest = small.as_mut_slice();
-        while !rest.is_empty() {
-            let candidates = rest.iter().take(READ_KEYS_MAX).map(|entry| &**entry);
-            let length = count_within_limit(candidates, PREVIEWS_READ_BYTES_MAX);
-            let (part, later) = rest.split_at_mut(length);
-            reservations.push(self.fill_previews(part, bytes, consistency).await?);
-            rest = later;
+        let mut unread = small.as_mut_slice();
+        while !unread.is_empty() {
+            let candidates = unread.iter().take(READ_KEYS_MAX).map(|entry| &**entry);
+            let group_length = count_within_limit(candidates, PREVIEWS_READ_BYTES_MAX);
+            let (group, later) = unread.split_at_mut(group_length);
+            reservations.push(self.fill_previews(group, bytes, consistency).await?);
+            unread = later;
         }
 
         Ok(PreviewPage { entries, truncated_after, reservations })
     }
 
+    /// Reads one group of values, stores their previews in `entries`, and returns their
+    /// reservation.
     async fn fill_previews(
         &self,
         entries: &mut [&mut Entry],
@@ -70,30 +72,24 @@ impl Session<'_> {
         consistency: Consistency,
     ) -> Result<Reservation, ServiceError> {
         let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
-        let ReservedRead { value: found, mut reservation } =
+        let ReservedRead { value: current_entries, mut reservation } =
             self.store.read_many(&keys, consistency).await?;
 
         let mut preview_bytes = 0;
-        for (entry, found) in entries.iter_mut().zip(found) {
-            let found = match found.filter(|found| found.header.revision == entry.header.revision) {
+        for (entry, current) in entries.iter_mut().zip(current_entries) {
+            let unchanged =
+                current.filter(|current| current.header.revision == entry.header.revision);
+            let full_entry = match unchanged {
+                // The fields of a large hash are stored separately, and must be assembled.
                 Some(head) if is_hash_head(&head) => {
                     Box::pin(self.document_at(head, Projection::Full, consistency)).await?
                 }
-                found => found,
+                other => other,
             };
 
-            let size = found.as_ref().and_then(CollectionSize::of_entry);
-            if let Some(size) = size
-                && size.is_paged
-            {
-                entry.header.value_len = entry.header.value_len.max(size.bytes);
+            if let Some(full_entry) = full_entry {
+                preview_bytes += set_preview(entry, full_entry, bytes);
             }
-
-            let Some(value) = found.and_then(|found| found.value) else { continue };
-            let preview = value.get(..bytes).unwrap_or(&value);
-            preview_bytes += preview.len() as u64;
-            // Copy the bytes, because a slice would keep the whole value in memory.
-            entry.value = Some(Bytes::copy_from_slice(preview));
         }
 
         // Escaping a preview in the response can double its size. Shrinking a reservation cannot
@@ -101,6 +97,22 @@ impl Session<'_> {
         let _ = reservation.resize(reservation.bytes().min(2 * preview_bytes));
         Ok(reservation)
     }
+}
+
+/// Gives `entry` the first `bytes` bytes of the value of `full_entry`, and returns their number.
+fn set_preview(entry: &mut Entry, full_entry: Entry, bytes: usize) -> u64 {
+    // The header of a paged collection does not count its elements, which are stored separately.
+    if let Some(size) = CollectionSize::of_entry(&full_entry)
+        && size.is_paged
+    {
+        entry.header.value_len = entry.header.value_len.max(size.bytes);
+    }
+
+    let Some(value) = full_entry.value else { return 0 };
+    let preview = value.get(..bytes).unwrap_or(&value);
+    // Copy the bytes, because a slice would keep the whole value in memory.
+    entry.value = Some(Bytes::copy_from_slice(preview));
+    preview.len() as u64
 }
 
 /// Counts leading entries up to and including the one at which their previewable values reach

@@ -1,4 +1,6 @@
-//! The leader's side of `leader_locks.rs`.
+//! Lends the leader's key locks to followers. `leader_locks.rs` describes the follower's side.
+//!
+//! A response of `None` declines a request, and an empty response grants the locks.
 
 use bytes::Bytes;
 use foldhash::HashSet;

@@ -12,14 +12,16 @@ impl TransactionView {
         if self.resources.store.may_revive_entries() { self.delete(key) } else { Ok(()) }
     }
 
-    /// Moves the view's time up to that of a write that it has seen. If the store orders all of its
-    /// timestamps, one far in the future is from before the clock moved back, so it is ignored.
+    /// Moves the view's time up to that of a write that it has seen, unless that write has a
+    /// timestamp from a clock that was wrong.
     pub(super) fn advance_time(&mut self, written_at: Timestamp) {
         if written_at > self.now && !self.is_from_before_clock_correction(written_at) {
             self.now = written_at;
         }
     }
 
+    /// Returns whether a timestamp is so far ahead that the store clock must have been moved back
+    /// since. That follows only if the store orders the timestamps of all keys.
     fn is_from_before_clock_correction(&self, written_at: Timestamp) -> bool {
         let store = &self.resources.store;
         if !store.capabilities().store_wide_order {

@@ -26,6 +26,7 @@ impl TransactionView {
         steps: usize,
         parsed: impl Iterator<Item = &'a Key>,
     ) -> bool {
+        // The parsed values are among all values, so this cheap check usually settles the question.
         let bytes = self.bytes_read();
         if !is_heavy(steps, bytes) {
             return false;
@@ -45,6 +46,7 @@ impl TransactionView {
     }
 }
 
+/// Assumes that each step processes all parsed values, after all steps have enlarged them.
 const fn is_heavy(steps: usize, parsed_bytes: usize) -> bool {
     let bytes_per_step = parsed_bytes.saturating_add(steps.saturating_mul(GROWTH_BYTES_PER_STEP));
     parsed_bytes > INLINE_READ_BYTES_MAX

@@ -1,4 +1,4 @@
-//! Limits the size of a view's values, and charges the memory budget for what the view holds.
+//! Limits the size of a view's values, and charges the memory budget for the data in the view.
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, Reservation, StoreError};
@@ -53,6 +53,7 @@ impl TransactionView {
         self.reserve_if_large(value)
     }
 
+    /// Attaches a reservation to a large value, which lasts until the value is dropped.
     pub(super) fn reserve_if_large(&mut self, value: Bytes) -> Result<Bytes, ServiceError> {
         if value.len() <= INLINE_VALUE_BYTES_MAX {
             return Ok(value);
@@ -75,6 +76,7 @@ impl TransactionView {
             self.unreserved_bytes += value.len();
         }
 
+        // Small amounts are collected, so that not every slot needs a reservation.
         if self.unreserved_bytes >= UNRESERVED_BYTES_MAX {
             let reservation = self.reserve(self.unreserved_bytes)?;
             self.reservations.push(reservation);

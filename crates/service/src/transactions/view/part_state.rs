@@ -1,4 +1,5 @@
-//! A view's state for the parts of paged collections.
+//! A view's state for the parts of paged collections. The *head* of such a collection is the entry
+//! under its key, and its *parts* are the hidden entries that hold its elements.
 
 use std::sync::OnceLock;
 
@@ -22,6 +23,7 @@ pub(crate) struct PartState {
     pub(super) slow_reads: u32,
     /// The part whose absence from memory has interrupted the view on an async worker.
     pub(super) awaited: Option<Key>,
+    /// Counts the accesses to parts, so that the clock is read only for some of them.
     pub(super) accesses: u32,
     pub(super) fetched: PartCache,
     /// Includes pending writes, so a rollback clears it.

@@ -1,6 +1,9 @@
 //! A transaction's access to the parts of collections. The caller has checked the permission for
 //! the head, and the head's revision guards the parts, so they get no conditions and no locks. A
 //! part occupies a slot only if it is written.
+//!
+//! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
+//! entries that hold its elements.
 
 use std::{sync::Arc, time::Instant};
 
@@ -50,9 +53,14 @@ impl TransactionView {
     /// bytes, and still leave enough of its limits and of the memory budget for its other work.
     #[must_use]
     pub fn can_afford(&self, entries: usize, bytes: usize) -> bool {
+        let leaves_enough_items = self.written_keys + entries <= TRANSACTION_ITEMS_MAX / 4 * 3;
+        if !leaves_enough_items {
+            return false;
+        }
+
+        // The reservation is released at once. It only tests whether twice the memory is free.
         let memory_bytes = (entries * ITEM_OVERHEAD_BYTES + bytes) as u64;
-        self.written_keys + entries <= TRANSACTION_ITEMS_MAX / 4 * 3
-            && self.resources.budget.reserve(memory_bytes * 2).is_some()
+        self.resources.budget.reserve(memory_bytes * 2).is_some()
     }
 
     /// Runs `step` with a higher limit on the bytes that the transaction writes.
@@ -82,6 +90,7 @@ impl TransactionView {
 
     /// Returns `false` for a read that takes no locks.
     pub(crate) const fn is_transaction(&self) -> bool {
+        // Jobs are numbered from 1, and a read runs no job.
         self.job > 0
     }
 
@@ -109,6 +118,7 @@ impl TransactionView {
         self.stored_entry(key).map(|entry| HeadState::of(&entry.header))
     }
 
+    /// Returns a part from the pending writes, the view's cache or the store, in that order.
     pub(crate) fn read_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
         self.check_time()?;
         if let Some(slot) = self.find_slot(key)
@@ -122,6 +132,7 @@ impl TransactionView {
             return Ok(cached.clone());
         }
 
+        // A local store has its own cache, so the part is not added to the view's cache.
         if self.reads_locally {
             return Ok(self.read_stored(key, Projection::Full)?.and_then(|entry| entry.value));
         }
@@ -147,6 +158,7 @@ impl TransactionView {
         let store = &self.resources.store;
         let entry = store.start_read(&key, Projection::Full, self.consistency).await?;
         self.parts.fetched.insert(key.clone(), entry.and_then(|entry| entry.value));
+        // The cache does not accept a large part.
         Ok(self.has_part(&key))
     }
 
@@ -207,8 +219,9 @@ impl TransactionView {
     /// Returns whether parts are on a disk or in a remote store, and the view can wait for them.
     #[must_use]
     pub const fn benefits_from_prefetch(&self) -> bool {
-        self.is_on_thread()
-            && (!self.reads_locally || self.parts.slow_reads >= SLOW_READS_BEFORE_PREFETCH)
+        let are_reads_slow =
+            !self.reads_locally || self.parts.slow_reads >= SLOW_READS_BEFORE_PREFETCH;
+        self.is_on_thread() && are_reads_slow
     }
 
     /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
@@ -222,6 +235,7 @@ impl TransactionView {
     /// parts are then read one at a time, and the read of the affected part reports the error.
     pub(crate) fn fetch_parts(&mut self, mut keys: Vec<Key>) {
         keys.retain(|key| !self.has_part(key));
+        // Fetching a single part in advance would save no round trip.
         if keys.len() < 2 {
             return;
         }
@@ -298,9 +312,13 @@ impl TransactionView {
             self.require_thread()?;
         }
 
-        let is_over = elapsed > self.time_limits().transaction
-            || self.time_limit.is_some_and(|limit| now >= limit);
-        if is_over { Err(ViewError::TimedOut) } else { Ok(()) }
+        let exceeds_transaction_limit = elapsed > self.time_limits().transaction;
+        let delays_other_jobs = self.time_limit.is_some_and(|limit| now >= limit);
+        if exceeds_transaction_limit || delays_other_jobs {
+            Err(ViewError::TimedOut)
+        } else {
+            Ok(())
+        }
     }
 
     fn has_part(&self, key: &Key) -> bool {

@@ -29,6 +29,7 @@ impl TransactionView {
             self.change(&name_key, message_write(name))?;
         }
 
+        // A missing key is reported only here, so an error about the payload takes precedence.
         let key = key.ok_or(ViewError::TooManyKeys)?;
         self.change(&key, message_write(payload))
     }

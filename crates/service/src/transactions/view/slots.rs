@@ -67,7 +67,9 @@ impl TransactionView {
         let previous_job = std::mem::replace(&mut slot.last_job, self.job);
         let is_first_use = previous_job != self.job;
         if is_first_use && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
-            self.usage.may_see_others |= previous_job != 0;
+            // An earlier job of the bundle has used the key too, unless the number is 0.
+            let is_shared = previous_job != 0;
+            self.usage.may_see_others |= is_shared;
             self.usage.keys.push(key.clone());
         }
         Ok((index, slot))
@@ -75,6 +77,7 @@ impl TransactionView {
 
     /// Replaces the pending write of a key, unless the transaction would exceed its limits.
     pub(super) fn change(&mut self, key: &Key, change: PendingWrite) -> Result<(), ViewError> {
+        // Admission control has reserved memory only for the slots of an ordinary batch.
         if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
             self.charge_slot(key, None)?;
         }
@@ -118,12 +121,19 @@ impl TransactionView {
         }
     }
 
+    /// Returns the index of a key's slot, which it adds if necessary. Keys are usually used in the
+    /// order of their slots, so two comparisons avoid most lookups in the table.
     #[inline]
     fn find_or_add(&mut self, key: &Key) -> usize {
-        self.last_slot = match self.last_slot {
-            last if self.has_key_at(last, key) => last,
-            last if self.has_key_at(last + 1, key) => last + 1,
-            _ => self.index_of(key).unwrap_or_else(|| self.add_slot(key)),
+        if self.has_key_at(self.last_slot, key) {
+            return self.last_slot;
+        }
+
+        let following_slot = self.last_slot + 1;
+        self.last_slot = if self.has_key_at(following_slot, key) {
+            following_slot
+        } else {
+            self.index_of(key).unwrap_or_else(|| self.add_slot(key))
         };
         self.last_slot
     }

@@ -28,6 +28,7 @@ impl TransactionView {
     /// # Errors
     /// Fails on an async worker. The transaction is then rolled back and runs again on a thread.
     pub fn require_thread(&mut self) -> Result<(), ViewError> {
+        // An empty read has no effect on a thread, and it interrupts a job on an async worker.
         self.block_on_read(async { Ok(()) })
     }
 
@@ -157,18 +158,22 @@ impl TransactionView {
         }
 
         // A stale read that has not finished at once needs the disk, and polling it would queue it.
+        // A linearizable read may still finish without waiting.
         let mut read = self.resources.store.start_read(key, projection, self.consistency);
-        let may_be_ready = self.reads_locally
-            && (self.consistency != Consistency::Stale || matches!(read, StartedRead::Left(_)));
-        let ready = if may_be_ready { (&mut read).now_or_never() } else { None };
+        let is_finished = matches!(read, StartedRead::Left(_));
+        let needs_disk = self.consistency == Consistency::Stale && !is_finished;
+        let ready =
+            if self.reads_locally && !needs_disk { (&mut read).now_or_never() } else { None };
 
         let entry = match ready {
             Some(Ok(entry)) if self.is_on_thread() || is_small(entry.as_ref()) => entry,
-            // This interrupts a job on an async worker, and records the error of one on a thread.
+            // After an error or a large value, `block_on` interrupts a job on an async worker. On a
+            // thread, it records the error.
             Some(result) => block_on(&self.runtime, &mut self.interruption, async { result })?,
             None => {
                 self.parts.slow_reads += 1;
-                if self.reads_locally && self.runtime.is_none() && is_part(key.as_str()) {
+                // A read without locks can wait for this part asynchronously, and then start again.
+                if self.reads_locally && !self.is_on_thread() && is_part(key.as_str()) {
                     self.parts.awaited = Some(key.clone());
                 }
                 block_on(&self.runtime, &mut self.interruption, read)?
@@ -217,10 +222,12 @@ impl TransactionView {
 
             let entry = self.read_stored(key, projection)?;
             self.charge_slot(key, entry.as_ref().and_then(|entry| entry.value.as_ref()))?;
+            // The key has changed between the reads of its header and of its value.
             if was_read && revision_of(entry.as_ref()) != earlier_revision {
                 self.torn.push(key.clone());
             }
 
+            // The read has borrowed the whole view, so the slot must be looked up again.
             (_, slot) = self.slot(key)?;
             slot.stored = entry.into();
         }

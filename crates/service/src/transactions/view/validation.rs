@@ -1,4 +1,7 @@
 //! Determines which of a view's reads must be validated, and checks them.
+//!
+//! The *parts* of a paged collection hold its elements. They are valid for as long as the *head*,
+//! the entry under the collection's key, is unchanged.
 
 use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 
@@ -18,13 +21,16 @@ impl TransactionView {
     /// Such a read is already linearizable, so the job does not have to wait for its bundle.
     pub(in crate::transactions) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
-        if usage.writes > 0 || usage.may_see_others || self.may_be_stale || !self.torn.is_empty() {
+        let only_read_store = usage.writes == 0 && !usage.may_see_others;
+        let is_read_current = !self.may_be_stale && self.torn.is_empty();
+        if !only_read_store || !is_read_current {
             return false;
         }
 
         let Some(slot) = self.index_of(key).and_then(|at| self.slots.get_mut(at)) else {
             return false;
         };
+        // Later jobs find the slot as if no job had used it.
         slot.dependency = ReadDependency::Nothing;
         slot.last_job = 0;
         true
@@ -52,8 +58,10 @@ impl TransactionView {
         items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
         items.append(&mut names);
 
-        let is_consistent = self.snapshot.is_some()
-            || !self.parts.needs_validation && (is_one_read || items.len() == 1);
+        // Parts are read after their heads, so only a snapshot makes them consistent.
+        let are_keys_consistent = is_one_read || items.len() == 1;
+        let is_consistent =
+            self.snapshot.is_some() || (are_keys_consistent && !self.parts.needs_validation);
         let needs_nothing =
             is_consistent && items.iter().all(|item| item.mutation == Mutation::Check);
 
@@ -124,6 +132,7 @@ impl TransactionView {
 
         for chunk in keys.chunks(READ_KEYS_MAX) {
             // Each statement on a sharded table visits every shard, so few statements are faster.
+            // If the combined read fails, the keys are read separately.
             if chunk.len() > TRANSACTION_READS_MAX {
                 let keys: Vec<Key> = chunk.iter().map(|(key, _)| (*key).clone()).collect();
                 if let Ok(read) = store.read_many(&keys, self.consistency).await {
