@@ -64,6 +64,7 @@ impl ClusterClock {
     pub(crate) fn now(&self) -> Option<Timestamp> {
         let mut state = self.state.lock();
         state.corrected_at?;
+
         state.latest = state.latest.max(self.local_clock.now());
         Some(state.latest)
     }
