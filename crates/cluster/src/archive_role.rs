@@ -15,16 +15,20 @@ impl<E: Replica> LocalMember<E> {
         let has_successor = self.contacts.last_round().iter().any(|other| {
             other.node.cluster_time.is_some() && other.node.term >= self.log.raft_log.term()
         });
-        let follows = has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
+        let follows_another_node =
+            has_successor || matches!(*self.leader.borrow(), KnownLeader::Remote { .. });
 
         if self.local_writer().is_some() {
             return ArchiveRole::Leader;
         }
+        if self.exclusion.rejection_reason().is_some() {
+            return ArchiveRole::Follower;
+        }
 
         // A leader that has resigned keeps archiving until it exits, because its successor may
         // be stopped next.
-        let is_excluded = self.exclusion.rejection_reason().is_some();
-        if is_excluded || (follows && !self.has_resigned.load(Ordering::Relaxed)) {
+        let has_resigned = self.has_resigned.load(Ordering::Relaxed);
+        if follows_another_node && !has_resigned {
             ArchiveRole::Follower
         } else {
             ArchiveRole::Unknown

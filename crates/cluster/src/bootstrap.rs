@@ -99,8 +99,9 @@ fn read_error(error: &io::Error, state: &StateMachine) -> OpenError {
 /// returned even if `id` does not match.
 pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
     let members = state.membership();
-    let own = members.nodes().find(|(member, _)| **member == id || members.log_id().is_none());
-    own.map(|(_, node)| node.addr.clone())
+    let is_single_node_conversion = members.log_id().is_none();
+    let own_entry = members.nodes().find(|(member, _)| **member == id || is_single_node_conversion);
+    own_entry.map(|(_, node)| node.addr.clone())
 }
 
 /// Returns whether a `recover` updated the storage engine but was interrupted before it assigned
@@ -108,6 +109,8 @@ pub(crate) fn own_url(state: &StateMachine, id: u64) -> Option<String> {
 pub(crate) fn is_half_recovered(replica: &dyn Replica, id: u64) -> bool {
     let Ok(Some(stored)) = replica.meta(MEMBERSHIP_META_KEY) else { return false };
     let Ok(members) = decode_stored_membership(&stored) else { return false };
+
+    // `recover` stores a membership without a log ID, and that membership lists only the new ID.
     members.log_id().is_none() && members.get_node(&id).is_none()
 }
 
@@ -118,7 +121,8 @@ pub(crate) fn convert_to_single_node_cluster(
     meta: ClusterMeta,
     root: &Path,
 ) -> Result<(), OpenError> {
-    let RecordId { number, incarnation } = replica.applied();
+    let last_applied = replica.applied();
+    let record_id = RecordId { number: last_applied.number + 1, ..last_applied };
     let mut record = replica.noop_record();
     record.meta.extend(meta);
 
@@ -129,13 +133,11 @@ pub(crate) fn convert_to_single_node_cluster(
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }
 
-    replica
-        .apply_next(RecordId { number: number + 1, incarnation }, &record)
-        .map_err(open_error)?;
+    replica.apply_next(record_id, &record).map_err(open_error)?;
     replica.flush().map_err(open_error)?;
 
     // A flush reports success even if the disk is full.
-    if replica.persisted().map_err(open_error)?.number <= number {
+    if replica.persisted().map_err(open_error)?.number < record_id.number {
         return Err(OpenError::DiskFull(
             "the database could not be written; free up disk space and run `kvstore cluster \
              recover` again"

@@ -63,6 +63,7 @@ impl ClusterClock {
     /// Returns the cluster time, or `None` until this node has heard from a leader or a majority.
     pub(crate) fn now(&self) -> Option<Timestamp> {
         let mut state = self.state.lock();
+        // The clock has no cluster time before its first correction.
         state.corrected_at?;
 
         state.latest = state.latest.max(self.local_clock.now());
@@ -79,6 +80,7 @@ impl ClusterClock {
         self.state.lock().problem.clone()
     }
 
+    /// Corrects the cluster clock with `readings`, which were taken at the time `at`.
     pub(crate) fn correct(&self, readings: &ClockReadings, at: Instant) {
         let mut state = self.state.lock();
         let wall = self.local_clock.wall().as_micros();
@@ -86,10 +88,12 @@ impl ClusterClock {
         let elapsed = state.corrected_at.map(|last| at.saturating_duration_since(last));
         let Some(time) = readings.corrected(now, elapsed) else { return };
 
-        self.local_clock.correct(time - now);
-        if state.corrected_at.is_some() && time - now > CLOCK_TOLERANCE_MICROS {
+        let adjustment = time - now;
+        self.local_clock.correct(adjustment);
+        let is_first_correction = state.corrected_at.is_none();
+        if !is_first_correction && adjustment > CLOCK_TOLERANCE_MICROS {
             tracing::warn!(
-                seconds = (time - now) / 1_000_000,
+                seconds = adjustment / 1_000_000,
                 "the cluster's time jumped forward with a majority of the system clocks, which \
                  shortens all earlier TTLs"
             );
@@ -133,31 +137,33 @@ impl ClockReadings {
     }
 
     /// Returns the corrected value of a cluster clock that reads `now` and was last corrected
-    /// `elapsed` ago.
+    /// `elapsed` ago. Returns `None` if the clock has never been set and cannot be set yet.
     fn corrected(&self, now: i64, elapsed: Option<Duration>) -> Option<i64> {
         let (mut earliest, mut latest): (Vec<_>, Vec<_>) = self.voters.iter().copied().unzip();
         earliest.sort_unstable();
         latest.sort_unstable();
 
         // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If
-        // all voters respond, both are the median.
-        let lower = earliest.iter().nth_back(self.majority - 1).copied();
-        let upper = latest.get(self.majority - 1).copied();
+        // all voters respond, both are the median. If no majority responds, both are `None`.
+        let last_of_majority = self.majority - 1;
+        let lower = earliest.iter().nth_back(last_of_majority).copied();
+        let upper = latest.get(last_of_majority).copied();
 
         // The first correction sets the clock, which needs a majority or a leader.
         let Some(elapsed) = elapsed else {
-            let start = lower.max(self.leader)?;
+            let start = [lower, self.leader].into_iter().flatten().max()?;
             return Some(start.max(self.stamp));
         };
 
-        // Move forward if the clock is behind the majority, the leader or the last entry.
+        // The largest gradual correction, which makes the clock run 50% faster or slower.
         let slew = micros(elapsed.min(Duration::from_secs(1))) / 2;
+
+        // Move forward if the clock is behind the majority, the leader or the last entry.
         let may_jump = has_agreeing_majority(&earliest, self.majority);
         let from_majority = lower.map(|lower| if may_jump { lower } else { lower.min(now + slew) });
-        if let Some(ahead) = from_majority.max(self.leader).max(Some(self.stamp))
-            && ahead > now
-        {
-            return Some(ahead);
+        let target = [from_majority, self.leader].into_iter().flatten().fold(self.stamp, i64::max);
+        if target > now {
+            return Some(target);
         }
 
         // Otherwise, slow down if the clock is ahead of the majority.
@@ -169,6 +175,7 @@ impl ClockReadings {
 fn has_agreeing_majority(sorted: &[i64], majority: usize) -> bool {
     sorted.windows(majority).any(|clocks| match clocks {
         [first, .., last] => last - first <= CLOCK_TOLERANCE_MICROS,
+        // In a single-node cluster, one clock is a majority.
         _ => true,
     })
 }

@@ -110,6 +110,7 @@ struct OpenedLog {
     log: Arc<QuorumLog>,
     raft_log: RaftLog,
     applied: RecordId,
+    /// Whether this is the first start after the data was converted into a new cluster.
     is_bootstrap: bool,
 }
 
@@ -124,6 +125,7 @@ fn open_cluster_engine(
     config: &EmbeddedConfig,
     missing_log: MissingLog,
 ) -> Result<(RocksEngine, OpenedLog), OpenError> {
+    // The engine opens its log through a callback, so the callback leaves the log's parts here.
     let mut opened = None;
     let engine = RocksEngine::open_cluster_node(config, &mut |params| {
         check_log_exists(&params, missing_log)?;
@@ -144,8 +146,9 @@ fn open_cluster_engine(
 fn check_log_exists(params: &OpenLogParams<'_>, missing_log: MissingLog) -> Result<(), OpenError> {
     let OpenLogParams { root, applied, is_bootstrap, .. } = *params;
 
-    // The first startup creates the log before it writes `CURRENT`, so the log must exist. Even a
-    // node with an empty storage engine may have voted or acknowledged entries.
+    // The first startup creates the log before it writes `CURRENT`, the file that names the
+    // database directory, so the log must exist. Even a node with an empty storage engine may have
+    // voted or acknowledged entries.
     let is_missing =
         !is_bootstrap && root.join("CURRENT").exists() && !root.join(RAFT_DIR).exists();
     let can_use_stored_data = missing_log == MissingLog::UseStoredData && applied.number > 0;
@@ -197,6 +200,7 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
     let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
     engine.set_stamp(engine.position().stamp, &meta).map_err(open_error)?;
 
+    // The node keeps its ID, which is also the name under which it has been archived so far.
     engine.bootstrap_cluster(engine.id(), engine.id()).map_err(open_error)
 }
 
@@ -223,6 +227,7 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
     let state =
         StateMachine::new(Arc::clone(&replica), Arc::clone(&log.feed), Arc::clone(&log.proposals))
             .map_err(open_error)?;
+    // Apply the whole log, including the entries that are not known to be committed.
     catch_up(&*replica, &raft_log, &state, u64::MAX)?;
 
     let Some(url) = url.map(str::to_owned).or_else(|| own_url(&state, old_node_id)) else {

@@ -99,12 +99,12 @@ impl SnapshotManager {
 
         let retention_guard = log.followers().begin_snapshot_transfer(announced);
         let bytes = self.replica.disk_usage().map_or(0, |disk| disk.data_bytes);
-        let sent = async {
-            recipient.call(SNAPSHOT_OFFER, encoded(|out| out.put_varint(bytes)), 0).await?;
+        let offer_and_transfer = async {
+            recipient.call(SNAPSHOT_OFFER, encoded(|out| out.put_varint(bytes))).await?;
             self.transfer(vote, bytes, &recipient).await
         };
         let sent = tokio::select! {
-            sent = sent => sent,
+            sent = offer_and_transfer => sent,
             () = log.followers().wait_until_discarded(announced) => {
                 Err(io::Error::other("the log exceeded its retention limit during the snapshot \
                     transfer: either writes arrive faster than the connection can transfer them, \
@@ -122,6 +122,7 @@ impl SnapshotManager {
         sent
     }
 
+    /// Creates a checkpoint, sends its files and the end message, and returns the recipient's vote.
     async fn transfer(
         &self,
         vote: RaftVote,
@@ -152,7 +153,7 @@ impl SnapshotManager {
 
         let meta = tokio::task::block_in_place(|| self.read_meta(&checkpoint))?;
         let end = encode_end(&checkpoint, vote, &meta);
-        let reply = recipient.call(SNAPSHOT_END, end, bytes).await?;
+        let reply = recipient.call_with_verification(SNAPSHOT_END, end, bytes).await?;
         take_required_vote(&mut &reply[..]).map_err(invalid_data)
     }
 

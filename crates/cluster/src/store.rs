@@ -64,6 +64,7 @@ impl<E: Replica> ClusterStore<E> {
         self.member.engine.position().stamp
     }
 
+    /// Waits until this node may serve a read with `consistency`, and returns the time of the read.
     async fn prepare_read(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
             self.member.wait_for_read_barrier().await?;
@@ -84,9 +85,10 @@ impl<E: Replica> ClusterStore<E> {
 
         // A proposal cannot finish if the other nodes have stopped first. That is not a disk
         // failure, and the next leader decides the proposal's outcome.
-        let awaits_quorum = !member.has_quorum_replied()
-            && member.log.raft_log.sync_delay() < member.timing.stall();
-        if awaits_quorum { Ok(()) } else { finished }
+        let has_lost_quorum = !member.has_quorum_replied();
+        let is_quorum_to_blame =
+            has_lost_quorum && member.log.raft_log.sync_delay() < member.timing.stall();
+        if is_quorum_to_blame { Ok(()) } else { finished }
     }
 
     /// Closes the peer connections, and cancels the waits of the log and the engine.
@@ -138,6 +140,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         if consistency == Consistency::Stale && !self.member.exclusion.has_diverged() {
             self.member.reads.read(key, projection, self.now())
         } else {
+            // This read must wait or fail, so it takes the general path, which is a boxed future.
             StartedRead::Right(self.read(key, projection, consistency))
         }
     }
@@ -163,7 +166,8 @@ impl<E: Replica> Store for ClusterStore<E> {
 
     fn time(&self) -> Option<Timestamp> {
         let clock = &self.member.clock;
-        Some(clock.now().unwrap_or_else(|| clock.local_clock.now()).max(self.now()))
+        let cluster_time = clock.now().unwrap_or_else(|| clock.local_clock.now());
+        Some(cluster_time.max(self.now()))
     }
 
     async fn read_range(
@@ -204,7 +208,8 @@ impl<E: Replica> Store for ClusterStore<E> {
         }
 
         // Until the cluster is bootstrapped, there is no history that a cursor could refer to.
-        if end.store == 0 {
+        let has_joined_cluster = end.store != 0;
+        if !has_joined_cluster {
             return Err(RejectionReason::NoLeader.into());
         }
         Ok(())
@@ -272,6 +277,7 @@ impl<E: Replica> Store for ClusterStore<E> {
         member.stopping.cancel();
         let finished = self.finish_writes().await;
 
+        // No other members are passed, so this records only how far this node's own log reaches.
         member.record_log_ends(std::iter::empty());
         member.transfer_leadership().await;
 

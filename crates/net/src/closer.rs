@@ -7,13 +7,13 @@ use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
     sync::atomic::{AtomicUsize, Ordering},
-    task::Poll,
+    task::{Context, Poll},
     time::Duration,
 };
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    sync::Semaphore,
+    sync::{Semaphore, futures::Notified},
 };
 
 use crate::{
@@ -100,23 +100,24 @@ impl ConnectionCloser {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
 
+            // The first poll registers the waker with both signals. After that, reading two flags
+            // is enough to see that neither signal has fired.
             if is_waker_registered && !self.drain.is_set() && !state.is_close_requested() {
                 return Poll::Pending;
             }
             is_waker_registered = true;
             state.task.get_or_init(|| cx.waker().clone());
 
-            while close_requested.as_mut().poll(cx).is_ready() {
-                if permit.confirm_eviction() {
-                    state.report_drop(DropReason::ConnectionLimit);
-                    return Poll::Ready(CloseReason::Evicted);
-                }
-                close_requested.set(state.notify_close.notified());
+            let eviction = poll_eviction(permit, close_requested.as_mut(), cx);
+            if eviction.is_ready() {
+                return Poll::Ready(CloseReason::Evicted);
             }
 
-            if abort.is_none() && drain.as_mut().poll(cx).is_ready() {
+            let has_begun_draining = abort.is_some();
+            if !has_begun_draining && drain.as_mut().poll(cx).is_ready() {
                 abort = Some(Box::pin(self.abort.token.cancelled()));
                 finish(protocol);
+                // Poll again, because an idle protocol can now complete immediately.
                 if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
                     return Poll::Ready(CloseReason::Protocol(result));
                 }
@@ -159,6 +160,23 @@ impl ConnectionCloser {
         let _ = io.shutdown().await;
         self.linger(io).await;
     }
+}
+
+/// Completes once the connection has been asked to close and is still evictable. If the connection
+/// has become busy instead, `close_requested` is renewed to wait for the next request to close.
+fn poll_eviction<'a>(
+    permit: &'a ConnectionPermit,
+    mut close_requested: Pin<&mut Notified<'a>>,
+    cx: &mut Context<'_>,
+) -> Poll<()> {
+    while close_requested.as_mut().poll(cx).is_ready() {
+        if permit.confirm_eviction() {
+            permit.state.report_drop(DropReason::ConnectionLimit);
+            return Poll::Ready(());
+        }
+        close_requested.set(permit.state.notify_close.notified());
+    }
+    Poll::Pending
 }
 
 /// Closes a connection whose last response must not be lost. Unlike [`ConnectionCloser::reject`],

@@ -80,6 +80,7 @@ pub struct ConnectionState {
     is_drop_reported: AtomicBool,
 }
 
+/// The time that marks a connection as not idle, or as not stalled.
 const NEVER: u64 = 0;
 
 /// The reason why a connection can be evicted. The variants are in eviction order.
@@ -130,6 +131,7 @@ impl ConnectionState {
         }
     }
 
+    /// Returns the current time, which is always greater than `NEVER`.
     fn now(&self) -> u64 {
         u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX).max(NEVER + 1)
     }
@@ -163,6 +165,7 @@ impl ConnectionState {
     pub fn clear_stalled(&self) {
         if self.is_stalled() {
             self.stalled_since.store(NEVER, Ordering::Relaxed);
+            // The client was still reading the last response, so the idle time starts only now.
             if self.idle_since.load(Ordering::Relaxed) != NEVER {
                 self.mark_idle();
             }
@@ -205,14 +208,20 @@ impl ConnectionState {
         let idle_since = self.idle_since.load(Ordering::Relaxed);
         let stalled_since = self.stalled_since.load(Ordering::Relaxed);
 
-        let (reason, since) = match (idle_since, stalled_since) {
-            (NEVER, NEVER) => return None,
-            (since, NEVER) if self.is_past_grace_period(since) => (EvictionReason::Idle, since),
-            (since, NEVER) => (EvictionReason::RecentlyActive, since),
-            (_, since) if self.is_past_grace_period(since) => (EvictionReason::Stalled, since),
-            _ => return None,
+        if stalled_since != NEVER {
+            let stalled = Evictability { reason: EvictionReason::Stalled, since: stalled_since };
+            return self.is_past_grace_period(stalled_since).then_some(stalled);
+        }
+        if idle_since == NEVER {
+            return None;
+        }
+
+        let reason = if self.is_past_grace_period(idle_since) {
+            EvictionReason::Idle
+        } else {
+            EvictionReason::RecentlyActive
         };
-        Some(Evictability { reason, since })
+        Some(Evictability { reason, since: idle_since })
     }
 
     fn is_past_grace_period(&self, since: u64) -> bool {
@@ -331,7 +340,8 @@ impl SlotTable {
         }
 
         let is_scan_recent = self.scanned_at.is_some_and(|at| at.elapsed() < SCAN_INTERVAL);
-        if self.evict_next(is_scan_recent) {
+        let has_evicted = self.evict_next(is_scan_recent);
+        if has_evicted {
             return true;
         }
         if is_scan_recent && self.last_scan_was_empty {
@@ -339,7 +349,8 @@ impl SlotTable {
         }
 
         self.scan();
-        self.evict_next(true)
+        let is_scan_recent = true;
+        self.evict_next(is_scan_recent)
     }
 
     /// Replaces the candidates with the connections that can be evicted now.
@@ -356,13 +367,9 @@ impl SlotTable {
         self.scanned_at = Some(Instant::now());
     }
 
-    /// Evicts the next candidate from the last scan that has not been active since. `Idle`
-    /// candidates stay valid indefinitely, because no other connection can have been idle for
-    /// longer. The other candidates are only used while the scan is recent.
+    /// Evicts the next candidate from the last scan that has not been active since.
     fn evict_next(&mut self, is_scan_recent: bool) -> bool {
-        while let Some(EvictionCandidate { evictability, id }) = self
-            .candidates
-            .pop_if(|next| is_scan_recent || next.evictability.reason == EvictionReason::Idle)
+        while let Some(EvictionCandidate { evictability, id }) = self.pop_candidate(is_scan_recent)
         {
             let current = self.by_id.get(&id).and_then(|state| state.evictability());
             let is_still_inactive =
@@ -374,6 +381,14 @@ impl SlotTable {
             }
         }
         false
+    }
+
+    /// Takes the next candidate that is still valid. `Idle` candidates stay valid indefinitely,
+    /// because no other connection can have been idle for longer. The other candidates are only
+    /// used while the scan is recent.
+    fn pop_candidate(&mut self, is_scan_recent: bool) -> Option<EvictionCandidate> {
+        self.candidates
+            .pop_if(|next| is_scan_recent || next.evictability.reason == EvictionReason::Idle)
     }
 }
 
@@ -407,7 +422,9 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut table = self.slots.lock();
-        if table.by_id.remove(&self.id).is_none() {
+        // An eviction has already moved the connection from `by_id` to the `closing` count.
+        let was_evicted = table.by_id.remove(&self.id).is_none();
+        if was_evicted {
             table.closing -= 1;
             self.slots.closed.notify_one();
         }

@@ -57,6 +57,7 @@ impl DropReason {
             "kvstore_connections_dropped_total",
             "Client connections that the server closed. The server guide explains each reason."
         );
+        // Counting zero makes each time series appear before its first event.
         for reason in Self::ALL {
             reason.count(0);
         }
@@ -67,7 +68,9 @@ impl DropReason {
 
         let reason = self.label();
         let client = client.map(tracing::field::display);
-        if self == Self::IdleTimeout || LOG_LIMITS.check_key(&reason).is_err() {
+        // Idle timeouts are routine, so they do not count toward the rate limit.
+        let is_quiet = self == Self::IdleTimeout || LOG_LIMITS.check_key(&reason).is_err();
+        if is_quiet {
             tracing::debug!(reason, client, "disconnected a client because {}", self.cause());
         } else if self == Self::Killed {
             tracing::info!(reason, client, "disconnected a client because {}", self.cause());

@@ -114,12 +114,7 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         S: SendQueue,
     {
         if written.is_ready() {
-            if self.blocked_write.take().is_some() {
-                self.tracker.state.clear_stalled();
-                if let Some(read_waker) = self.read_waker.take() {
-                    read_waker.wake();
-                }
-            }
+            self.end_blocked_write();
             return written;
         }
 
@@ -135,6 +130,20 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
             io::ErrorKind::TimedOut,
             "the client is not reading the response",
         )))
+    }
+
+    /// If a write was blocked, records that the client is reading again and resumes a paused read.
+    #[inline]
+    fn end_blocked_write(&mut self) {
+        let was_blocked = self.blocked_write.take().is_some();
+        if !was_blocked {
+            return;
+        }
+
+        self.tracker.state.clear_stalled();
+        if let Some(read_waker) = self.read_waker.take() {
+            read_waker.wake();
+        }
     }
 
     /// Doubles the allowed buffer size. Returns `false` if the memory cannot be reserved.
@@ -179,25 +188,28 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
         &mut self,
         mut work: Pin<&mut F>,
     ) -> impl Future<Output = Option<F::Output>> {
-        poll_fn(move |cx| match work.as_mut().poll(cx) {
-            Poll::Pending if self.tracker.state.is_slow() && self.has_peer_disconnected(cx) => {
-                Poll::Ready(None)
+        poll_fn(move |cx| {
+            if let Poll::Ready(output) = work.as_mut().poll(cx) {
+                return Poll::Ready(Some(output));
             }
-            polled => polled.map(Some),
+
+            let is_abandoned = self.tracker.state.is_slow() && self.has_peer_disconnected(cx);
+            if is_abandoned { Poll::Ready(None) } else { Poll::Pending }
         })
     }
 
     /// Reads ahead to detect the end of the stream, buffering no more than about
     /// `INITIAL_BUFFER_BYTES`.
     fn has_peer_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut chunk = [0; INITIAL_BUFFER_BYTES / 2];
+        let mut scratch = [0; INITIAL_BUFFER_BYTES / 2];
         while self.unread.len() < INITIAL_BUFFER_BYTES {
-            let mut chunk = ReadBuf::new(&mut chunk);
+            let mut chunk = ReadBuf::new(&mut scratch);
             match Pin::new(&mut self.stream).poll_read(cx, &mut chunk) {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) if !chunk.filled().is_empty() => {
                     self.unread = [&*self.unread, chunk.filled()].concat().into()
                 }
+                // The stream has ended or failed.
                 Poll::Ready(_) => return true,
             }
         }
@@ -252,11 +264,13 @@ impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedI
             buffer.set_filled(before);
             self.unread(read);
             self.tracker.handoff_pending.store(true, Ordering::Relaxed);
+            // No waker is registered, because the caller checks `is_handoff_pending` after polling.
             return Poll::Pending;
         }
 
         let count = buffer.filled().len() - before;
-        if count == 0 && buffer.remaining() > 0 {
+        let is_end_of_stream = count == 0 && buffer.remaining() > 0;
+        if is_end_of_stream {
             self.tracker.read_closed.store(true, Ordering::Relaxed);
         } else if !is_body {
             self.tracker.header_bytes.store(header_bytes + count, Ordering::Relaxed);

@@ -3,7 +3,7 @@
 //!
 //! Everything that is specific to a protocol is behind the `ListenerProtocol` trait.
 
-use std::{future::Future, io, sync::Arc, time::Duration};
+use std::{future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpListener, TcpStream};
@@ -22,7 +22,8 @@ use crate::{
 const PROBES_MAX: usize = 64;
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Detects a lost client machine after a minute. A blocked worker would otherwise still get a job.
+/// Detects a lost client machine after a minute. Otherwise, a queue worker that vanished during a
+/// blocking pop would still be handed a job.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -120,24 +121,15 @@ pub async fn accept<P: ListenerProtocol>(
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
-            Err(error) if is_per_connection_error(&error) => continue,
             Err(error) => {
-                tracing::warn!(%error, "cannot accept a connection; the usual cause is the \
-                    open-file limit");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                pause_after_accept_error(&error).await;
                 continue;
             }
         };
 
         slots.wait_for_evictions().await;
-        let shared = Arc::clone(&shared);
-        if let Some((permit, allowed)) = acquire_slot(&slots, &probe_slots) {
-            permit.state.peer.get_or_init(|| peer);
-            tracker.spawn(serve_connection(shared, stream, permit, allowed));
-        } else {
-            shared.metrics.rejected.increment(1);
-            tracker.spawn(reject_connection(shared, stream));
-        }
+        let slot = acquire_slot(&slots, &probe_slots);
+        spawn_connection(&tracker, Arc::clone(&shared), stream, peer, slot);
     }
 
     drop(listener);
@@ -168,6 +160,16 @@ impl<P: ListenerProtocol> OpenConnections<P> {
     }
 }
 
+/// Logs the error and waits before the next `accept`, unless only one connection was affected.
+async fn pause_after_accept_error(error: &io::Error) {
+    if is_per_connection_error(error) {
+        return;
+    }
+
+    tracing::warn!(%error, "cannot accept a connection; the usual cause is the open-file limit");
+    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+}
+
 fn is_per_connection_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -185,6 +187,23 @@ fn acquire_slot(
     match slots.acquire() {
         Some(permit) => Some((permit, AllowedRequests::All)),
         None => Some((probe_slots.acquire()?, AllowedRequests::Probes)),
+    }
+}
+
+/// Starts a task that serves a connection, or rejects the connection if it has no slot.
+fn spawn_connection<P: ListenerProtocol>(
+    tracker: &TaskTracker,
+    shared: Arc<ListenerState<P>>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    slot: Option<(ConnectionPermit, AllowedRequests)>,
+) {
+    if let Some((permit, allowed)) = slot {
+        permit.state.peer.get_or_init(|| peer);
+        tracker.spawn(serve_connection(shared, stream, permit, allowed));
+    } else {
+        shared.metrics.rejected.increment(1);
+        tracker.spawn(reject_connection(shared, stream));
     }
 }
 
@@ -238,6 +257,7 @@ fn serve_connection<P: ListenerProtocol>(
     }
 }
 
+/// Restarts the idle time, so that a TLS handshake does not count toward it, and starts serving.
 fn start_protocol<P: ListenerProtocol>(
     shared: &ListenerState<P>,
     stream: ClientStream,

@@ -35,6 +35,7 @@ pub struct SendProgress {
 
 impl SendProgress {
     pub fn start(stream: &impl SendQueue, state: &ConnectionState) -> Self {
+        // Clearing first restarts the stall time, so a client that keeps reading is not evicted.
         state.clear_stalled();
         state.mark_stalled();
         Self {
@@ -54,7 +55,9 @@ impl SendProgress {
     ) -> Poll<()> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            if stream.unacknowledged_bytes() != self.unacknowledged_bytes {
+
+            let has_progressed = stream.unacknowledged_bytes() != self.unacknowledged_bytes;
+            if has_progressed {
                 *self = Self::start(stream, state);
             } else if self.progressed_at.elapsed() >= timeout {
                 return Poll::Ready(());

@@ -58,6 +58,8 @@ impl ListenerTls {
             }
         });
 
+        // `drive` is only needed for eviction. The handshake ends itself when a drain starts, so
+        // the callback for a drain does nothing.
         let tracker = RequestTracker::new(permit);
         match closer.drive(permit, &tracker, &mut handshake, |_| ()).await {
             CloseReason::Protocol(outcome) => outcome,

@@ -22,23 +22,32 @@ impl<E: Replica> LocalMember<E> {
         tokio::spawn(self.stopping.clone().run_until_cancelled_owned(task(Arc::clone(self))));
     }
 
+    /// Polls the other members at a fixed interval, and publishes the results as metrics.
     pub(crate) async fn watch_members(self: Arc<Self>) {
         // Once Raft responds to this call, it has published its membership.
         let _ = self.raft.is_initialized().await;
 
         let mut published_urls = BTreeSet::new();
         loop {
-            if let Some(index) = self.state.diverged_at() {
-                self.exclusion.raise_alarm(&format!(
-                    "its data differs from the leader's at log entry {index}"
-                ));
-            }
-
+            self.raise_alarm_if_data_differs();
             self.poll_round().await;
-            gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
-            publish(&self.cluster_status(), self.log.raft_log.sync_delay(), &mut published_urls);
+            self.publish_metrics(&mut published_urls);
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Raises the divergence alarm if the state machine has stopped at an entry that does not match
+    /// this node's data.
+    fn raise_alarm_if_data_differs(&self) {
+        if let Some(index) = self.state.diverged_at() {
+            self.exclusion
+                .raise_alarm(&format!("its data differs from the leader's at log entry {index}"));
+        }
+    }
+
+    fn publish_metrics(&self, published_urls: &mut BTreeSet<String>) {
+        gauge!("kvstore_cluster_diverged").set(u8::from(self.exclusion.has_diverged()));
+        publish(&self.cluster_status(), self.log.raft_log.sync_delay(), published_urls);
     }
 
     pub(crate) async fn run_maintenance(self: Arc<Self>) {
@@ -57,7 +66,8 @@ impl<E: Replica> LocalMember<E> {
             kvstore_storage::metrics::publish(member.engine.stats());
             member.log_ends.save();
 
-            // Deletes need this node's log unless the others can commit them.
+            // Deletes are the way out of a full disk. If the other voters lack the space to commit
+            // them, this node's log must accept them, so give the reserved disk space to the log.
             if member.log.raft_log.is_full() && !member.have_others_space() {
                 member.engine.release_reserve();
             }
@@ -141,6 +151,7 @@ pub(crate) fn describe_metrics() {
 /// trigger alerts.
 fn publish(cluster: &ClusterStatus, sync_delay: Duration, published_urls: &mut BTreeSet<String>) {
     let leader = cluster.leader().map(|leader| leader.id);
+    // The status lists this node first.
     let own_id = cluster.nodes.first().map(|own_node| own_node.id);
     let voters = cluster.nodes.iter().filter(|node| node.role != MemberRole::Learner).count();
 

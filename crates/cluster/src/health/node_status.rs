@@ -175,6 +175,7 @@ impl PeerReport {
 }
 
 impl LeaderEligibility {
+    /// Rounds an unknown value up to the next worse level that this version knows.
     const fn from_byte(byte: u8) -> Self {
         match byte {
             // A node with message version 2 sends 20 if its disk is slow. Treat that node as

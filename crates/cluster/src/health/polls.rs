@@ -19,6 +19,9 @@ use crate::{
     raft::timing::{POLL_INTERVAL, POLL_TIMEOUT},
 };
 
+/// The cluster number of a node that has not joined a cluster.
+const NO_CLUSTER: u32 = 0;
+
 impl<E: Replica> LocalMember<E> {
     /// Returns the ID and URL of every other member.
     fn other_members(&self) -> Vec<(u64, String)> {
@@ -31,24 +34,26 @@ impl<E: Replica> LocalMember<E> {
 
     /// Polls all other members now, and returns the responses that arrive in time.
     pub(crate) async fn poll_all(&self) -> Vec<Arc<MemberContact>> {
-        let responses = join_all(self.other_members().into_iter().map(async |(id, url)| {
-            let sent = Instant::now();
-            let node = timeout(POLL_TIMEOUT, self.peers.poll(id, &url)).await.ok()?.ok()?;
-
-            // A stale copy of a member's data directory has that member's ID. An alarm raised by
-            // the copy must not be reported under the URL of the real member.
-            if node.eligibility == LeaderEligibility::Excluded
-                && self.peers.node_at(&url) != Some(id)
-            {
-                return None;
-            }
-
-            let contact =
-                Arc::new(MemberContact { at: Instant::now(), round_trip: sent.elapsed(), node });
-            self.contacts.record(&contact);
-            Some(contact)
-        }));
+        let members = self.other_members().into_iter();
+        let responses = join_all(members.map(async |(id, url)| self.poll_member(id, &url).await));
         responses.await.into_iter().flatten().collect()
+    }
+
+    /// Polls one member and records its response. Returns `None` if there is no usable response.
+    async fn poll_member(&self, id: u64, url: &str) -> Option<Arc<MemberContact>> {
+        let sent = Instant::now();
+        let node = timeout(POLL_TIMEOUT, self.peers.poll(id, url)).await.ok()?.ok()?;
+
+        // A stale copy of a member's data directory has that member's ID. An alarm raised by the
+        // copy must not be reported under the URL of the real member.
+        if node.eligibility == LeaderEligibility::Excluded && self.peers.node_at(url) != Some(id) {
+            return None;
+        }
+
+        let contact =
+            Arc::new(MemberContact { at: Instant::now(), round_trip: sent.elapsed(), node });
+        self.contacts.record(&contact);
+        Some(contact)
     }
 
     /// Runs one round of polls, and updates everything that is derived from the responses.
@@ -60,7 +65,7 @@ impl<E: Replica> LocalMember<E> {
         let members = contacts
             .iter()
             .map(|contact| &contact.node)
-            .filter(|node| node.cluster == cluster || cluster == 0);
+            .filter(|node| node.cluster == cluster || cluster == NO_CLUSTER);
         self.record_log_ends(members.clone());
 
         let active = members.filter(|node| node.eligibility < LeaderEligibility::Excluded);
@@ -127,24 +132,39 @@ impl<E: Replica> LocalMember<E> {
 
         let mut without_this_node = 0;
         for (id, url) in &other_members {
-            let node = match contacts.iter().find(|contact| contact.node.id == *id) {
-                Some(contact) => contact.node.clone(),
-                None if self.peers.node_at(url).is_none_or(|found| found == *id) => continue,
-                None => match timeout(POLL_TIMEOUT, self.peers.identify(url)).await {
-                    Ok(Ok(node)) => node,
-                    _ => continue,
-                },
-            };
+            let Some(node) = self.status_at(*id, url, contacts).await else { continue };
 
-            if cluster != 0 && node.cluster != 0 && node.cluster != cluster {
+            let have_both_joined = cluster != NO_CLUSTER && node.cluster != NO_CLUSTER;
+            if have_both_joined && node.cluster != cluster {
                 return Some(ExclusionCause::AnotherCluster(url.clone()));
             }
-            if !node.members.is_empty() && !node.members.contains(&self.id) {
+
+            let knows_members = !node.members.is_empty();
+            if knows_members && !node.members.contains(&self.id) {
                 without_this_node += 1;
             }
         }
 
         (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
+    }
+
+    /// Returns the status of the member `id`, or of a different node that has taken over its `url`.
+    async fn status_at(
+        &self,
+        id: u64,
+        url: &str,
+        contacts: &[Arc<MemberContact>],
+    ) -> Option<NodeStatus> {
+        if let Some(contact) = contacts.iter().find(|contact| contact.node.id == id) {
+            return Some(contact.node.clone());
+        }
+
+        // A poll only reaches the node with the expected ID, so another node needs its own request.
+        let is_another_node = self.peers.node_at(url).is_some_and(|found| found != id);
+        if !is_another_node {
+            return None;
+        }
+        timeout(POLL_TIMEOUT, self.peers.identify(url)).await.ok()?.ok()
     }
 
     /// Checks that each member can be dialed, and opens connections to the members that cannot dial
@@ -153,17 +173,19 @@ impl<E: Replica> LocalMember<E> {
         loop {
             join_all(self.other_members().into_iter().map(async |(id, url)| {
                 self.peers.locate(id, &url, &self.configured_urls).await;
-
-                let cannot_dial_this_node = self.contacts.last(id).is_some_and(|last| {
-                    last.node.peer(self.id).is_some_and(|own| own.dial_error.is_some())
-                });
-                if cannot_dial_this_node {
+                if self.cannot_dial_this_node(id) {
                     self.peers.offer_connections(id, &url).await;
                 }
             }))
             .await;
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns whether the member `id` last reported that it fails to connect to this node.
+    fn cannot_dial_this_node(&self, id: u64) -> bool {
+        let Some(contact) = self.contacts.last(id) else { return false };
+        contact.node.peer(self.id).is_some_and(|report| report.dial_error.is_some())
     }
 }
 

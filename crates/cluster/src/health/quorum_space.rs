@@ -15,10 +15,12 @@ impl<E: Replica> LocalMember<E> {
     pub(super) fn update_quorum_space(&self, logged_bytes: u64) {
         let others = self.other_active_voters();
         let count = self.voters().len();
+        // The leader completes the majority.
         let followers_needed = count / 2;
 
         let low = others.iter().filter(|other| is_low(other)).count();
-        let is_quorum_low = low > 0 && others.len() - low < followers_needed;
+        let with_space = others.len() - low;
+        let is_quorum_low = low > 0 && with_space < followers_needed;
         *self.quorum_shortage.lock() = is_quorum_low.then(|| {
             DiskShortage::WriteDenied(format!(
                 "{low} of the cluster's {count} nodes are below their free-space threshold; \
@@ -26,11 +28,12 @@ impl<E: Replica> LocalMember<E> {
             ))
         });
 
+        // A commit can use the followers with the most space, so the fullest of those is the limit.
         let mut free: Vec<u64> = others.iter().map(|other| other.node.free_bytes).collect();
         free.sort_unstable();
-        let least_needed = free.into_iter().rev().take(followers_needed).min();
+        let limit = free.into_iter().rev().take(followers_needed).min();
         *self.log.replica_space.lock() =
-            least_needed.map(|free_bytes| ReplicaSpace { free_bytes, logged_bytes });
+            limit.map(|free_bytes| ReplicaSpace { free_bytes, logged_bytes });
     }
 
     /// Returns whether the other voters that have disk space form a majority without this node.
@@ -39,6 +42,7 @@ impl<E: Replica> LocalMember<E> {
         others.iter().filter(|other| !is_low(other)).count() > self.voters().len() / 2
     }
 
+    /// Returns the last round's responses from the voters that have not been excluded.
     fn other_active_voters(&self) -> Vec<Arc<MemberContact>> {
         let voters = self.voters();
         let mut contacts = self.contacts.last_round();

@@ -41,13 +41,20 @@ impl<E: Replica> LocalMember<E> {
         };
 
         let has_failed = self.state.failure().borrow().is_some();
-        let state = match disk.state {
-            StoreState::Corrupt if has_failed => disk.state,
-            _ if has_failed => return (StoreState::Failed, None),
-            _ if self.stopping.is_cancelled() => return (StoreState::Stopping, None),
-            _ if is_excluded || read_outage.is_some() => StoreState::Unreachable,
-            _ => disk.state,
+        let state = if has_failed && disk.state == StoreState::Corrupt {
+            StoreState::Corrupt
+        } else if has_failed {
+            StoreState::Failed
+        } else if self.stopping.is_cancelled() {
+            StoreState::Stopping
+        } else if is_excluded || read_outage.is_some() {
+            StoreState::Unreachable
+        } else {
+            disk.state
         };
+        if matches!(state, StoreState::Failed | StoreState::Stopping) {
+            return (state, None);
+        }
 
         let problems = [
             read_outage,
@@ -64,7 +71,7 @@ impl<E: Replica> LocalMember<E> {
         if self.is_ready() {
             return None;
         }
-        if !self.cluster_view(None).has_majority() {
+        if !self.sees_majority() {
             return Some(
                 "the cluster has no leader: a majority of its nodes must be available".to_owned(),
             );
@@ -73,29 +80,34 @@ impl<E: Replica> LocalMember<E> {
         let contacts = self.contacts.last_round();
         let round_trip =
             contacts.iter().map(|contact| contact.round_trip).max().unwrap_or_default();
-        // `disk_health` reports a slow disk.
+        // The sync time is passed as zero, because `disk_health` already reports a slow disk.
         Some(match self.timing.problem(round_trip, Duration::ZERO) {
             Some(problem) => format!("this node has no stable leader: {problem}"),
             None => format!("reads are failing: {}", self.read_error()),
         })
     }
 
+    /// Returns how suitable this node is as the leader.
     pub(crate) fn eligibility(&self) -> LeaderEligibility {
         let is_unreachable = self.fails_all_dials() || self.listener_problem().is_some();
         match self.unavailable_reason() {
-            Some(RejectionReason::ShuttingDown) => LeaderEligibility::CannotWrite,
-            Some(_) => LeaderEligibility::Excluded,
-            None if self.has_resigned.load(Ordering::Relaxed) => LeaderEligibility::CannotWrite,
-            None if mutant::is_enabled("leads-without-room")
-                || mutant::is_enabled("gathers-unsynced-entries") =>
-            {
-                LeaderEligibility::Eligible
-            }
-            None if is_unreachable => {
-                self.disk_health().eligibility.max(LeaderEligibility::Impaired)
-            }
-            None => self.disk_health().eligibility,
+            Some(RejectionReason::ShuttingDown) => return LeaderEligibility::CannotWrite,
+            Some(_) => return LeaderEligibility::Excluded,
+            None => {}
         }
+        if self.has_resigned.load(Ordering::Relaxed) {
+            return LeaderEligibility::CannotWrite;
+        }
+
+        if mutant::is_enabled("leads-without-room")
+            || mutant::is_enabled("gathers-unsynced-entries")
+        {
+            return LeaderEligibility::Eligible;
+        }
+
+        // Greater values are worse, so an unreachable node is at best impaired.
+        let from_disk = self.disk_health().eligibility;
+        if is_unreachable { from_disk.max(LeaderEligibility::Impaired) } else { from_disk }
     }
 
     /// Returns whether other members report on this node, and none of them can connect to it.
@@ -105,6 +117,7 @@ impl<E: Replica> LocalMember<E> {
         views.peek().is_some() && views.all(|view| view.dial_error.is_some())
     }
 
+    /// Returns the most severe condition of the disk.
     fn disk_health(&self) -> DiskHealth {
         use LeaderEligibility::{BelowReserve, CannotWrite, Eligible, Impaired};
 
@@ -114,29 +127,36 @@ impl<E: Replica> LocalMember<E> {
             .problem(Duration::ZERO, delay)
             .map(|problem| format!("check the disk: {problem}"));
 
-        match (self.engine.write_availability(), self.engine.last_write_shortage()) {
-            (WriteAvailability::Corrupt, _) => {
-                let advice = "is corrupt or unreadable; check the disk and replace this node";
-                let problem =
-                    Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default()));
-                DiskHealth { state: StoreState::Corrupt, eligibility: CannotWrite, problem }
-            }
-            (WriteAvailability::Full(shortage), _) | (_, Some(shortage)) => {
-                DiskHealth::full(CannotWrite, shortage.to_string())
-            }
-            _ if !self.log.has_space() => {
-                let problem = "no disk space for the Raft log; free up disk space";
-                DiskHealth::full(CannotWrite, problem.to_owned())
-            }
-            (WriteAvailability::Low(shortage), _) => {
-                let is_below_reserve = self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN;
-                let eligibility = if is_below_reserve { BelowReserve } else { Impaired };
-                DiskHealth::full(eligibility, shortage.to_string())
-            }
-            _ if delay >= self.timing.stall() => {
-                DiskHealth { state: StoreState::Stalled, eligibility: CannotWrite, problem: slow }
-            }
-            _ => DiskHealth { state: StoreState::Ready, eligibility: Eligible, problem: slow },
+        let availability = self.engine.write_availability();
+        let last_write_shortage = self.engine.last_write_shortage();
+        if matches!(availability, WriteAvailability::Corrupt) {
+            let advice = "is corrupt or unreadable; check the disk and replace this node";
+            let problem =
+                Some(format!("{} {advice}", self.engine.corruption().unwrap_or_default()));
+            return DiskHealth { state: StoreState::Corrupt, eligibility: CannotWrite, problem };
+        }
+
+        if let WriteAvailability::Full(shortage) = &availability {
+            return DiskHealth::full(CannotWrite, shortage.to_string());
+        }
+        if let Some(shortage) = last_write_shortage {
+            return DiskHealth::full(CannotWrite, shortage.to_string());
+        }
+        if !self.log.has_space() {
+            let problem = "no disk space for the Raft log; free up disk space";
+            return DiskHealth::full(CannotWrite, problem.to_owned());
+        }
+
+        if let WriteAvailability::Low(shortage) = availability {
+            let is_below_reserve = self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN;
+            let eligibility = if is_below_reserve { BelowReserve } else { Impaired };
+            return DiskHealth::full(eligibility, shortage.to_string());
+        }
+
+        if delay >= self.timing.stall() {
+            DiskHealth { state: StoreState::Stalled, eligibility: CannotWrite, problem: slow }
+        } else {
+            DiskHealth { state: StoreState::Ready, eligibility: Eligible, problem: slow }
         }
     }
 
@@ -183,11 +203,18 @@ impl<E: Replica> LocalMember<E> {
         let leader = self.leader.borrow().clone();
         match leader {
             KnownLeader::None => RejectionReason::NoLeader.into(),
-            KnownLeader::Remote { url, .. } if self.cluster_view(None).has_majority() => {
+            KnownLeader::Remote { url, .. } if self.sees_majority() => {
                 StoreError::from(RejectionReason::LeaderUnreachable).at_node(&url)
             }
-            _ => RejectionReason::NoMajority.into(),
+            KnownLeader::Remote { .. } | KnownLeader::Local(_) => {
+                RejectionReason::NoMajority.into()
+            }
         }
+    }
+
+    /// Returns whether a majority of the voters is available, as far as this node can tell.
+    pub(crate) fn sees_majority(&self) -> bool {
+        self.cluster_view(None).has_majority()
     }
 
     /// Returns this node's view of the cluster.
@@ -196,6 +223,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Like [`Self::cluster_status`], but reports this node's health only if it is passed in.
+    /// [`Self::health`] depends on this view, so computing the health here would recurse.
     pub(crate) fn cluster_view(
         &self,
         mut own_health: Option<(StoreState, Option<String>)>,
@@ -227,7 +255,8 @@ impl<E: Replica> LocalMember<E> {
         nodes.sort_by_key(|node| node.id != self.id);
 
         let mut status = ClusterStatus { term: self.log.raft_log.term(), nodes, voter_sets };
-        // Raft remembers a leader that is unreachable or has lost its majority.
+        // Raft remembers a leader that is unreachable or has lost its majority. `leader` returns
+        // `None` for such a node, which is then shown as a follower.
         if status.leader().is_none() {
             for former in status.nodes.iter_mut().filter(|node| node.role == MemberRole::Leader) {
                 former.role = MemberRole::Follower;

@@ -19,7 +19,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 use openraft::{
-    BasicNode, ChangeMembers, RaftMetrics,
+    BasicNode, ChangeMembers, LogIdOptionExt as _, LogIndexOptionExt as _, RaftMetrics,
     async_runtime::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
@@ -42,6 +42,8 @@ use crate::{
 
 /// The maximum time for a new node to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(3_600);
+/// openraft's `retain` argument. A removed voter leaves the cluster instead of becoming a learner.
+const RETAIN_AS_LEARNER: bool = false;
 
 // The tags of the encoded changes. Each is followed by a node ID.
 const ADD: u8 = 0;
@@ -169,7 +171,7 @@ impl<E: Replica> LocalMember<E> {
         }
 
         check_address_is_free(&members, url, replaces)?;
-        self.check_majorities(&[], None).await?;
+        self.check_current_majority().await?;
         self.add_learner(node.id, url).await?;
 
         if replaces == Some(self.id) {
@@ -232,13 +234,13 @@ impl<E: Replica> LocalMember<E> {
         self.transfer_leadership().await;
 
         let mut leader = self.leader.subscribe();
-        let next = timeout(self.timing.request(), async {
+        let successor = timeout(self.timing.request(), async {
             leader
                 .wait_for(|leader| matches!(leader, KnownLeader::Remote { .. }))
                 .await
-                .map(|next| next.clone())
+                .map(|successor| successor.clone())
         });
-        let Ok(Ok(KnownLeader::Remote { id, url, .. })) = next.await else {
+        let Ok(Ok(KnownLeader::Remote { id, url, .. })) = successor.await else {
             return Err("the node to be removed is the leader, and no other node took over \
                 leadership; see `kvstore cluster status`"
                 .into());
@@ -317,7 +319,8 @@ impl<E: Replica> LocalMember<E> {
             return true;
         }
 
-        replication.get(&learner).is_some_and(|matched| matched.map(|id| id.index) >= end)
+        let Some(matched) = replication.get(&learner) else { return false };
+        matched.next_index() >= end.next_index()
     }
 
     /// Adds and removes voters relative to the current membership instead of replacing the whole
@@ -336,6 +339,11 @@ impl<E: Replica> LocalMember<E> {
         self.commit_change(ChangeMembers::Batch(vec![add, remove])).await
     }
 
+    /// Fails unless a majority of the current voters responds.
+    async fn check_current_majority(&self) -> Result<(), String> {
+        self.check_majorities(&[], None).await
+    }
+
     /// Rejects a change unless both a majority of the current voters and a majority of the
     /// resulting voters respond.
     async fn check_majorities(&self, added: &[u64], removed: Option<u64>) -> Result<(), String> {
@@ -345,14 +353,16 @@ impl<E: Replica> LocalMember<E> {
         // A node with corrupt data counts toward the majority of the current voters, but not toward
         // the majority of the resulting voters. Such a node still acknowledges entries for a while,
         // which may be long enough to commit this change.
-        let current = members.membership().get_joint_config();
-        for voters in current {
+        let voter_sets = members.membership().get_joint_config();
+        for voters in voter_sets {
             self.check_majority(&members, voters, &replies, Some(StoreState::Corrupt))?;
         }
 
-        let with_added = current.last().into_iter().flatten().chain(added).copied();
+        // While another change is in progress, there are two sets, and the last is the newer one.
+        let newest_voters = voter_sets.last();
+        let with_added = newest_voters.into_iter().flatten().chain(added).copied();
         let resulting = with_added.filter(|id| Some(*id) != removed).collect();
-        if current.last() != Some(&resulting) {
+        if newest_voters != Some(&resulting) {
             self.check_majority(&members, &resulting, &replies, None)?;
         }
         Ok(())
@@ -369,10 +379,11 @@ impl<E: Replica> LocalMember<E> {
     ) -> Result<(), String> {
         let mut unavailable = Vec::new();
         for id in voters.iter().filter(|id| **id != self.id) {
-            let can_write = replies.iter().map(|reply| &reply.node).any(|node| {
-                node.id == *id
-                    && (node.eligibility < LeaderEligibility::CannotWrite
-                        || Some(node.state) == tolerated)
+            let can_write = replies.iter().any(|reply| {
+                let node = &reply.node;
+                let is_writable = node.eligibility < LeaderEligibility::CannotWrite;
+                let is_tolerated = Some(node.state) == tolerated;
+                node.id == *id && (is_writable || is_tolerated)
             });
             if !can_write {
                 let url = members.get_node(id).map_or("unknown", |node| &node.addr);
@@ -405,8 +416,10 @@ impl<E: Replica> LocalMember<E> {
             return;
         }
 
+        // Any change, even an empty one, makes Raft leave the joint configuration.
         let no_change = ChangeMembers::AddVoterIds(BTreeSet::new());
-        let finished = timeout(POLL_TIMEOUT, self.raft.change_membership(no_change, false)).await;
+        let second_step = self.raft.change_membership(no_change, RETAIN_AS_LEARNER);
+        let finished = timeout(POLL_TIMEOUT, second_step).await;
         // On failure, the next call tries again.
         if let Ok(Ok(_)) = finished {
             tracing::info!("completed an interrupted membership change");
@@ -420,7 +433,7 @@ impl<E: Replica> LocalMember<E> {
             `kvstore cluster status` and try again";
         let committed = async {
             loop {
-                match self.raft.change_membership(change.clone(), false).await {
+                match self.raft.change_membership(change.clone(), RETAIN_AS_LEARNER).await {
                     Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                         ChangeMembershipError::InProgress(_),
                     ))) => sleep(RETRY_PAUSE).await,

@@ -16,7 +16,7 @@ use kvstore_types::{
     encoding::{Reader as _, Writer as _},
 };
 use openraft::{
-    EntryPayload,
+    EntryPayload, LogIdOptionExt as _,
     async_runtime::WatchReceiver as _,
     raft::{AppendEntriesRequest, VoteRequest},
 };
@@ -37,18 +37,19 @@ use crate::{
 const LOOK_BACK_MAX: usize = 64;
 
 impl<E: Replica> LocalMember<E> {
-    /// Raises the alarm if this node's log ends before an entry that it once had on disk.
+    /// Raises the alarm if this node's log ends before `known`, an entry that it once had on disk.
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
         // Raft may truncate the log just before it installs a snapshot.
         let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
 
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
         let Some(known) = known else { return Ok(()) };
-        if end >= Some(known) || mutant::is_enabled("takes-back-a-reverted-log") {
+        let has_reached_known = end.is_some_and(|end| end >= known);
+        if has_reached_known || mutant::is_enabled("takes-back-a-reverted-log") {
             return Ok(());
         }
 
-        let has = end.map_or(0, |end| end.index + 1);
+        let has = end.next_index();
         let had = known.index + 1;
         Err(self.exclusion.raise_alarm(&format!(
             "its log was rolled back to {has} entries after it had acknowledged {had}"
@@ -60,10 +61,15 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) fn check_candidate(&self, request: &VoteRequest<Types>) -> Result<(), String> {
         let end = request.last_log_id;
         let committed = self.committed();
-        let lacks_committed =
-            end > committed && end.map(|id| id.index) < committed.map(|id| id.index);
-        let is_rolled_back =
-            lacks_committed || end < self.log_ends.get(request.vote.leader_id.voted_for);
+
+        // Log IDs are ordered by term first, so Raft itself would accept a log that ends in a later
+        // term although it is too short to contain the committed entries.
+        let looks_newer = end > committed;
+        let is_too_short = end.next_index() < committed.next_index();
+        let lacks_committed = looks_newer && is_too_short;
+
+        let candidate = request.vote.leader_id.voted_for;
+        let is_rolled_back = lacks_committed || end < self.log_ends.get(candidate);
 
         if is_rolled_back && !mutant::is_enabled("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
@@ -127,14 +133,14 @@ impl<E: Replica> LocalMember<E> {
     /// Returns whether the leader's reply proves that its history does not contain `entry`.
     fn shows_fork(&self, reply: &[u8], entry: LogId) -> bool {
         // The reply is empty if the node could not confirm its leadership.
-        let Some((&has_entry, mut rest)) = reply.split_first() else { return false };
+        let Some((&has_entry, mut encoded_position)) = reply.split_first() else { return false };
         if has_entry == 0 {
             return true;
         }
 
         // The two histories may use the same terms, so compare their last writes too. Either node
         // may no longer have that write in its log.
-        match (take_position(&mut rest), self.last_write(entry)) {
+        match (take_position(&mut encoded_position), self.last_write(entry)) {
             (Ok(leader_position), Some(own_position)) => leader_position != own_position,
             _ => false,
         }
@@ -145,9 +151,11 @@ impl<E: Replica> LocalMember<E> {
     /// and reporting that would raise a false alarm.
     pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
         let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
-        // Nodes of message version 2 send no term.
+        // Nodes of message version 2 send no term. The maximum forces a confirmation by a majority.
         let asker_term = body.take_varint().unwrap_or(u64::MAX);
 
+        // A leader of the asker's term or a later one must have every entry that the asker knows to
+        // be committed, even if that leader has been replaced since.
         let is_current =
             self.is_elected_since(asker_term) || self.confirm_leadership().await.is_some();
         if !is_current {

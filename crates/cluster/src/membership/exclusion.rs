@@ -100,7 +100,8 @@ impl ExclusionState {
     /// Replaces the cause unless the node has diverged, and returns whether it changed.
     pub(crate) fn set(&self, cause: Option<ExclusionCause>) -> bool {
         self.cause.send_if_modified(|current| {
-            if *current == cause || matches!(current, Some(ExclusionCause::Diverged(_))) {
+            let has_diverged = matches!(current, Some(ExclusionCause::Diverged(_)));
+            if has_diverged || *current == cause {
                 return false;
             }
 

@@ -18,12 +18,14 @@ impl<E: Replica> LocalMember<E> {
     /// the lowest ID. If `bootstrap_blocker` is set, it gives the reason why this node must not
     /// bootstrap.
     pub(crate) async fn form_cluster(self: Arc<Self>, bootstrap_blocker: Option<String>) {
+        // An error means that Raft has stopped, which also ends the wait.
         while !self.raft.is_initialized().await.unwrap_or(true) {
-            let discovered = self.discover_nodes_consistently().await;
-            match (discovered, &bootstrap_blocker) {
-                (Err(reason), _) => self.report_bootstrap_blocker(&reason),
-                (Ok(_), Some(reason)) => self.report_bootstrap_blocker(reason),
-                (Ok(all), None) => self.bootstrap_if_lowest(all).await,
+            match self.discover_nodes_consistently().await {
+                Ok(all) => match &bootstrap_blocker {
+                    Some(reason) => self.report_bootstrap_blocker(reason),
+                    None => self.bootstrap_if_lowest(all).await,
+                },
+                Err(reason) => self.report_bootstrap_blocker(&reason),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -56,33 +58,41 @@ impl<E: Replica> LocalMember<E> {
     /// become voters in one membership change, which avoids an intermediate two-voter cluster that
     /// could not tolerate any failure.
     pub(crate) async fn add_configured_nodes(self: Arc<Self>) {
+        if self.configured_urls.len() <= 1 {
+            return;
+        }
+
         let mut last_logged = String::new();
-        while self.configured_urls.len() > 1 {
-            let voters = self.voters();
-            // The voter list is empty before the cluster is bootstrapped, and briefly after each
-            // startup.
-            if !voters.is_empty() && voters != [self.id] {
-                return;
-            }
-
+        while !self.has_other_voters() {
             if self.local_writer().is_some() {
-                match self.try_add_configured_nodes().await {
-                    Ok(()) => {
-                        tracing::info!(nodes = ?self.configured_urls, "the other nodes have \
-                            joined the cluster")
-                    }
-                    Err(reason) if reason != last_logged => {
-                        tracing::info!(
-                            reason,
-                            "this node is the only voter and is waiting to add the other nodes"
-                        );
-                        last_logged = reason;
-                    }
-                    Err(_) => {}
-                }
+                let result = self.try_add_configured_nodes().await;
+                self.log_add_attempt(result, &mut last_logged);
             }
-
             tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether another node is known to be a voter. No voters are known before the cluster
+    /// is bootstrapped, and briefly after each startup.
+    fn has_other_voters(&self) -> bool {
+        let voters = self.voters();
+        !voters.is_empty() && voters != [self.id]
+    }
+
+    /// Logs the result of an attempt to add the other nodes, unless it repeats the last failure.
+    fn log_add_attempt(&self, result: Result<(), String>, last_logged: &mut String) {
+        let Err(reason) = result else {
+            tracing::info!(nodes = ?self.configured_urls, "the other nodes have joined the \
+                cluster");
+            return;
+        };
+
+        if reason != *last_logged {
+            tracing::info!(
+                reason,
+                "this node is the only voter and is waiting to add the other nodes"
+            );
+            *last_logged = reason;
         }
     }
 
@@ -119,20 +129,10 @@ impl<E: Replica> LocalMember<E> {
         let mut all = BTreeMap::new();
         for url in &self.configured_urls {
             let status = self.peers.identify(url).await?;
-            if status.is_member && status.id != self.id && !self.is_member(status.id) {
-                return Err(format!(
-                    "{url} is already a member of a cluster: {}",
-                    join_hint(&status)
-                ));
-            }
-            if status.configured_urls != self.configured_urls {
-                return Err(format!(
-                    "{url} is configured with a different node list: {}",
-                    status.configured_urls.join(", ")
-                ));
-            }
+            self.check_can_join(url, &status)?;
 
-            if all.insert(status.id, BasicNode::new(url)).is_some() {
+            let duplicate = all.insert(status.id, BasicNode::new(url));
+            if duplicate.is_some() {
                 return Err(format!("{url} refers to the same node as another URL in the list"));
             }
         }
@@ -143,24 +143,43 @@ impl<E: Replica> LocalMember<E> {
             Err("this node is not in the configured node list".into())
         }
     }
+
+    /// Fails if the node at `url` belongs to another cluster or has a different node list.
+    fn check_can_join(&self, url: &str, status: &NodeStatus) -> Result<(), String> {
+        let is_in_another_cluster =
+            status.is_member && status.id != self.id && !self.is_member(status.id);
+        if is_in_another_cluster {
+            return Err(format!("{url} is already a member of a cluster: {}", join_hint(status)));
+        }
+
+        if status.configured_urls != self.configured_urls {
+            return Err(format!(
+                "{url} is configured with a different node list: {}",
+                status.configured_urls.join(", ")
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// Explains how an empty node can join the cluster of `member`. An unreachable peer that has never
 /// stored an entry is still joining, so it is not treated as lost.
 fn join_hint(member: &NodeStatus) -> String {
-    match member.peers.iter().find(|peer| !peer.is_reachable && peer.durable.is_some()) {
-        Some(lost) => format!(
+    let lost_peer = member.peers.iter().find(|peer| !peer.is_reachable && peer.durable.is_some());
+    if let Some(lost) = lost_peer {
+        return format!(
             "if this node replaces the unreachable node at {}, run `kvstore cluster replace \
              {:016x} URL` against that cluster, with this node's URL",
             lost.url, lost.id
-        ),
-        None if member.members.len() == 1 => {
-            "it will add this node once all listed nodes are reachable, or you can run `kvstore \
-             cluster add URL`"
-                .to_owned()
-        }
-        None => "to add this node, run `kvstore cluster add URL` against that cluster, with this \
-            node's URL"
-            .to_owned(),
+        );
+    }
+
+    if member.members.len() == 1 {
+        "it will add this node once all listed nodes are reachable, or you can run `kvstore \
+         cluster add URL`"
+            .to_owned()
+    } else {
+        "to add this node, run `kvstore cluster add URL` against that cluster, with this node's URL"
+            .to_owned()
     }
 }

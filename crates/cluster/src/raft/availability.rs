@@ -33,9 +33,13 @@ impl<E: Replica> LocalMember<E> {
             return true;
         }
 
-        start.elapsed() >= WAIT_WITHOUT_QUORUM
-            && self.read_rounds.last_success().is_some_and(|at| self.has_timed_out(at))
-            && !self.cluster_view(None).has_majority()
+        // A node that has stopped being ready and sees no majority fails its requests early.
+        start.elapsed() >= WAIT_WITHOUT_QUORUM && self.has_lost_readiness() && !self.sees_majority()
+    }
+
+    /// Returns whether this node was ready once, but no longer is.
+    fn has_lost_readiness(&self) -> bool {
+        self.read_rounds.last_success().is_some_and(|at| self.has_timed_out(at))
     }
 
     /// Completes when a request that starts waiting for a leader now must fail.
@@ -66,6 +70,14 @@ impl<E: Replica> LocalMember<E> {
     fn has_timed_out(&self, start: Instant) -> bool {
         let elapsed = start.elapsed();
         let timeout = self.timing.request();
-        elapsed > timeout && (elapsed > timeout * 2 || self.term_started.lock().elapsed() > timeout)
+        if elapsed <= timeout {
+            return false;
+        }
+        if elapsed > timeout * 2 {
+            return true;
+        }
+
+        let is_term_new = self.term_started.lock().elapsed() <= timeout;
+        !is_term_new
     }
 }

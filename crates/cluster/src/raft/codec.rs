@@ -34,10 +34,13 @@ use super::raft_types::{
 pub(crate) const MEMBERSHIP_META_KEY: &str = "membership";
 /// The engine metadata key for the cluster number.
 pub(crate) const CLUSTER_NUMBER_META_KEY: &str = "cluster";
+
+// The kinds of entries.
 const BLANK: u8 = 0;
 const DATA: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
+// The states of a vote.
 const NO_VOTE: u8 = 0;
 const VOTED: u8 = 1;
 const COMMITTED: u8 = 2;
@@ -68,9 +71,10 @@ pub(crate) fn put_log_id(out: &mut Vec<u8>, id: Option<&LogId>) {
 }
 
 pub(crate) fn take_log_id(bytes: &mut &[u8]) -> Result<Option<LogId>, DecodeError> {
-    let number = bytes.take_varint()?;
+    // The index is stored plus one, so that 0 can mean that there is no ID.
+    let index = bytes.take_varint()?.checked_sub(1);
     let term = bytes.take_varint()?;
-    Ok(number.checked_sub(1).map(|index| log_id(term, index)))
+    Ok(index.map(|index| log_id(term, index)))
 }
 
 pub(crate) fn put_position(out: &mut Vec<u8>, position: Position) {

@@ -12,6 +12,9 @@ use tokio::time::sleep;
 
 use crate::{health::node_status::LeaderEligibility, member::LocalMember};
 
+/// Makes openraft ask for pre-votes first, so that an isolated node does not start a new term.
+const WITH_PRE_VOTE: bool = true;
+
 impl<E: Replica> LocalMember<E> {
     /// Starts a pre-vote whenever the timer expires. Raft ignores the trigger on a leader and on a
     /// learner.
@@ -25,42 +28,59 @@ impl<E: Replica> LocalMember<E> {
             .with_raft_state(|raft| (raft.vote_last_modified(), raft.vote_ref().committed))
             .await
         {
-            let silence =
-                last_heard.max(last_attempt).map_or(Duration::ZERO, |since| since.elapsed());
+            // The timer restarts with each message from a leader and with each campaign.
+            let restarted = [last_heard, last_attempt].into_iter().flatten().max();
+            let silence = restarted.map_or(Duration::ZERO, |since| since.elapsed());
+
+            // The jitter stays fixed once the silence is long. If every check drew a new jitter,
+            // the first small draw would end the wait, and the nodes would campaign close together.
             if silence < timeout / 2 || jitter.is_zero() {
                 jitter = random_duration(timeout);
             }
 
-            // A leader sends no heartbeats during a leadership transfer, and it leaves a failed
-            // one only through openraft's timer. The other nodes may be unable to win an election.
-            // The timer does not affect a leader without a transfer.
             let eligibility = self.eligibility();
             let may_campaign = eligibility < LeaderEligibility::Excluded;
-            let is_isolated_leader = self.raft.is_leader() && !self.has_quorum_replied();
-            self.raft.runtime_config().elect(is_isolated_leader && may_campaign);
+            self.switch_openraft_timer(may_campaign);
 
-            // Wait longer after an unsuccessful election, because a candidate needs time to sync
-            // its vote. An impaired node lets the others try first, but still campaigns because its
-            // log may be the only one that can win.
-            let mut silence_max = timeout + jitter;
-            if !had_leader {
-                silence_max += timeout;
-            }
-            if eligibility > LeaderEligibility::Eligible {
-                silence_max += timeout * 2;
-            }
-
+            let has_expired = silence > silence_max(timeout, had_leader, eligibility) + jitter;
             let is_sole_voter_at_startup =
                 last_attempt.is_none() && self.membership().voter_ids().eq([self.id]);
-            if may_campaign && (is_sole_voter_at_startup || silence > silence_max) {
+            if may_campaign && (is_sole_voter_at_startup || has_expired) {
                 last_attempt = Some(TokioInstant::now());
                 // If Raft has stopped, the next iteration ends the loop.
-                let _ = self.raft.trigger().elect(true).await;
+                let _ = self.raft.trigger().elect(WITH_PRE_VOTE).await;
             }
 
             sleep(timeout / 20).await;
         }
     }
+
+    /// Enables openraft's own timer only while this node is a leader to which no quorum replies.
+    ///
+    /// A leader sends no heartbeats during a leadership transfer, and only openraft's timer ends a
+    /// failed transfer if the other nodes are unable to win an election. That timer does not affect
+    /// a leader without a transfer.
+    fn switch_openraft_timer(&self, may_campaign: bool) {
+        let is_isolated_leader = self.raft.is_leader() && !self.has_quorum_replied();
+        self.raft.runtime_config().elect(is_isolated_leader && may_campaign);
+    }
+}
+
+/// Returns how long a node waits for a leader before it campaigns, not counting the jitter.
+fn silence_max(timeout: Duration, had_leader: bool, eligibility: LeaderEligibility) -> Duration {
+    let mut wait = timeout;
+
+    // Wait longer after an unsuccessful election, because a candidate needs time to sync its vote.
+    if !had_leader {
+        wait += timeout;
+    }
+
+    // An impaired node lets the others try first, but still campaigns because its log may be the
+    // only one that can win.
+    if eligibility > LeaderEligibility::Eligible {
+        wait += timeout * 2;
+    }
+    wait
 }
 
 /// Returns a random duration between zero and `max`.

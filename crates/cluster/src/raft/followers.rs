@@ -55,7 +55,8 @@ impl FollowerProgress {
 pub(crate) struct FollowerTracker {
     /// The progress of each follower, by node ID.
     progress: Mutex<BTreeMap<u64, FollowerProgress>>,
-    /// The index of the first entry after each snapshot that is being transferred.
+    /// The index of the first entry after each snapshot that is being transferred. An element is
+    /// dead once its [`SnapshotTransferGuard`] has been dropped.
     snapshots: Mutex<Vec<Weak<u64>>>,
     /// Entries before this index are no longer sent.
     retained_from: watch::Sender<u64>,
@@ -69,8 +70,9 @@ impl FollowerTracker {
     /// Records that a follower has accepted an append request.
     pub(crate) fn record_accepted(&self, id: u64, request: &AppendEntriesRequest<Types>) {
         let Some(last) = request.entries.last() else { return };
-        let is_behind = Some(last.log_id) < request.leader_commit;
+        let is_behind = request.leader_commit.is_some_and(|committed| last.log_id < committed);
 
+        // A follower that has received a snapshot stays in that mode until it has caught up.
         let mut progress = self.progress.lock();
         let mode = match progress.get(&id) {
             Some(previous) if is_behind => previous.mode,

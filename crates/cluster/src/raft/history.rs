@@ -44,11 +44,13 @@ impl RaftHistoryReader<'_> {
         Ok(self.buffered.front().filter(|entry| entry.log_id.index == index))
     }
 
-    /// Returns the term of the entry before `index`, which may be the last purged entry.
+    /// Returns the term of the entry before `index`, which may be the last purged entry. The term
+    /// before the first entry is 0.
     fn term_before(&mut self, index: u64) -> io::Result<Option<u64>> {
         let Some(before) = index.checked_sub(1) else { return Ok(Some(0)) };
-        let id = self.entry(before)?.map(|entry| entry.log_id).or_else(|| self.log.purged());
-        Ok(id.filter(|id| id.index == before).map(|id| id.leader_id.term))
+        let candidate = self.entry(before)?.map(|entry| entry.log_id).or_else(|| self.log.purged());
+        // The last purged entry only helps if it is the one directly before `index`.
+        Ok(candidate.filter(|id| id.index == before).map(|id| id.leader_id.term))
     }
 }
 
@@ -60,6 +62,7 @@ impl HistoryReader for RaftHistoryReader<'_> {
     ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
         // Records are numbered from 1 and entries from 0, so this is the index of the next record.
         let index = from.record;
+        // The change feed calls a term an incarnation.
         let Some(predecessor_incarnation) = self.term_before(index)? else { return Ok(None) };
         let Some(entry) = self.entry(index)? else { return Ok(None) };
 

@@ -30,28 +30,33 @@ impl<E: Replica> LocalMember<E> {
     /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
     /// one and whose disk is fast enough.
     pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
-        let mut was_needed = false;
+        let mut had_successor = false;
         loop {
             sleep(POLL_INTERVAL * 2).await;
-            let Some(Successor { id, .. }) = self.healthier_successor() else {
-                was_needed = false;
+            let Some(successor) = self.healthier_successor() else {
+                had_successor = false;
                 continue;
             };
-            if !was_needed {
-                was_needed = true;
-                continue;
-            }
 
-            let to = format!("{id:016x}");
-            let (_, problem) = self.health();
-            tracing::warn!(to, problem, "transferring leadership to a healthier node");
-            self.transfer(id).await;
-            was_needed = false;
+            if had_successor {
+                self.transfer_to_healthier(successor.id).await;
+                had_successor = false;
+            } else {
+                had_successor = true;
+            }
         }
+    }
+
+    async fn transfer_to_healthier(&self, id: u64) {
+        let to = format!("{id:016x}");
+        let (_, problem) = self.health();
+        tracing::warn!(to, problem, "transferring leadership to a healthier node");
+        self.transfer(id).await;
     }
 
     /// Returns a node that is healthier than this one and can take over now, if this node leads.
     fn healthier_successor(&self) -> Option<Successor> {
+        // A lower eligibility value is better.
         let own_eligibility = self.eligibility();
         let contacts = self.contacts.last_round();
         let healthier = contacts.iter().map(|contact| &contact.node).filter(|node| {
@@ -133,6 +138,7 @@ impl<E: Replica> LocalMember<E> {
             Some((node, end.saturating_sub(last_matched.index)))
         });
 
+        // The criteria are in order of importance, and `false` sorts before `true`.
         let (node, lag) = lags.min_by_key(|(node, lag)| {
             let is_far_behind = *lag > LAG_MAX;
             let has_slow_disk = !self.timing.tolerates_sync_delay(node.sync_delay);

@@ -21,23 +21,32 @@ impl<E: Replica> LocalMember<E> {
         let mut last_term = 0;
 
         loop {
-            let voted_term = self.log.raft_log.term();
-            if voted_term > last_term {
-                *self.term_started.lock() = tokio::time::Instant::now();
-            }
-            last_term = voted_term;
-
+            self.record_term_start(&mut last_term);
             let current = metrics.borrow_watched().clone();
-            let leader = self.leader_from(&current);
-            if *self.leader.borrow() != leader {
-                report_leader_change(&leader, &current);
-                self.leader.send_replace(leader);
-            }
+            self.publish_leader(&current);
 
             tokio::select! {
                 changed = metrics.changed() => if changed.is_err() { return },
                 _ = voted.changed() => {}
             }
+        }
+    }
+
+    /// Records the time if this node's vote has moved beyond `last_term`, and updates `last_term`.
+    fn record_term_start(&self, last_term: &mut u64) {
+        let voted_term = self.log.raft_log.term();
+        if voted_term > *last_term {
+            *self.term_started.lock() = tokio::time::Instant::now();
+        }
+        *last_term = voted_term;
+    }
+
+    /// Notifies the subscribers of `self.leader` if the leader has changed.
+    fn publish_leader(&self, current: &RaftServerMetrics<Types>) {
+        let leader = self.leader_from(current);
+        if *self.leader.borrow() != leader {
+            report_leader_change(&leader, current);
+            self.leader.send_replace(leader);
         }
     }
 
@@ -80,18 +89,28 @@ impl<E: Replica> LocalMember<E> {
                 return self.state.fail("failed to start the writer threads".into());
             };
 
-            tokio::select! {
-                () = self.serve_with(&writer) => {}
-                _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
-                _ = writer.committer.failed() => {}
-                _ = self.exclusion.wait_for_rejection() => {}
-                () = self.stopping.cancelled() => {}
-            }
+            self.serve_term(term, &writer, &mut leader).await;
 
             self.writer.send_replace(None);
             // This waits for the outcome of the writer's last proposal, so the next writer never
             // overlaps with it.
             stop_writer(writer).await;
+        }
+    }
+
+    /// Serves with `writer` until the leadership of `term` ends or this node can no longer write.
+    async fn serve_term(
+        &self,
+        term: u64,
+        writer: &Arc<EngineWriter<E>>,
+        leader: &mut watch::Receiver<KnownLeader>,
+    ) {
+        tokio::select! {
+            () = self.serve_with(writer) => {}
+            _ = leader.wait_for(|leader| *leader != KnownLeader::Local(term)) => {}
+            _ = writer.committer.failed() => {}
+            _ = self.exclusion.wait_for_rejection() => {}
+            () = self.stopping.cancelled() => {}
         }
     }
 
@@ -138,7 +157,9 @@ impl<E: Replica> LocalMember<E> {
         let time =
             StoreClock::new(Arc::clone(&self.clock.local_clock), self.engine.position().stamp);
         let started = tokio::task::spawn_blocking(move || {
-            EngineWriter::start(&engine, time, None, reclaim_every)
+            // The polls already correct the cluster clock, so the writer must not correct it too.
+            let clock_discipline = None;
+            EngineWriter::start(&engine, time, clock_discipline, reclaim_every)
         });
         let Ok(Ok(writer)) = started.await else { return None };
         Some(Arc::new(writer))
@@ -177,7 +198,10 @@ async fn stop_writer<E: Replica>(mut writer: Arc<EngineWriter<E>>) {
 
     loop {
         match Arc::try_unwrap(writer) {
-            Ok(last) => return drop(tokio::task::spawn_blocking(move || drop(last)).await),
+            Ok(last) => {
+                let _ = tokio::task::spawn_blocking(move || drop(last)).await;
+                return;
+            }
             Err(shared) => writer = shared,
         }
         tokio::time::sleep(RETRY_PAUSE / 10).await;

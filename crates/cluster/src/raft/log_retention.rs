@@ -63,30 +63,42 @@ impl RetentionInputs {
     fn retains(&self, file: &LogFile) -> bool {
         let for_restart =
             file.end > self.persisted && !mutant::is_enabled("purges-what-is-in-no-table");
+        if for_restart {
+            return true;
+        }
+
+        // Files are purged oldest first, so this one must go if the older ones free too little.
+        let must_free = file.earlier_bytes < self.shortfall_bytes;
+        if must_free {
+            return false;
+        }
+
         let for_watchers =
             file.later_bytes < self.change_retention.bytes && file.age <= self.change_retention.age;
         let for_archive = self.archive.is_some_and(|retained| {
             retained.retains(file.end, file.later_bytes, self.capacity_bytes)
         });
-
-        let must_free = file.earlier_bytes < self.shortfall_bytes;
         let for_nodes = self.log_demands.iter().any(|demand| self.retains_for_node(demand, file));
-        for_restart || (!must_free && (for_watchers || for_archive || for_nodes))
+        for_watchers || for_archive || for_nodes
     }
 
     fn retains_for_node(&self, demand: &LogDemand, file: &LogFile) -> bool {
+        if demand.mode == CatchUpMode::Snapshot && mutant::is_enabled("purges-during-a-copy") {
+            return false;
+        }
+
         let (bytes_min, idle_max) = match demand.mode {
-            CatchUpMode::Snapshot if mutant::is_enabled("purges-during-a-copy") => return false,
             CatchUpMode::Snapshot => (SNAPSHOT_BYTES_MIN, SNAPSHOT_IDLE_MAX),
             CatchUpMode::Entries => (FOLLOWER_BYTES_MIN, FOLLOWER_IDLE_MAX),
         };
 
-        let bytes_max = self
-            .data_bytes
-            .max(bytes_min)
-            .saturating_add(self.change_retention.bytes)
-            .min(self.capacity_bytes / 2);
-        demand.from < file.end && demand.idle <= idle_max && file.later_bytes < bytes_max
+        let data_bytes = self.data_bytes.max(bytes_min);
+        let wanted_bytes = data_bytes.saturating_add(self.change_retention.bytes);
+        let bytes_max = wanted_bytes.min(self.capacity_bytes / 2);
+
+        let needs_file = demand.from < file.end;
+        let is_active = demand.idle <= idle_max;
+        needs_file && is_active && file.later_bytes < bytes_max
     }
 }
 
@@ -164,10 +176,14 @@ impl<E: Replica> LocalMember<E> {
     /// entries that its snapshot covers. Raft only purges entries that are in a snapshot. Creating
     /// one costs nothing, because the snapshot is just the live state.
     async fn snapshot_until(&self, end: u64) -> u64 {
-        if self.snapshot_end() < end && self.raft.trigger().snapshot().await.is_ok() {
-            let wait = self.raft.wait(Some(SNAPSHOT_WAIT_MAX));
-            let _ =
-                wait.metrics(|metrics| metrics.snapshot.next_index() >= end, "a snapshot").await;
+        if self.snapshot_end() < end {
+            let triggered = self.raft.trigger().snapshot().await;
+            if triggered.is_ok() {
+                let wait = self.raft.wait(Some(SNAPSHOT_WAIT_MAX));
+                let _ = wait
+                    .metrics(|metrics| metrics.snapshot.next_index() >= end, "a snapshot")
+                    .await;
+            }
         }
         self.snapshot_end()
     }

@@ -91,12 +91,14 @@ impl QuorumLog {
     /// Rejects the sender's requests up to `last` in every group that is evaluated from now on.
     pub(crate) fn revoke(&self, last: ForwardId) {
         let mut revoked = self.revoked.lock();
+        // Earlier terms can be forgotten, because `may_commit` rejects all of their requests.
         revoked.retain(|(term, _), _| *term == last.term);
 
         let sequence = revoked.entry((last.term, last.sender)).or_default();
         *sequence = last.sequence.max(*sequence);
     }
 
+    /// Returns whether a forwarded request names the current term and has not been revoked.
     fn may_commit(&self, id: &ForwardId) -> bool {
         let last_revoked = self.revoked.lock().get(&(id.term, id.sender)).copied();
         id.term == self.leader_term() && last_revoked.is_none_or(|last| id.sequence > last)
@@ -107,6 +109,7 @@ impl QuorumLog {
         self.stop.cancel();
     }
 
+    /// Proposes an entry as the leader of `term`, and waits for its outcome.
     async fn propose(
         &self,
         raft: &Raft,
@@ -215,9 +218,10 @@ impl CommitLog for QuorumLog {
 
     fn replica_free_bytes(&self) -> u64 {
         self.replica_space.lock().map_or(u64::MAX, |polled| {
-            // The followers log and flush everything that has been written since.
-            let since = self.stats().written_bytes().saturating_sub(polled.logged_bytes);
-            polled.free_bytes.saturating_sub(2 * since)
+            // A follower stores each new byte twice: in its log, and again when it flushes.
+            let logged_since_poll =
+                self.stats().written_bytes().saturating_sub(polled.logged_bytes);
+            polled.free_bytes.saturating_sub(2 * logged_since_poll)
         })
     }
 

@@ -84,6 +84,7 @@ impl Drop for RaftLogGuard {
 /// such a loss, but a cluster node cannot.
 fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, AppliedPosition)> {
     let recovery = WalRecovery::read_all(dir, identity)?;
+    // Corruption at the very end may be a write that a crash interrupted before it was synced.
     if let Some(corruption) =
         recovery.corruption().filter(|corruption| corruption.has_later_records)
     {
@@ -92,12 +93,17 @@ fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, A
 
     let (last, _) = recovery.last();
     let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
+
+    // The high-water mark is a separate file that records how far the log once reached.
+    let is_empty = last.number == 0;
     match StoredHighWaterMark::read(dir, identity, dir) {
         Ok(stored) if stored.lost_until(reached).is_some() => Err(corrupt(
             "the log is missing entries that this node has acknowledged to other nodes".to_owned(),
         )),
-        Err(reason) if last.number > 0 => Err(corrupt(reason)),
-        _ => Ok((recovery, reached)),
+        Ok(_) => Ok((recovery, reached)),
+        // A new log does not have that file yet.
+        Err(_) if is_empty => Ok((recovery, reached)),
+        Err(reason) => Err(corrupt(reason)),
     }
 }
 
@@ -113,7 +119,11 @@ fn corrupt(reason: String) -> io::Error {
 /// entry.
 pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
     verify_and_find_end(dir, identity)?;
-    let contents = LogContents::read(&LogFiles::new(LogReader::new(dir, identity)), None, 0)?;
+
+    // Every entry is decoded in order to verify it, but none is cached.
+    let files = LogFiles::new(LogReader::new(dir, identity));
+    let recent_bytes_max = 0;
+    let contents = LogContents::read(&files, None, recent_bytes_max)?;
 
     let (first, end) = contents.range();
     let applied_end = applied.copied().next_index();

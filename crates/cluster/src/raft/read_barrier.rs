@@ -50,12 +50,16 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
+    /// Returns the error for a read that timed out at the barrier.
     pub(crate) fn read_error(&self) -> StoreError {
         let is_behind =
             *self.state.applied().borrow() < self.read_rounds.committed.load(Ordering::Relaxed);
         if is_behind { RejectionReason::NodeBehind.into() } else { self.leader_timeout_error() }
     }
 
+    /// Runs one round after another. A round obtains a read index, waits until this node has
+    /// applied that many entries, and then releases the reads that arrived before the round
+    /// started.
     pub(crate) async fn run_read_rounds(self: Arc<Self>) {
         let mut leader = self.leader.subscribe();
         let mut applied = self.state.applied();
@@ -63,13 +67,7 @@ impl<E: Replica> LocalMember<E> {
         loop {
             let round = self.read_rounds.start();
             let current_leader = leader.borrow_and_update().clone();
-            let request = async {
-                match current_leader {
-                    KnownLeader::Local(_) => self.read_index().await,
-                    KnownLeader::Remote { id, url, .. } => self.request_read_index(id, &url).await,
-                    KnownLeader::None => None,
-                }
-            };
+            let request = self.fetch_read_index(current_leader);
 
             let committed = tokio::select! {
                 committed = timeout(self.timing.request(), request) => committed.ok().flatten(),
@@ -86,6 +84,15 @@ impl<E: Replica> LocalMember<E> {
             if is_applied {
                 self.read_rounds.finish(round, POLL_INTERVAL).await;
             }
+        }
+    }
+
+    /// Obtains a read index from `leader`, which may be this node.
+    async fn fetch_read_index(&self, leader: KnownLeader) -> Option<u64> {
+        match leader {
+            KnownLeader::Local(_) => self.read_index().await,
+            KnownLeader::Remote { id, url, .. } => self.request_read_index(id, &url).await,
+            KnownLeader::None => None,
         }
     }
 
@@ -119,7 +126,8 @@ impl<E: Replica> LocalMember<E> {
         let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
 
         let mut now = writer.time.now();
-        // For the same reason, the clock can still be frozen for a group that is already visible.
+        // The writer's clock is frozen while a group of writes commits. A follower can already show
+        // that group, so use the running clock if the writer's has not passed the last entry.
         if now <= self.engine.position().stamp {
             now = now.max(writer.time.underlying_time());
         }
@@ -129,7 +137,8 @@ impl<E: Replica> LocalMember<E> {
 
         // Reads compare expiration times with the timestamp of the last applied entry, so that all
         // nodes agree on which keys have expired.
-        self.commit_current_time(&writer, &[]).await.map(|ticked| ticked.max(committed))
+        let applied_with_time = self.commit_current_time(&writer, &[]).await?;
+        Some(applied_with_time.max(committed))
     }
 
     /// Commits an entry that carries the current time and stores `meta`, without advancing the
@@ -146,11 +155,11 @@ impl<E: Replica> LocalMember<E> {
         let submitted =
             writer.committer.submit_task(Box::new(move || -> Result<(), EngineError> {
                 let now = time.now().max(engine.position().stamp);
-                let ticked = engine.set_stamp(now, meta);
+                let stored = engine.set_stamp(now, meta);
                 time.advance_to(engine.position().stamp);
 
-                let _ = sender.send(ticked.is_ok().then(|| engine.applied().number));
-                ticked
+                let _ = sender.send(stored.is_ok().then(|| engine.applied().number));
+                stored
             }));
         submitted.ok()?;
 

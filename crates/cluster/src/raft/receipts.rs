@@ -45,8 +45,13 @@ pub(crate) struct ReceiptTracker {
 struct TrackedRequests {
     last_sequence: u64,
     applied_term: u64,
-    /// The term and the waiter of each sequence number.
-    waiting: BTreeMap<u64, (u64, oneshot::Sender<LoggedOutcome>)>,
+    /// The requests without an outcome, by sequence number.
+    waiting: BTreeMap<u64, WaitingRequest>,
+}
+
+struct WaitingRequest {
+    term: u64,
+    waiter: oneshot::Sender<LoggedOutcome>,
 }
 
 /// A request that is tracked until this value is dropped.
@@ -72,7 +77,7 @@ impl ReceiptTracker {
 
         state.last_sequence += 1;
         let id = ForwardId::new(term, self.sender, state.last_sequence);
-        state.waiting.insert(id.sequence, (term, waiter));
+        state.waiting.insert(id.sequence, WaitingRequest { term, waiter });
         Some(PendingReceipt { id, tracker: self, outcome })
     }
 
@@ -85,7 +90,7 @@ impl ReceiptTracker {
     pub(crate) fn reached_term(&self, term: u64) {
         let previous = std::mem::replace(&mut self.state.lock().applied_term, term);
         if previous < term {
-            self.resolve(&LoggedOutcome::Discarded, |_, requested| requested < term);
+            self.resolve(&LoggedOutcome::Discarded, |_, request_term| request_term < term);
         }
     }
 
@@ -101,6 +106,7 @@ impl ReceiptTracker {
         self.resolve(&LoggedOutcome::Unknown(reason), |_, _| true);
     }
 
+    /// Delivers the receipts of a record that this node has applied.
     pub(crate) fn applied(&self, record: &CommitRecord) {
         for (_, receipts) in record.meta.iter().filter(|(name, _)| name == RECEIPTS_META_KEY) {
             if self.deliver(receipts).is_err() {
@@ -119,7 +125,7 @@ impl ReceiptTracker {
             }
 
             // There is no waiter if the request was canceled or already has an outcome.
-            let Some((_, waiter)) = self.state.lock().waiting.remove(&sequence) else { continue };
+            let Some(request) = self.state.lock().waiting.remove(&sequence) else { continue };
             let outcome = if response.is_empty() {
                 LoggedOutcome::Unknown(
                     "the write was applied, but its response was too large to recover",
@@ -127,7 +133,7 @@ impl ReceiptTracker {
             } else {
                 LoggedOutcome::Applied(Bytes::copy_from_slice(response))
             };
-            let _ = waiter.send(outcome);
+            let _ = request.waiter.send(outcome);
         }
         Ok(())
     }
@@ -136,9 +142,9 @@ impl ReceiptTracker {
     fn resolve(&self, outcome: &LoggedOutcome, matches: impl Fn(u64, u64) -> bool) {
         let mut state = self.state.lock();
         let resolved =
-            state.waiting.extract_if(.., |sequence, (term, _)| matches(*sequence, *term));
-        for (_, (_, waiter)) in resolved {
-            let _ = waiter.send(outcome.clone());
+            state.waiting.extract_if(.., |sequence, request| matches(*sequence, request.term));
+        for (_, request) in resolved {
+            let _ = request.waiter.send(outcome.clone());
         }
     }
 }
@@ -160,6 +166,7 @@ impl Drop for PendingReceipt<'_> {
 
 /// Adds the receipts of a successful batch to a record.
 pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcome: &Outcome) {
+    // The batches of a commit group share one metadata item, so extend it if it exists.
     let earlier = record.meta.pop_if(|(name, _)| name == RECEIPTS_META_KEY);
     let (name, mut out) = earlier.unwrap_or_else(|| (RECEIPTS_META_KEY.to_owned(), Vec::new()));
 
@@ -175,15 +182,18 @@ pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcom
             _ => &[],
         };
 
-        let limit = if out.len() < RECORD_BYTES_MAX {
-            Receipt::BYTES_MAX
-        } else {
-            SHORT_RESPONSE_BYTES_MAX
-        };
-        out.extend(id.sender.to_le_bytes());
-        out.put_varint(id.sequence);
-        out.put_bytes(if response.len() <= limit { response } else { &[] });
+        put_receipt(&mut out, id, response);
     }
 
     record.meta.push((name, out));
+}
+
+/// Appends a receipt to the receipts of a record. A response that is too large is left empty.
+fn put_receipt(out: &mut Vec<u8>, id: &ForwardId, response: &[u8]) {
+    let limit =
+        if out.len() < RECORD_BYTES_MAX { Receipt::BYTES_MAX } else { SHORT_RESPONSE_BYTES_MAX };
+
+    out.extend(id.sender.to_le_bytes());
+    out.put_varint(id.sequence);
+    out.put_bytes(if response.len() <= limit { response } else { &[] });
 }

@@ -121,14 +121,16 @@ impl ReplicationReceiver {
         let is_confirmed_early = async {
             loop {
                 sleep(EARLY_REPLY_DELAY).await;
-                // The reply confirms the leadership for reads, so this node must not have voted
-                // again. It does not tell the leader which entries this node has.
-                if self.try_block_snapshot_install().is_none() {
-                    let has_same_vote =
-                        self.raft.with_raft_state(move |raft| *raft.vote_ref() == vote);
-                    return has_same_vote.await.unwrap_or(false);
+                let is_installing = self.try_block_snapshot_install().is_none();
+                if is_installing {
+                    break;
                 }
             }
+
+            // The reply confirms the leadership for reads, so this node must not have voted again.
+            // It does not tell the leader which entries this node has.
+            let has_same_vote = self.raft.with_raft_state(move |raft| *raft.vote_ref() == vote);
+            has_same_vote.await.unwrap_or(false)
         };
 
         tokio::select! {
@@ -160,7 +162,9 @@ impl ReplicationReceiver {
 
     async fn until_full(&self) {
         let mut progress = self.log.progress();
-        while !self.log.is_full() && progress.changed().await.is_ok() {}
+        while !self.log.is_full() {
+            let Ok(()) = progress.changed().await else { return };
+        }
     }
 
     fn rejection_message(&self) -> String {

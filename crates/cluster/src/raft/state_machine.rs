@@ -211,6 +211,7 @@ impl StateMachineInner {
         Ok(())
     }
 
+    /// Announces the number of applied entries to status reports and waiting requests.
     fn publish(&self, applied: u64) {
         *self.applied_position.lock() = (applied, self.replica.position());
         self.applied.send_replace(applied);
@@ -265,10 +266,10 @@ impl StateMachineInner {
             }
         }
 
-        if mutant::is_enabled("leader-misses-a-change")
+        let mutant_drops_keys = mutant::is_enabled("leader-misses-a-change")
             && self.proposals.is_waiting()
-            && id.number.is_multiple_of(100)
-        {
+            && id.number.is_multiple_of(100);
+        if mutant_drops_keys {
             let without_keys = CommitRecord { keys: Vec::new(), ..(**record).clone() };
             self.replica.apply_next(id, &without_keys)?;
         } else {
@@ -318,12 +319,14 @@ impl StateMachineInner {
         Ok(())
     }
 
+    /// Keeps `next_expiry` current after `entry`. The engine is only searched once that time has
+    /// passed. Until then, only a TTL in `entry` can make the time earlier.
     fn update_next_expiry(&self, entry: &RaftLogEntry) -> Result<(), EngineError> {
-        let mut next = self.next_expiry.lock();
-        if self.replica.position().stamp >= *next {
-            *next = next_expiry(&*self.replica)?;
+        let mut earliest = self.next_expiry.lock();
+        if self.replica.position().stamp >= *earliest {
+            *earliest = next_expiry(&*self.replica)?;
         } else if let EntryPayload::Normal(proposal) = &entry.payload {
-            *next = (*next).min(proposal.record.first_expiry().unwrap_or(NEVER));
+            *earliest = (*earliest).min(proposal.record.first_expiry().unwrap_or(NEVER));
         }
         Ok(())
     }
@@ -377,6 +380,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         })?;
 
+        // The snapshot may cover entries that requests are waiting for, and hides their outcomes.
         inner.proposals.abandon();
         inner.receipts.abandon("this node installed a Raft snapshot while it was waiting");
 

@@ -39,6 +39,7 @@ pub(crate) fn meta_update_for(
     replica: &dyn Replica,
     next: &LogId,
 ) -> Result<Option<(String, Vec<u8>)>, EngineError> {
+    // The engine calls a term an incarnation.
     let previous_term = replica.applied().incarnation;
     let term = next.leader_id.term;
     if previous_term == term {
@@ -51,8 +52,9 @@ pub(crate) fn meta_update_for(
     }
     starts.push(TermStart { term, index: next.index });
 
+    let excess = starts.len().saturating_sub(TERMS_MAX);
     let mut stored = Vec::new();
-    for start in starts.iter().skip(starts.len().saturating_sub(TERMS_MAX)) {
+    for start in starts.iter().skip(excess) {
         stored.put_varint(start.term);
         stored.put_varint(start.index);
     }

@@ -77,6 +77,7 @@ impl RaftTiming {
             // `election.rs` starts the elections, so the two election timeouts below only set the
             // leader's lease and the deadlines of a leadership transfer.
             enable_elect: false,
+            // openraft requires the minimum to be less than the maximum.
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),
             quorum_loss_probe_interval: Some(millis(self.election * 2)),

@@ -32,9 +32,14 @@ pub(crate) struct SnapshotInbox {
     dir: PathBuf,
     /// Locked while a chunk is being written.
     transfers: Mutex<SnapshotTransfers>,
-    /// The required space and the arrival time of the last offer, if it was rejected for lack of
-    /// disk space.
-    rejected_offer: Mutex<Option<(u64, Instant)>>,
+    /// The last offer, if it was rejected for lack of disk space.
+    rejected_offer: Mutex<Option<RejectedOffer>>,
+}
+
+#[derive(Clone, Copy)]
+struct RejectedOffer {
+    needed_bytes: u64,
+    arrived_at: Instant,
 }
 
 #[derive(Default)]
@@ -48,6 +53,7 @@ struct SnapshotTransfers {
 }
 
 impl SnapshotTransfers {
+    /// Ends the active transfer and returns its directory. Dropping the result deletes the files.
     fn end(&mut self) -> Option<SnapshotDir> {
         let (snapshot, _) = self.current.take()?;
         self.ended.clone_from(&snapshot.path);
@@ -67,11 +73,12 @@ impl SnapshotInbox {
     /// Checks that the disk has space for a snapshot in addition to the data that it replaces.
     /// Blocks.
     pub(crate) fn handle_offer(&self, mut body: &[u8]) -> io::Result<()> {
-        // Like a compaction, a snapshot may use half of the floor. With the whole floor, a node of
-        // a full cluster could not be replaced by one of the same size.
+        // Like a compaction, a snapshot may use half of the space below the free-space threshold.
+        // Otherwise, a node of a full cluster could not be replaced by one of the same size.
         let margin = (self.replica.min_free_bytes() / 2).max(reserve::STARTUP_BYTES);
         let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
 
+        // Delete the files of an unfinished transfer first, so that their space counts as free.
         drop(self.transfers.lock().end());
         let free = self.replica.free_bytes();
         if free >= needed {
@@ -79,7 +86,8 @@ impl SnapshotInbox {
             return Ok(());
         }
 
-        let previous = self.rejected_offer.lock().replace((needed, Instant::now()));
+        let offer = RejectedOffer { needed_bytes: needed, arrived_at: Instant::now() };
+        let previous = self.rejected_offer.lock().replace(offer);
         if previous.is_none() {
             tracing::error!(
                 needed,
@@ -99,9 +107,9 @@ impl SnapshotInbox {
 
     /// Returns how much more disk space the offered snapshot needs.
     pub(crate) fn shortfall_bytes(&self) -> u64 {
-        let rejected_offer =
-            self.rejected_offer.lock().filter(|(_, at)| at.elapsed() < CHUNK_TIMEOUT);
-        rejected_offer.map_or(0, |(needed, _)| needed.saturating_sub(self.replica.free_bytes()))
+        let recent_offer =
+            self.rejected_offer.lock().filter(|offer| offer.arrived_at.elapsed() < CHUNK_TIMEOUT);
+        recent_offer.map_or(0, |offer| offer.needed_bytes.saturating_sub(self.replica.free_bytes()))
     }
 
     /// Writes one chunk of a file. Blocks.
@@ -113,7 +121,8 @@ impl SnapshotInbox {
 
         let mut transfers = self.transfers.lock();
         if !transfers.is_current(&session_dir) {
-            if offset > 0 || transfers.ended == session_dir {
+            let starts_new_transfer = offset == 0 && transfers.ended != session_dir;
+            if !starts_new_transfer {
                 return Err(transfer_abandoned());
             }
             drop(transfers.end());
@@ -169,6 +178,7 @@ impl SnapshotInbox {
         }
     }
 
+    /// Reads the session name, which identifies a transfer, and returns that transfer's directory.
     fn session_dir(&self, body: &mut &[u8]) -> io::Result<PathBuf> {
         Ok(self.dir.join(format!("received-{}", read_file_name(body)?)))
     }

@@ -1,7 +1,7 @@
 //! Sends the messages of a snapshot transfer, each with a timeout, and backs off after a failure.
 
 use std::{
-    fs::{self, File},
+    fs::{self, DirEntry, File},
     io::{self, Read as _},
     time::Duration,
 };
@@ -35,10 +35,23 @@ pub(crate) struct SnapshotRecipient<'a> {
 }
 
 impl SnapshotRecipient<'_> {
-    /// Sends a request to the node. The timeout allows for the node to read `bytes` bytes before it
-    /// replies.
-    pub(super) async fn call(&self, kind: u8, body: Bytes, bytes: u64) -> io::Result<Bytes> {
-        let limit = CHUNK_TIMEOUT + Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
+    /// Sends a request to the node, and waits for its reply.
+    pub(super) async fn call(&self, kind: u8, body: Bytes) -> io::Result<Bytes> {
+        self.call_within(CHUNK_TIMEOUT, kind, body).await
+    }
+
+    /// Like [`Self::call`], but leaves the node time to verify `bytes` bytes before it replies.
+    pub(super) async fn call_with_verification(
+        &self,
+        kind: u8,
+        body: Bytes,
+        bytes: u64,
+    ) -> io::Result<Bytes> {
+        let verification = Duration::from_secs(bytes / VERIFIED_BYTES_PER_SECOND_MIN);
+        self.call_within(CHUNK_TIMEOUT + verification, kind, body).await
+    }
+
+    async fn call_within(&self, limit: Duration, kind: u8, body: Bytes) -> io::Result<Bytes> {
         let reply = self.peers.call(self.id, self.url, ConnectionPurpose::Bulk, kind, body);
         tokio::time::timeout(limit, reply).await?.map_err(io::Error::other)
     }
@@ -53,31 +66,35 @@ impl SnapshotRecipient<'_> {
 
     pub(super) async fn send_files(&self, snapshot: &SnapshotDir) -> io::Result<()> {
         for file in fs::read_dir(&snapshot.path)? {
-            let file = file?;
-            let mut source = File::open(file.path())?;
-            let mut offset = 0;
-
-            loop {
-                let mut chunk = Vec::with_capacity(CHUNK_BYTES + 256);
-                chunk.put_bytes(snapshot.session().as_bytes());
-                chunk.put_bytes(file.file_name().to_string_lossy().as_bytes());
-                chunk.put_varint(offset);
-                let read = tokio::task::block_in_place(|| {
-                    source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
-                })?;
-
-                // Empty files must be sent too.
-                if read > 0 || offset == 0 {
-                    self.call(SNAPSHOT_CHUNK, chunk.into(), 0).await?;
-                }
-
-                offset += read as u64;
-                if read < CHUNK_BYTES {
-                    break;
-                }
-            }
+            self.send_file(snapshot.session(), &file?).await?;
         }
         Ok(())
+    }
+
+    /// Sends one file of the transfer `session` in chunks.
+    async fn send_file(&self, session: &str, file: &DirEntry) -> io::Result<()> {
+        let mut source = File::open(file.path())?;
+        let mut offset = 0;
+
+        loop {
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES + 256);
+            chunk.put_bytes(session.as_bytes());
+            chunk.put_bytes(file.file_name().to_string_lossy().as_bytes());
+            chunk.put_varint(offset);
+            let read = tokio::task::block_in_place(|| {
+                source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
+            })?;
+
+            // The first chunk is sent even if it is empty, because it creates the file.
+            if read > 0 || offset == 0 {
+                self.call(SNAPSHOT_CHUNK, chunk.into()).await?;
+            }
+
+            offset += read as u64;
+            if read < CHUNK_BYTES {
+                return Ok(());
+            }
+        }
     }
 
     /// Logs a failure and waits before the next attempt.

@@ -22,7 +22,7 @@ pub(crate) enum WriteReply<T> {
 }
 
 impl<T> WriteReply<T> {
-    /// Returns whether the reply leaves open if the write was applied.
+    /// Returns whether the reply leaves open whether the write was applied.
     pub(crate) const fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::Done(Err(StoreError::Unknown(_))))
     }
@@ -32,11 +32,23 @@ const NOT_LEADER: u8 = 0;
 const DONE: u8 = 1;
 const FAILED: u8 = 2;
 
-/// Follows the items of a batch that may use the space below the free-space floor.
+// A batch's `SpaceClass` is encoded as two bytes after its items. The first byte is `FREES_SPACE`
+// if the batch may use the space below the free-space threshold. The second byte then selects the
+// class, and message version 5 ignores it.
 const FREES_SPACE: u8 = 1;
-/// One of these follows `FREES_SPACE` unless the batch is a removal. Version 5 ignores them.
+const REMOVAL: u8 = 0;
 const RESERVE: u8 = 1;
 const ESSENTIAL: u8 = 2;
+/// The two bytes that tell the leader to derive the class from the batch.
+const IMPLIED_CLASS: [u8; 2] = [0, 0];
+
+// The tags of an `Outcome`.
+const APPLIED: u8 = 0;
+const REPLAYED: u8 = 1;
+const UNCHANGED: u8 = 2;
+const CONDITION_FAILED: u8 = 3;
+const IDEMPOTENCY_MISMATCH: u8 = 4;
+const PATCH_FAILED: u8 = 5;
 
 // The tags for the kinds of errors.
 const ERROR_OUTCOME_UNKNOWN: u8 = 0;
@@ -190,13 +202,13 @@ fn take_mutation(body: &mut BodyReader<'_>) -> DecodeResult<Mutation> {
     })
 }
 
-/// Appends the two bytes of the class. They are zero if the class follows from the batch.
+/// Appends the two bytes of the class.
 fn put_space_class(out: &mut Vec<u8>, class: SpaceClass, batch: &WriteBatch) {
     out.extend(match class {
         SpaceClass::Reserve => [FREES_SPACE, RESERVE],
         SpaceClass::Essential => [FREES_SPACE, ESSENTIAL],
-        SpaceClass::Removal if !batch.only_deletes() => [FREES_SPACE, 0],
-        _ => [0, 0],
+        SpaceClass::Removal if !batch.only_deletes() => [FREES_SPACE, REMOVAL],
+        _ => IMPLIED_CLASS,
     });
 }
 
@@ -237,7 +249,7 @@ impl WireOutcome for Outcome {
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Applied(Applied { revision, stamp, items, values, replayed }) => {
-                out.push(if *replayed { 1 } else { 0 });
+                out.push(if *replayed { REPLAYED } else { APPLIED });
                 out.put_varint(revision.0);
                 out.put_time(*stamp);
 
@@ -253,14 +265,14 @@ impl WireOutcome for Outcome {
                     put_value(out, value);
                 }
             }
-            Self::Unchanged => out.push(2),
+            Self::Unchanged => out.push(UNCHANGED),
             Self::ConditionFailed(failed) => {
-                out.push(3);
+                out.push(CONDITION_FAILED);
                 put_failed(out, failed);
             }
-            Self::IdempotencyMismatch => out.push(4),
+            Self::IdempotencyMismatch => out.push(IDEMPOTENCY_MISMATCH),
             Self::PatchFailed(items) => {
-                out.push(5);
+                out.push(PATCH_FAILED);
                 out.put_varint(items.len() as u64);
                 for FailedPatch { index, reason } in items {
                     out.put_varint(*index as u64);
@@ -272,7 +284,7 @@ impl WireOutcome for Outcome {
 
     fn decode(body: &mut BodyReader<'_>) -> DecodeResult<Self> {
         match body.tag()? {
-            tag @ (0 | 1) => {
+            tag @ (APPLIED | REPLAYED) => {
                 let revision = Revision(body.varint()?);
                 let stamp = body.rest.take_time()?;
                 let items = body.list(|body| {
@@ -280,12 +292,13 @@ impl WireOutcome for Outcome {
                     Ok(ItemOutcome { kind, header: take_optional_header(body)? })
                 })?;
                 let values = body.list(|body| Ok((body.size()?, body.value()?)))?;
-                Ok(Self::Applied(Applied { revision, stamp, items, values, replayed: tag == 1 }))
+                let replayed = tag == REPLAYED;
+                Ok(Self::Applied(Applied { revision, stamp, items, values, replayed }))
             }
-            2 => Ok(Self::Unchanged),
-            3 => Ok(Self::ConditionFailed(take_failed(body)?)),
-            4 => Ok(Self::IdempotencyMismatch),
-            5 => Ok(Self::PatchFailed(body.list(|body| {
+            UNCHANGED => Ok(Self::Unchanged),
+            CONDITION_FAILED => Ok(Self::ConditionFailed(take_failed(body)?)),
+            IDEMPOTENCY_MISMATCH => Ok(Self::IdempotencyMismatch),
+            PATCH_FAILED => Ok(Self::PatchFailed(body.list(|body| {
                 Ok(FailedPatch { index: body.size()?, reason: take_patch_conflict(body)? })
             })?)),
             _ => Err(DecodeError::OutOfRange),
@@ -349,6 +362,7 @@ pub(crate) fn encode_write_reply<T: WireOutcome>(reply: &WriteReply<T>, applied:
     out.into()
 }
 
+/// Decodes a reply, and the number of entries that the leader had applied.
 pub(crate) fn decode_write_reply<T: WireOutcome>(
     body: &Bytes,
 ) -> DecodeResult<(WriteReply<T>, u64)> {

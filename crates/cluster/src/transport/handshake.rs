@@ -56,6 +56,7 @@ fn secret_mismatch(id: u64) -> io::Error {
     handshake_error(&format!("node {id:016x} has a different KVSTORE_CLUSTER_SECRET"))
 }
 
+/// Builds the five fields with which each side introduces itself.
 fn hello(id: u64) -> io::Result<Vec<u8>> {
     let mut nonce = [0; 24];
     getrandom::fill(&mut nonce).map_err(io::Error::other)?;
@@ -93,9 +94,10 @@ pub(crate) async fn initiate(
     let mut proof = [0; 32];
     stream.read_exact(&mut proof).await?;
     let transcript = [ours, theirs].concat();
-    let mut known = std::iter::once(&secrets.primary).chain(&secrets.secondary);
-    let secret =
-        known.find(|secret| proof.ct_eq(&prove(secret, RESPONDER_LABEL, &transcript)).into());
+
+    let mut known_secrets = std::iter::once(&secrets.primary).chain(&secrets.secondary);
+    let secret = known_secrets
+        .find(|secret| proof.ct_eq(&prove(secret, RESPONDER_LABEL, &transcript)).into());
 
     // If no secret matches, send zeros. They prove nothing, but let the responder distinguish a
     // wrong secret from an initiator that disconnected.

@@ -97,9 +97,9 @@ pub(crate) fn encode_append(
 pub(crate) fn decode_append(
     body: &Bytes,
 ) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
-    let mut rest = &body[..];
-    let headers = &mut rest.take_bytes()?;
-    let mut values = body.slice_ref(rest);
+    let mut after_headers = &body[..];
+    let headers = &mut after_headers.take_bytes()?;
+    let mut values = body.slice_ref(after_headers);
 
     let vote = take_required_vote(headers)?;
     let prev_log_id = take_log_id(headers)?;
@@ -144,10 +144,17 @@ pub(crate) fn decode_append_reply(
     mut body: &[u8],
     request: &AppendEntriesRequest<Types>,
 ) -> Result<AppendResult<Types>, DecodeError> {
-    match (body.take_u8()?, request.prev_log_id) {
-        (ACCEPTED, previous) => Ok(Ok(request.entries.last().map(|last| last.log_id).or(previous))),
-        (CONFLICT, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
-        (HIGHER_VOTE, _) => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
+    match body.take_u8()? {
+        ACCEPTED => {
+            let last_sent = request.entries.last().map(|last| last.log_id);
+            Ok(Ok(last_sent.or(request.prev_log_id)))
+        }
+        CONFLICT => {
+            // A request that starts the log has no previous entry that could conflict.
+            let log_id = request.prev_log_id.ok_or(DecodeError::OutOfRange)?;
+            Ok(Err(AppendError::Conflict { log_id, hint: None }))
+        }
+        HIGHER_VOTE => Ok(Err(AppendError::HigherVote(take_required_vote(&mut body)?))),
         _ => Err(DecodeError::OutOfRange),
     }
 }
@@ -164,7 +171,8 @@ pub(crate) fn encode_vote(request: &VoteRequest<Types>, known_end: Option<LogId>
 /// Decodes a vote request for a node whose vote is `own_vote`.
 ///
 /// The message only says whether the election is a leadership transfer, but Raft needs the leader
-/// that asked for it. That is always the leader of the preceding term.
+/// that asked for it. That is always the leader of the preceding term, so it is known only if
+/// `own_vote` names the elected leader of that term.
 pub(crate) fn decode_vote(
     mut body: &[u8],
     own_vote: Option<RaftVote>,

@@ -71,7 +71,8 @@ fn invalid_reply(error: DecodeError) -> RPCError<Types> {
 }
 
 impl RaftClient {
-    /// Sends a small request on the control connection. Raft would wait for its reply indefinitely.
+    /// Sends a small request on the control connection. The timeout is applied here, because Raft
+    /// would wait for the reply indefinitely.
     async fn call(&self, kind: u8, body: Bytes) -> Result<Bytes, RPCError<Types>> {
         let reply =
             self.network.peers.call(self.id, &self.url, ConnectionPurpose::Control, kind, body);
@@ -121,6 +122,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         let reply = messages::decode_append_reply(&reply, &request).map_err(invalid_reply)?;
         if let Ok(accepted) = reply {
             log.followers().record_accepted(self.id, &request);
+            // The follower has now synced `accepted`, but a log end only counts committed entries.
             log_ends.advance(self.id, accepted.min(request.leader_commit));
         }
         Ok(reply)

@@ -75,6 +75,28 @@ struct PeerFrame {
     body: Bytes,
 }
 
+/// The part of a frame that precedes its body.
+struct FrameHeader {
+    length: usize,
+    call: u64,
+    kind: u8,
+}
+
+impl FrameHeader {
+    /// Decodes a header from `FRAME_HEADER_BYTES` bytes.
+    fn decode(mut bytes: Bytes) -> Self {
+        Self { length: bytes.get_u32_le() as usize, call: bytes.get_u64_le(), kind: bytes.get_u8() }
+    }
+}
+
+/// The meaning of an incoming frame.
+enum FrameRole {
+    Keepalive,
+    Reply,
+    /// A request and its handler, which is absent while the node is starting or stopping.
+    Request(Option<Arc<dyn PeerRequestHandler>>),
+}
+
 /// The reason why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CallError {
@@ -139,6 +161,7 @@ struct PeerConnectionState {
     next_call: AtomicU64,
     /// The top bit of this end's call numbers.
     direction: u64,
+    /// The `ConnectionPurpose` for which the dialing end has offered to serve calls.
     offered_purpose: OnceLock<u8>,
     closed: CancellationToken,
 }
@@ -153,13 +176,14 @@ impl PeerConnection {
     ) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
+        let is_dialing_end = purpose.is_some();
         if let Some(purpose) = purpose {
+            let offer = PeerFrame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() };
             // This cannot fail, because the queue is empty.
-            let _ =
-                frames.try_send(PeerFrame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() });
+            let _ = frames.try_send(offer);
         }
 
-        let direction = if purpose.is_some() { 0 } else { REVERSE };
+        let direction = if is_dialing_end { 0 } else { REVERSE };
         let state = Arc::new(PeerConnectionState {
             frames,
             pending: Mutex::default(),
@@ -238,38 +262,38 @@ impl PeerConnectionState {
         let mut calls = JoinSet::new();
 
         loop {
-            let mut header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
-            let length = header.get_u32_le() as usize;
-            let call = header.get_u64_le();
-            let kind = header.get_u8();
+            let header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
+            let FrameHeader { length, call, kind } = FrameHeader::decode(header);
+            check_frame(endpoint, peer, length)?;
 
-            // The cluster may have enabled a feature since the handshake.
-            endpoint.admit(peer)?;
-            if length > FRAME_BYTES_MAX {
-                return Err(io::ErrorKind::InvalidData.into());
-            }
+            // Memory for a request is reserved before its body is read.
+            let role = self.role_of(call, kind, endpoint);
+            let reservation = match &role {
+                FrameRole::Request(Some(handler)) => {
+                    handler.reserve_memory(kind, length as u64).await
+                }
+                FrameRole::Request(None) | FrameRole::Keepalive | FrameRole::Reply => None,
+            };
+            let frame = PeerFrame { call, kind, body: read_bytes(&mut reader, length).await? };
 
-            let is_reply = call & REVERSE == self.direction;
-            if kind == KEEPALIVE {
-                let body = read_bytes(&mut reader, length).await?;
-                self.record_offer(&body);
-            } else if is_reply {
-                let body = read_bytes(&mut reader, length).await?;
-                self.deliver_reply(PeerFrame { call, kind, body });
-            } else {
-                let handler = endpoint.handler.get().and_then(Weak::upgrade);
-                let reservation = match &handler {
-                    Some(handler) => handler.reserve_memory(kind, length as u64).await,
-                    None => None,
-                };
-                let body = read_bytes(&mut reader, length).await?;
-                self.spawn_handler(
-                    &mut calls,
-                    handler,
-                    reservation,
-                    PeerFrame { call, kind, body },
-                );
+            match role {
+                FrameRole::Keepalive => self.record_offer(&frame.body),
+                FrameRole::Reply => self.deliver_reply(frame),
+                FrameRole::Request(handler) => {
+                    self.spawn_handler(&mut calls, handler, reservation, frame)
+                }
             }
+        }
+    }
+
+    fn role_of(&self, call: u64, kind: u8, endpoint: &PeerEndpoint) -> FrameRole {
+        let is_own_call = call & REVERSE == self.direction;
+        if kind == KEEPALIVE {
+            FrameRole::Keepalive
+        } else if is_own_call {
+            FrameRole::Reply
+        } else {
+            FrameRole::Request(endpoint.handler.get().and_then(Weak::upgrade))
         }
     }
 
@@ -300,6 +324,7 @@ impl PeerConnectionState {
         calls.spawn(async move {
             let _reservation = reservation;
             let result = if let Some(handler) = handler {
+                // A large forwarded request must not stall the other tasks of this worker thread.
                 let is_long = body.len() >= long_work::BYTES_MIN && is_forwarded(kind);
                 long_work::run(|| is_long, handler.handle(kind, body)).await
             } else {
@@ -319,6 +344,16 @@ impl PeerConnectionState {
     }
 }
 
+/// Fails if the connection must be closed instead of reading a body of `length` bytes from `peer`.
+fn check_frame(endpoint: &PeerEndpoint, peer: PeerIdentity, length: usize) -> io::Result<()> {
+    // The cluster may have enabled a feature since the handshake.
+    endpoint.admit(peer)?;
+    if length > FRAME_BYTES_MAX {
+        return Err(io::ErrorKind::InvalidData.into());
+    }
+    Ok(())
+}
+
 /// Reads `length` bytes into a dedicated allocation. The Raft log caches slices of a body, and
 /// a slice of a shared buffer would keep that whole buffer in memory.
 async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
@@ -334,12 +369,14 @@ async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io:
     Ok(bytes.into())
 }
 
+/// Writes the queued frames, and a keepalive whenever there is nothing to send for a while.
 async fn send(
     writer: WriteHalf<BoxStream>,
     mut queue: mpsc::Receiver<PeerFrame>,
 ) -> io::Result<()> {
     let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
     loop {
+        // Frames that are already queued share one flush.
         if queue.is_empty() {
             writer.flush().await?;
         }

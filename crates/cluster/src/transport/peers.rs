@@ -132,11 +132,7 @@ impl Peers {
 
         let mut address = url;
         if dial_error.is_some() && !mutant::is_enabled("ignores-new-addresses") {
-            let found =
-                join_all(other_urls.iter().filter(|other| *other != url).map(async |url| {
-                    self.dial_node(id, url, ConnectionPurpose::Control).await.ok().map(|_| url)
-                }));
-            address = found.await.into_iter().flatten().next().map_or(url, String::as_str);
+            address = self.find_elsewhere(id, url, other_urls).await.unwrap_or(url);
         }
 
         let mut known = self.known.lock();
@@ -148,12 +144,27 @@ impl Peers {
         });
     }
 
+    /// Dials all of `urls` except `failed_url`, and returns the first at which the node `id` is.
+    async fn find_elsewhere<'a>(
+        &self,
+        id: u64,
+        failed_url: &str,
+        urls: &'a [String],
+    ) -> Option<&'a str> {
+        let attempts = urls.iter().filter(|url| *url != failed_url).map(async |url| {
+            let dialed = self.dial_node(id, url, ConnectionPurpose::Control).await;
+            dialed.is_ok().then_some(url)
+        });
+        join_all(attempts).await.into_iter().flatten().next().map(String::as_str)
+    }
+
     /// Returns the error from the last attempt to dial a member at its URL, if that attempt failed.
     pub(crate) fn dial_error(&self, id: u64) -> Option<String> {
         self.known.lock().get(&id)?.dial_error.clone()
     }
 
-    /// Opens a connection for each purpose to a member that cannot dial this node.
+    /// Opens a connection for each purpose to a member that cannot dial this node. `locate` already
+    /// opens the control connection.
     pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
         let url = self.address(id, url);
         let purposes =
@@ -213,6 +224,7 @@ impl Peers {
             return Ok(connection);
         }
 
+        // If the last dial failed, do not wait for another dial before using an inbound connection.
         if self.dial_error(id).is_some()
             && let Some(connection) = self.inbound_or_control(id, purpose)
         {
@@ -238,6 +250,7 @@ impl Peers {
         self.inbound(id, purpose).or_else(|| self.inbound(id, ConnectionPurpose::Control))
     }
 
+    /// Returns the newest open connection that the node `id` has dialed and offered for `purpose`.
     fn inbound(&self, id: u64, purpose: ConnectionPurpose) -> Option<Arc<PeerConnection>> {
         let known = self.known.lock();
         let mut connections = known.get(&id)?.inbound.iter().rev();
@@ -250,6 +263,7 @@ impl Peers {
             .cloned()
     }
 
+    /// Returns the address that `locate` last chose for the node `id`, or else `url`.
     fn address(&self, id: u64, url: &str) -> String {
         self.known
             .lock()
@@ -262,6 +276,7 @@ impl Peers {
         Arc::clone(self.outbound.lock().entry((url.to_owned(), purpose)).or_default())
     }
 
+    /// Like [`Self::dial`], but fails unless the node at `url` has the ID `id`.
     async fn dial_node(
         &self,
         id: u64,
@@ -280,6 +295,7 @@ impl Peers {
         }
     }
 
+    /// Returns the open outbound connection to `url`, or opens a new one.
     async fn dial(
         &self,
         url: &str,

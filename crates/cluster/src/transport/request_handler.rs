@@ -36,6 +36,7 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 #[async_trait]
 impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
+        // A `TRACKED` message wraps another request, and adds the ID for that request's receipt.
         let (kind, body, id) = if kind == TRACKED {
             let TrackedRequest { kind, body, id } =
                 messages::decode_tracked(body).map_err(malformed_request)?;
@@ -68,6 +69,7 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
             }
             HAS_ENTRY => self.handle_entry_check(&body).await.map_err(malformed_request),
             NODE_STATUS => Ok(self.node_status().encode()),
+            // All other kinds are Raft messages, in which a diverged node must not take part.
             _ if self.exclusion.has_diverged() => {
                 Err("the node has diverged from its cluster".into())
             }
@@ -78,8 +80,12 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     /// Only forwarded writes and requests wait for memory. Raft messages never do, because the
     /// memory may be held by writes that are waiting for those messages.
     async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation> {
+        if !messages::is_forwarded(kind) {
+            return None;
+        }
+
         let deadline = Instant::now() + MEMORY_WAIT_MAX;
-        while messages::is_forwarded(kind) && Instant::now() < deadline {
+        while Instant::now() < deadline {
             if let Some(reservation) = self.budget.reserve(bytes) {
                 return Some(reservation);
             }
@@ -157,7 +163,8 @@ fn decode_append(
     body: &Bytes,
 ) -> Result<(AppendEntriesRequest<Types>, Option<LogId>), DecodeError> {
     if body.len() >= long_work::BYTES_MIN {
-        // Raft must not wait for a turn of long work, which clients can use up.
+        // `long_work::run` is not used, because it admits only a few tasks at a time. Clients can
+        // occupy all of those slots, and Raft must not wait for them.
         block_in_place(|| messages::decode_append(body))
     } else {
         messages::decode_append(body)

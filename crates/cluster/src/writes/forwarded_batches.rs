@@ -11,6 +11,8 @@ use super::submit::unknown;
 use crate::{member::LocalMember, transport::batch_codec::WriteReply};
 
 impl<E: Replica> LocalMember<E> {
+    /// Commits a follower's batch. If the batch has an `id`, a receipt is logged with it, from
+    /// which the follower learns the outcome even if the reply is lost (see `receipts.rs`).
     pub(crate) async fn write_forwarded(
         &self,
         batch: WriteBatch,
@@ -41,7 +43,9 @@ impl<E: Replica> LocalMember<E> {
         receiver
     }
 
-    /// If the service tier declines, the follower gets the conflicts and handles them itself.
+    /// Passes a batch whose patches the engine could not apply to the service tier, the layer on
+    /// top of the store. If the service tier declines, the follower gets the conflicts and handles
+    /// them itself.
     async fn merge_for_follower(
         &self,
         batch: WriteBatch,
@@ -52,8 +56,10 @@ impl<E: Replica> LocalMember<E> {
         let (response, outcome) = oneshot::channel();
         let merge = ForwardedMerge { batch, class, conflicts, response };
 
-        let is_queued =
-            self.merge_queue.lock().as_ref().is_some_and(|queue| queue.try_send(merge).is_ok());
+        let is_queued = match &*self.merge_queue.lock() {
+            Some(queue) => queue.try_send(merge).is_ok(),
+            None => false,
+        };
         if !is_queued {
             return WriteReply::Done(Ok(declined));
         }

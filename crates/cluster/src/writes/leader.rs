@@ -90,17 +90,19 @@ impl<E: Replica> LocalMember<E> {
     /// only sees that its commit is taking long, so it cannot distinguish a lost quorum from a slow
     /// disk.
     fn attribute_to_quorum_loss(&self, error: StoreError) -> StoreError {
+        if self.has_quorum_replied() {
+            return error;
+        }
+
         match error.rejection_reason() {
-            _ if self.has_quorum_replied() => error,
             Some(
                 RejectionReason::WriteQueueFull
                 | RejectionReason::WriteQueueTimeout
                 | RejectionReason::WriteStalled,
             ) => RejectionReason::NoMajority.into(),
-            None if !error.is_not_applied() => {
-                RejectionReason::NoMajority.outcome_unknown(UNCONFIRMED)
-            }
-            _ => error,
+            Some(_) => error,
+            None if error.is_not_applied() => error,
+            None => RejectionReason::NoMajority.outcome_unknown(UNCONFIRMED),
         }
     }
 }

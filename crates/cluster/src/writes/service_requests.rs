@@ -40,6 +40,10 @@ const DECLINED: u8 = 0;
 const HANDLED: u8 = 1;
 /// The service tier dropped the request or did not respond in time, so the outcome is unknown.
 const UNANSWERED: u8 = 2;
+/// Follows `DECLINED` if the recipient is not the leader.
+const NOT_LEADER: u8 = 1;
+/// The number of entries to wait for after a reply that reports no writes.
+const NOTHING_TO_APPLY: u64 = 0;
 
 /// How long the leader waits for its service tier to respond. A transaction may wait for 10
 /// seconds, run for 5 seconds, and then wait for 5 seconds in the committer's queue.
@@ -49,13 +53,18 @@ impl SubmissionResult for Option<Bytes> {
     fn from_reply(reply: &Bytes) -> Result<(WriteReply<Self>, u64), DecodeError> {
         let mut rest = &reply[..];
         Ok(match rest.take_u8()? {
-            DECLINED if rest.starts_with(&[1]) => (WriteReply::NotLeader, 0),
-            DECLINED => (WriteReply::Done(Ok(None)), 0),
+            DECLINED if rest.starts_with(&[NOT_LEADER]) => {
+                (WriteReply::NotLeader, NOTHING_TO_APPLY)
+            }
+            DECLINED => (WriteReply::Done(Ok(None)), NOTHING_TO_APPLY),
             HANDLED => {
                 let applied = u64::from_le_bytes(rest.take_array()?);
                 (WriteReply::Done(Ok(Some(reply.slice_ref(rest)))), applied)
             }
-            _ => (WriteReply::Done(Err(unknown("the leader did not report the result"))), 0),
+            _ => {
+                let error = unknown("the leader did not report the result");
+                (WriteReply::Done(Err(error)), NOTHING_TO_APPLY)
+            }
         })
     }
 
@@ -82,6 +91,8 @@ impl<E: Replica> LocalMember<E> {
             is_abandoned,
         };
 
+        // `None` tells the caller that nothing was applied and that it must handle the request
+        // itself. That is the case on the leader, and if the request cannot be forwarded.
         let result = self.submit(request, || async {
             if self.is_leader() { WriteReply::Done(Ok(None)) } else { WriteReply::NotLeader }
         });
@@ -98,7 +109,11 @@ impl<E: Replica> LocalMember<E> {
         let members = self.membership();
         // The version of a node that is down is unknown, so that node causes no delay.
         let recipients = members.nodes().filter(|(id, node)| {
-            **id != self.id && self.peers.version(**id, &node.addr) >= Some(RECEIPTS_VERSION)
+            **id != self.id
+                && self
+                    .peers
+                    .version(**id, &node.addr)
+                    .is_some_and(|version| version >= RECEIPTS_VERSION)
         });
 
         let mut calls = Vec::new();
@@ -146,11 +161,10 @@ impl<E: Replica> LocalMember<E> {
             return self.declined_reply(id);
         }
 
-        let is_queued = self
-            .forward_queues
-            .lock()
-            .get(&kind)
-            .is_some_and(|queue| queue.try_send(request).is_ok());
+        let is_queued = match self.forward_queues.lock().get(&kind) {
+            Some(queue) => queue.try_send(request).is_ok(),
+            None => false,
+        };
         if !is_queued {
             return self.declined_reply(id);
         }

@@ -47,6 +47,7 @@ pub(super) struct Submission<'a> {
     pub(super) encode: &'a (dyn Fn() -> Bytes + Sync),
     /// Whether the request is applied at most once, no matter how often it is sent.
     pub(super) is_idempotent: bool,
+    /// Returns whether the caller has stopped waiting, which ends the retries.
     pub(super) is_abandoned: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -59,6 +60,12 @@ impl Submission<'_> {
         } else {
             ConnectionPurpose::Bulk
         }
+    }
+
+    /// Returns whether the request may be sent again although the attempt that failed with `error`
+    /// may have been applied.
+    const fn may_repeat_after(&self, error: &StoreError) -> bool {
+        self.is_idempotent && matches!(error, StoreError::Unknown(_))
     }
 
     /// Returns whether `leader` can log a receipt for the request.
@@ -83,6 +90,38 @@ impl<T: WireOutcome> SubmissionResult for T {
 
     fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
         Self::decode(&mut BodyReader::new(&response))
+    }
+}
+
+/// The history of one request's failed attempts.
+struct Attempts {
+    started: Instant,
+    first_failure: Option<Instant>,
+    /// The error of the last attempt that may have been applied.
+    uncertain: Option<StoreError>,
+}
+
+impl Attempts {
+    fn start() -> Self {
+        Self { started: Instant::now(), first_failure: None, uncertain: None }
+    }
+
+    /// Records an attempt that may have been applied. That attempt has already waited for its
+    /// outcome, so its time counts toward the wait for a leader.
+    fn record_uncertain(&mut self, error: StoreError) {
+        self.uncertain = Some(error);
+        self.first_failure = Some(self.started);
+    }
+
+    /// Returns when the wait for a leader began. The first call starts that wait if necessary.
+    fn waiting_since(&mut self) -> Instant {
+        *self.first_failure.get_or_insert_with(Instant::now)
+    }
+
+    /// Returns the error for the client. An attempt that may have been applied takes precedence
+    /// over `last_error`, which would tell the client that the request was not applied.
+    fn final_error(self, last_error: impl FnOnce() -> StoreError) -> StoreError {
+        self.uncertain.unwrap_or_else(last_error)
     }
 }
 
@@ -156,15 +195,10 @@ impl<E: Replica> LocalMember<E> {
         request: Submission<'_>,
         local: impl Fn() -> F,
     ) -> Result<T, StoreError> {
-        let started = Instant::now();
-        let mut first_failure = None;
-        // The error of the last attempt that may have been applied. It takes precedence over the
-        // errors that follow, which would tell the client that the request was not applied.
-        let mut uncertain = None;
-
+        let mut attempts = Attempts::start();
         loop {
             if let Some(reason) = self.write_rejection_reason() {
-                return Err(uncertain.unwrap_or_else(|| reason.into()));
+                return Err(attempts.final_error(|| reason.into()));
             }
 
             let leader = self.leader.borrow().clone();
@@ -172,25 +206,24 @@ impl<E: Replica> LocalMember<E> {
                 KnownLeader::Remote { id, url, term } => {
                     self.forward(RemoteLeader { id, url: &url, term }, &request).await
                 }
-                _ => local().await,
+                KnownLeader::Local(_) | KnownLeader::None => local().await,
             };
 
             match reply {
-                WriteReply::Done(Err(error @ StoreError::Unknown(_))) if request.is_idempotent => {
-                    uncertain = Some(error);
-                    // The attempt has already waited for its outcome.
-                    first_failure = Some(started);
+                WriteReply::Done(Ok(outcome)) => return Ok(outcome),
+                WriteReply::Done(Err(error)) => {
+                    if !request.may_repeat_after(&error) {
+                        return Err(attempts.final_error(|| error));
+                    }
+                    attempts.record_uncertain(error);
                 }
-                // Even if the retry was not applied, the first attempt may have been.
-                WriteReply::Done(Err(error)) => return Err(uncertain.unwrap_or(error)),
-                WriteReply::Done(result) => return result,
                 WriteReply::NotLeader => {}
             }
 
             sleep(RETRY_PAUSE).await;
-            let waiting_since = *first_failure.get_or_insert_with(Instant::now);
+            let waiting_since = attempts.waiting_since();
             if self.is_overdue(waiting_since) || (request.is_abandoned)() {
-                return Err(uncertain.unwrap_or_else(|| self.leader_timeout_error()));
+                return Err(attempts.final_error(|| self.leader_timeout_error()));
             }
         }
     }
@@ -209,7 +242,8 @@ impl<E: Replica> LocalMember<E> {
         leader: RemoteLeader<'_>,
         request: &Submission<'_>,
     ) -> WriteReply<T> {
-        // The largest writes already hold most of the budget, including memory for a second copy.
+        // Reserve memory for the encoded copy. The amount is capped, because the largest writes
+        // already hold most of the budget, including memory for a second copy.
         let bytes = (request.bytes as u64).min(self.budget.limit() / 8);
         let Some(_reservation) = self.budget.reserve(bytes) else {
             return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
@@ -274,28 +308,27 @@ impl<E: Replica> LocalMember<E> {
         kind: u8,
         body: Bytes,
     ) -> WriteReply<T> {
-        let error = match leader.call(kind, body).await.map(|reply| T::from_reply(&reply)) {
-            Ok(Ok((WriteReply::Done(Err(error)), _))) => error.at_node(url),
-            Ok(Ok((reply, count))) => {
-                // This lets a client see its own write even in stale reads on this node.
-                let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(count)).await;
-                return reply;
-            }
-            Ok(Err(error)) => unknown(format!("invalid reply: {error}")),
-            // The leader could not decode the request and did nothing, because it runs an older
-            // version that does not support this kind of request.
-            Err(CallError::Rejected(reason)) => RejectionReason::LeaderOutdated.caused_by(reason),
-            Err(CallError::NotSent(_)) => return WriteReply::NotLeader,
-            Err(CallError::Lost) if mutant::is_enabled("retries-blindly") => {
-                return WriteReply::NotLeader;
-            }
-            Err(error @ CallError::Lost) => unknown(error),
+        let encoded_reply = match leader.call(kind, body).await {
+            Ok(encoded_reply) => encoded_reply,
+            Err(error) => return reply_from_call_error(error),
         };
-        WriteReply::Done(Err(error))
+        let decoded = T::from_reply(&encoded_reply);
+        drop(encoded_reply);
+
+        match decoded {
+            Ok((WriteReply::Done(Err(error)), _)) => WriteReply::Done(Err(error.at_node(url))),
+            Ok((reply, applied)) => {
+                // This lets a client see its own write even in stale reads on this node.
+                let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(applied)).await;
+                reply
+            }
+            Err(error) => WriteReply::Done(Err(unknown(format!("invalid reply: {error}")))),
+        }
     }
 
-    /// Asks the leader to revoke this node's requests, until the wait is overdue. If only the
-    /// connection has failed, no later term will prove that they were not applied.
+    /// Asks the leader to revoke this node's requests, which is a promise never to commit them,
+    /// until the wait is overdue. This is needed if only the connection has failed, because no
+    /// later term will then prove that the requests were not applied.
     async fn keep_revoking(&self, leader: RemoteLeader<'_>) {
         let revoke = async {
             // One revocation covers all requests that are waiting.
@@ -332,8 +365,22 @@ impl<E: Replica> LocalMember<E> {
     }
 }
 
+/// Returns the error for a request that may or may not have been applied.
 pub(super) fn unknown(cause: impl ToString) -> StoreError {
     RejectionReason::LeaderUnreachable.outcome_unknown(cause)
+}
+
+fn reply_from_call_error<T>(error: CallError) -> WriteReply<T> {
+    match error {
+        // The leader could not decode the request and did nothing, because it runs an older
+        // version that does not support this kind of request.
+        CallError::Rejected(reason) => {
+            WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
+        }
+        CallError::NotSent(_) => WriteReply::NotLeader,
+        CallError::Lost if mutant::is_enabled("retries-blindly") => WriteReply::NotLeader,
+        CallError::Lost => WriteReply::Done(Err(unknown(error))),
+    }
 }
 
 fn reply_from_log<T: SubmissionResult>(logged: LoggedOutcome) -> WriteReply<T> {

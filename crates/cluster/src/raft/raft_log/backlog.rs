@@ -28,7 +28,8 @@ impl RaftLog {
     /// there is one.
     pub(crate) fn backlog(&self, applied: u64) -> Option<BacklogCause> {
         let contents = self.contents();
-        let unapplied = contents.committed.min(contents.last).next_index().saturating_sub(applied);
+        let committed_end = contents.committed.min(contents.last).next_index();
+        let has_unapplied = committed_end > applied;
 
         if contents.is_full {
             Some(BacklogCause::Full)
@@ -39,7 +40,7 @@ impl RaftLog {
             // therefore limits their total size. Without this limit, a node that is catching up
             // would fill its disk with entries that it cannot delete yet, and openraft would load
             // them all at once to apply them.
-            (unapplied > 0 && !contents.is_recent(applied)).then_some(BacklogCause::Unapplied)
+            (has_unapplied && !contents.is_recent(applied)).then_some(BacklogCause::Unapplied)
         }
     }
 
@@ -57,9 +58,11 @@ impl RaftLog {
             && !mutant::is_enabled("gathers-unsynced-entries")
         {
             let has_ended = self.term() > term || self.failure().is_some();
-            if has_ended || progress.changed().await.is_err() {
+            if has_ended {
                 return false;
             }
+
+            let Ok(()) = progress.changed().await else { return false };
         }
         true
     }

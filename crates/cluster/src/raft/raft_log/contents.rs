@@ -100,6 +100,7 @@ impl LogContents {
 
     /// Applies an update that was read from the record at `location`.
     fn replay(&mut self, update: StoredUpdate, location: RecordLocation) {
+        // Older files may have been deleted, so the log starts wherever its first update does.
         if self.last.is_none() {
             self.purged = update.previous;
             self.last = update.previous;
@@ -131,7 +132,7 @@ impl LogContents {
     /// the index of the record's first entry.
     fn index_record(&mut self, first: u64, location: RecordLocation) {
         if self.locations.is_empty() {
-            self.deletable = self.deletable.max(location.number.saturating_sub(1));
+            self.mark_deletable_before(location);
         }
 
         let is_near_last = self.locations.last_key_value().is_some_and(|(_, last)| {
@@ -143,6 +144,11 @@ impl LogContents {
         }
     }
 
+    /// Allows the records before the one at `location` to be deleted.
+    fn mark_deletable_before(&mut self, location: RecordLocation) {
+        self.deletable = self.deletable.max(location.number.saturating_sub(1));
+    }
+
     /// Makes `previous` the end of the log. This truncates the log if it contains that entry, and
     /// skips ahead otherwise.
     pub(super) fn continue_after(&mut self, previous: Option<LogId>) {
@@ -150,25 +156,25 @@ impl LogContents {
             return;
         }
 
-        let next = previous.next_index();
-        if next > self.last.next_index() {
+        let new_end = previous.next_index();
+        if new_end > self.last.next_index() {
             // A snapshot covers the skipped entries.
             self.recent.clear();
             self.clear_locations();
             self.purged = previous;
-        } else if next < self.purged.next_index() {
+        } else if new_end < self.purged.next_index() {
             // At startup, `purged` is first set to the entry before the oldest file. A later record
             // can truncate the log to an even earlier entry, and the log then starts there.
             self.purged = previous;
         }
 
-        while self.recent.back().is_some_and(|entry| entry.log_id.index >= next) {
+        while self.recent.back().is_some_and(|entry| entry.log_id.index >= new_end) {
             self.recent.pop_back();
         }
         self.recent_bytes = self.recent.iter().map(entry_bytes).sum();
 
-        drop(self.locations.split_off(&next));
-        self.written = self.written.min(next);
+        drop(self.locations.split_off(&new_end));
+        self.written = self.written.min(new_end);
         self.last = previous;
     }
 
@@ -198,7 +204,7 @@ impl LogContents {
         index >= self.recent.front().map_or(self.last.next_index(), |entry| entry.log_id.index)
     }
 
-    /// Records that these updates are on disk.
+    /// Records that these updates are on disk, in the record `number`, which begins at `offset`.
     pub(super) fn mark_written(&mut self, updates: &[LogUpdate], offset: LogOffset, number: u64) {
         self.is_full = false;
 
@@ -229,8 +235,9 @@ impl LogContents {
         self.purged = self.purged.max(Some(upto));
 
         // Keep the record that may contain the first remaining entry.
-        if let Some((&first, &location)) = self.locations.range(..=upto.index + 1).next_back() {
-            self.deletable = self.deletable.max(location.number.saturating_sub(1));
+        let first_remaining = upto.index + 1;
+        if let Some((&first, &location)) = self.locations.range(..=first_remaining).next_back() {
+            self.mark_deletable_before(location);
             self.locations = self.locations.split_off(&first);
         }
 
@@ -302,18 +309,19 @@ impl LogContents {
     pub(super) fn files(&self) -> impl Iterator<Item = LogFile> {
         let all_bytes = self.open_bytes + self.closed.iter().map(|file| file.bytes).sum::<u64>();
         let mut locations = self.locations.iter().peekable();
-        let mut bytes = 0;
+        let mut bytes_so_far = 0;
 
         self.closed.iter().map_while(move |file| {
             // Advance to the first indexed record in a later file.
             while locations.next_if(|(_, location)| location.number <= file.last).is_some() {}
+            let (end, _) = locations.peek()?;
 
-            let earlier_bytes = bytes;
-            bytes += file.bytes;
+            let earlier_bytes = bytes_so_far;
+            bytes_so_far += file.bytes;
             Some(LogFile {
-                end: *locations.peek()?.0,
+                end: **end,
                 earlier_bytes,
-                later_bytes: all_bytes - bytes,
+                later_bytes: all_bytes - bytes_so_far,
                 age: file.closed_at.elapsed(),
             })
         })

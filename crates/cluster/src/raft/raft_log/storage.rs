@@ -20,6 +20,7 @@ use openraft::{
 use super::{RaftLog, contents::LogContents, update::LogUpdate};
 use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
+/// Converts any range of indexes to a half-open one.
 fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
     let start = match range.start_bound() {
         Bound::Included(first) => *first,
@@ -46,6 +47,7 @@ struct EntryPurgedError {
     wanted: u64,
 }
 
+/// Fails if `range` asks for entries before the start of the log.
 fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
     let first = contents.first();
     if range.start < first && !range.is_empty() {
@@ -243,6 +245,8 @@ impl RaftLogStorage<Types> for RaftLog {
         self.change(|contents| {
             let is_empty = contents.purge(upto);
             if is_empty {
+                // An update without entries stores the new end of the log, which a snapshot may
+                // have moved past the last entry in the files.
                 contents.queue.push(LogUpdate {
                     previous: contents.last,
                     entries: Vec::new(),

@@ -60,9 +60,10 @@ impl RaftLogWriter {
     }
 
     /// Waits until there are updates to write or files to delete, and encodes the record headers.
+    /// Returns `None` once the log is closed and no work is left.
     fn next_updates(&mut self) -> Option<Vec<LogUpdate>> {
         let mut contents = self.state.contents.lock();
-        while contents.queue.is_empty() && self.deletable(contents.deletable) <= self.deleted {
+        while contents.queue.is_empty() && !self.has_files_to_delete(contents.deletable) {
             if contents.is_stopping {
                 return None;
             }
@@ -126,20 +127,22 @@ impl RaftLogWriter {
         failed.append(&mut contents.queue);
     }
 
+    /// Appends the updates as one record, and retries for as long as the disk is full.
     fn append(&mut self, updates: &[LogUpdate]) -> Result<RecordId, AppendError> {
         loop {
             self.state.contents.lock().syncs.begin(Instant::now());
             let appended = self.append_once(updates);
             self.state.contents.lock().syncs.end(Instant::now());
 
-            match appended {
-                // Wait instead of failing, because an error would permanently stop Raft on this
-                // node. The deletes that free up space also need the log.
-                Err(AppendError::NoSpace(error)) if self.wait_for_space(&error) => {
-                    self.delete_files()
-                }
-                appended => return appended,
+            let Err(AppendError::NoSpace(error)) = &appended else { return appended };
+
+            // Wait instead of failing, because an error would permanently stop Raft on this node.
+            // The deletes that free up space also need the log.
+            let is_still_open = self.wait_for_space(error);
+            if !is_still_open {
+                return appended;
             }
+            self.delete_files();
         }
     }
 
@@ -183,11 +186,16 @@ impl RaftLogWriter {
         purged.min(self.wal.last().number.saturating_sub(1))
     }
 
+    fn has_files_to_delete(&self, purged: u64) -> bool {
+        self.deletable(purged) > self.deleted
+    }
+
     fn delete_files(&mut self) {
         let deletable = self.deletable(self.state.contents.lock().deletable);
         if deletable > self.deleted {
             self.deleted = deletable;
-            self.wal.purge(deletable, &NO_RETENTION, 0);
+            let shortfall_bytes = 0;
+            self.wal.purge(deletable, &NO_RETENTION, shortfall_bytes);
             self.state.contents.lock().closed = self.wal.closed_segments();
         }
     }
