@@ -79,6 +79,7 @@ pub(crate) async fn changes(
     let is_stream = accept::prefers(request.headers(), "text", "event-stream");
     let resumed = if is_stream { last_event_id(request.headers()) } else { None };
     let after = resumed.or(query.non_empty("cursor")).map(parse_cursor).transpose()?;
+
     let wait = query.get("wait").map_or(Ok(Duration::ZERO), parse_wait)?;
     // HEAD is used by probes and returns no changes, so it does not wait.
     let wait = if request.method() == Method::HEAD { Duration::ZERO } else { wait };
