@@ -21,6 +21,7 @@ pub(crate) struct AllowedHosts {
     /// Whether the server listens on all interfaces. If so, any IP address is accepted, which is
     /// safe because DNS rebinding requires a host name.
     any_address: bool,
+    /// Whether every host name is accepted, because a token is required or `*` is allowed.
     any_name: bool,
 }
 
@@ -63,16 +64,17 @@ impl AllowedHosts {
             .close());
         }
 
-        match host {
-            None if version >= Version::HTTP_11 => {
-                return Err(ApiProblem::new(
-                    ProblemKind::BadRequest,
-                    "The request has no Host header.",
-                )
-                .close());
-            }
-            None => {}
-            Some(host) => self.check_one(host.to_str().unwrap_or_default())?,
+        if host.is_none() && version >= Version::HTTP_11 {
+            return Err(ApiProblem::new(
+                ProblemKind::BadRequest,
+                "The request has no Host header.",
+            )
+            .close());
+        }
+
+        if let Some(host) = host {
+            // A header that is not ASCII is treated as an empty host, which is never allowed.
+            self.check_one(host.to_str().unwrap_or_default())?;
         }
 
         match uri.authority() {
@@ -113,14 +115,14 @@ impl AllowedHosts {
     }
 }
 
+/// Parses an IPv4 address, or an IPv6 address in brackets.
 fn parse_ip_address(name: &str) -> Option<IpAddr> {
-    match name.strip_prefix('[') {
-        Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
-        None if name.starts_with(|first: char| first.is_ascii_digit()) => {
-            name.parse::<Ipv4Addr>().ok().map(IpAddr::V4)
-        }
-        None => None,
+    if let Some(after_bracket) = name.strip_prefix('[') {
+        return after_bracket.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(IpAddr::V6);
     }
+
+    let may_be_ipv4 = name.starts_with(|first: char| first.is_ascii_digit());
+    if may_be_ipv4 { name.parse::<Ipv4Addr>().ok().map(IpAddr::V4) } else { None }
 }
 
 #[cfg(test)]

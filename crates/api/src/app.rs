@@ -119,6 +119,7 @@ impl HttpApp {
     }
 }
 
+/// Handles a *call*, which is one of the requests in the list that `POST /calls/` carries.
 fn handle_call(
     api: Arc<ApiState>,
     peer: Option<SocketAddr>,
@@ -148,8 +149,10 @@ async fn handle(
         log_entry: request_log::is_enabled().then(|| RequestLogEntry::new(peer, &request)),
     };
 
-    let is_redis = request.uri().path().starts_with(REDIS)
-        || (route.is_err() && urls::is_meant_for_redis(&request));
+    // Clients of the Redis endpoints read errors from an additional field, even if their URL is
+    // wrong.
+    let is_misrouted_redis = route.is_err() && urls::is_meant_for_redis(&request);
+    let is_redis = request.uri().path().starts_with(REDIS) || is_misrouted_redis;
 
     let result = catch_panic(check_and_dispatch(api, peer, delivery, &trace, route, request)).await;
     trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
@@ -233,8 +236,9 @@ async fn check_and_dispatch(
     }
 
     api.hosts.check(request.version(), request.uri(), request.headers())?;
-    let needs_origin_check =
-        route.as_ref().unwrap_or(&Operation::Unknown).needs_origin_check(request.method());
+
+    // A page of another origin does not have the token, so a token makes this check unnecessary.
+    let needs_origin_check = trace.operation.needs_origin_check(request.method());
     if needs_origin_check && !api.needs_token {
         api.origins.check(request.headers())?;
     }
@@ -252,6 +256,7 @@ async fn check_and_dispatch(
     let context = api.with_session(session.with_client(peer), &caller, peer, delivery);
 
     let uri = request.uri().clone();
+    // Processing a large body would stall the other connections of this worker thread.
     let is_long = || context.has_large_body.load(Ordering::Relaxed);
     let result = long_work::run(is_long, pin!(views::call(&context, operation, request))).await;
 
@@ -303,7 +308,7 @@ fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProbl
     Ok(())
 }
 
-/// Rejects a call that cannot be part of a list. One without a route gets its usual error later.
+/// Rejects a call that cannot be part of a list. A call without a route gets its usual error later.
 fn check_call(call: &Request, operation: Operation) -> Result<(), ApiProblem> {
     let detail = if signed_url::has_signature(call.uri()) {
         "A list of calls cannot contain a signed URL. Send it as its own request."
@@ -315,6 +320,7 @@ fn check_call(call: &Request, operation: Operation) -> Result<(), ApiProblem> {
     Err(ApiProblem::new(ProblemKind::BadRequest, detail))
 }
 
+/// Applies the rate limit and the limit on in-flight requests, and opens a session.
 fn admit<'a>(
     api: &'a ApiState,
     caller: &'a Caller,

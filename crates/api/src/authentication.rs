@@ -50,12 +50,15 @@ impl ApiState {
         operation: Operation,
     ) -> Result<Arc<Caller>, AuthenticationFailure> {
         self.service.token_cache().caller(token).or_else(|reason| {
-            match (reason, operation, token) {
-                (AuthenticationFailure::Unreadable, Operation::Metrics, Some(token)) => {
-                    self.service.metrics_caller(token).ok_or(reason)
-                }
-                _ => Err(reason),
+            // While the tokens cannot be read, the metrics stay available to a token that had the
+            // metrics permission at the last successful reload.
+            if reason == AuthenticationFailure::Unreadable
+                && operation == Operation::Metrics
+                && let Some(token) = token
+            {
+                return self.service.metrics_caller(token).ok_or(reason);
             }
+            Err(reason)
         })
     }
 
@@ -70,22 +73,25 @@ impl ApiState {
         let caller = if needs_verification {
             self.service.verify_signed_url(&signed_url::candidate_encodings(target), signature)
         } else {
+            // A server without a root token signs nothing, so the signature is ignored.
             tokens.caller(None)
         };
 
-        match (caller, SignedUrl::parse(target, needs_verification)) {
-            (Ok(caller), Some(signed_url)) if method == Method::GET || method == Method::HEAD => {
-                Ok((caller, signed_url))
-            }
-            (Err(AuthenticationFailure::Unreadable), _) => {
-                Err(unauthorized(AuthenticationFailure::Unreadable))
-            }
-            _ => {
-                let detail = "The signed URL has expired, its token was revoked, or it was signed \
-                    for a different request. Request a new one.";
-                Err(ApiProblem::new(ProblemKind::Unauthorized, detail))
-            }
+        if matches!(caller, Err(AuthenticationFailure::Unreadable)) {
+            return Err(unauthorized(AuthenticationFailure::Unreadable));
         }
+
+        let is_read = method == Method::GET || method == Method::HEAD;
+        if is_read
+            && let Ok(caller) = caller
+            && let Some(signed_url) = SignedUrl::parse(target, needs_verification)
+        {
+            return Ok((caller, signed_url));
+        }
+
+        let detail = "The signed URL has expired, its token was revoked, or it was signed \
+            for a different request. Request a new one.";
+        Err(ApiProblem::new(ProblemKind::Unauthorized, detail))
     }
 }
 

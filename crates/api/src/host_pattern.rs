@@ -57,6 +57,7 @@ impl HostPattern {
         };
         let host = normalize_host(host)?;
 
+        // An entry such as `10.0.0.0/8` is a subnet, and must not be read as a host with a path.
         let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
         let is_scheme_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_host_name));
         let is_port_valid = port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
@@ -70,9 +71,10 @@ impl HostPattern {
     /// Returns whether a `Host` header matches. A pattern without a port matches any port. A
     /// pattern with port 80 or 443 also matches a header without a port.
     pub(crate) fn matches_host(&self, name: &str, port: Option<&str>) -> bool {
-        let port_matches = match (self.port.as_deref(), port) {
-            (None | Some("*"), _) | (Some("80" | "443"), None) => true,
-            (expected, actual) => expected == actual,
+        let port_matches = match self.port.as_deref() {
+            None | Some("*") => true,
+            Some(expected @ ("80" | "443")) => port.is_none_or(|port| port == expected),
+            Some(expected) => port == Some(expected),
         };
         port_matches && self.matches_name(name)
     }
@@ -93,7 +95,8 @@ impl HostPattern {
             None => default_port.is_some(),
         };
         let expected_port = self.port.as_deref().or(default_port);
-        let port_matches = expected_port == Some("*") || expected_port == port.or(default_port);
+        let actual_port = port.or(default_port);
+        let port_matches = expected_port == Some("*") || expected_port == actual_port;
 
         scheme_matches && port_matches && self.matches_name(name)
     }
@@ -115,13 +118,14 @@ pub(crate) fn has_wildcard(entries: &[String]) -> bool {
 
 /// Splits `HOST[:PORT]` into its host and port. Returns `None` if it is malformed.
 pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
-    let end = if authority.starts_with('[') {
+    let host_len = if authority.starts_with('[') {
+        // The brackets of an IPv6 address are part of the host.
         authority.find(']')? + 1
     } else {
         authority.find(':').unwrap_or(authority.len())
     };
 
-    match authority.split_at_checked(end)? {
+    match authority.split_at_checked(host_len)? {
         ("", _) => None,
         (name, "") => Some((name, None)),
         (name, port) => Some((name, Some(port.strip_prefix(':')?))),
@@ -130,14 +134,12 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
 
 /// Returns a pattern's host with any IPv6 address in brackets, or `None` if the host is invalid.
 fn normalize_host(host: &str) -> Option<String> {
-    match host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
-        Ok(address) if !host.starts_with('[') => Some(format!("[{address}]")),
-        Ok(_) => Some(host.to_owned()),
-        Err(_) => {
-            let name = host.strip_prefix("*.").unwrap_or(host);
-            is_host_name(name).then(|| host.to_owned())
-        }
-    }
+    let Ok(address) = host.trim_matches(['[', ']']).parse::<Ipv6Addr>() else {
+        let name = host.strip_prefix("*.").unwrap_or(host);
+        return is_host_name(name).then(|| host.to_owned());
+    };
+
+    Some(if host.starts_with('[') { host.to_owned() } else { format!("[{address}]") })
 }
 
 fn is_host_name(name: &str) -> bool {

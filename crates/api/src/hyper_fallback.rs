@@ -5,7 +5,7 @@ use std::{
     convert::Infallible,
     pin::Pin,
     sync::{Arc, Mutex, OnceLock, PoisonError},
-    task::{Context, Poll, ready},
+    task::{Context, Poll},
 };
 
 use axum_core::{body::Body, extract::Request};
@@ -50,6 +50,12 @@ pub(crate) enum HyperExit<I> {
     FastPath(I),
     /// The connection is finished.
     Ended,
+    /// No more requests are served, but the caller has one last step to take on the connection.
+    LastStep(LastStep<I>),
+}
+
+/// What must happen to a connection that serves no more HTTP requests.
+pub(crate) enum LastStep<I> {
     /// The connection was upgraded to the peer protocol.
     Upgraded(PeerUpgrade, I),
     /// The connection must be closed, but the client may still be sending data.
@@ -130,6 +136,7 @@ fn start_request(
     tracker.start_request();
     let keeps_alive = request.version() == Version::HTTP_11
         && !request.headers().contains_key(header::CONNECTION);
+    // If a body follows, its wrapper sets this flag when the body has been read.
     tracker.set_between_requests(keeps_alive && request.body().is_end_stream());
 
     if allowed_requests == AllowedRequests::Probes {
@@ -154,6 +161,7 @@ fn start_response(
     tracker: &RequestTracker,
     upgrade: &OnceLock<PeerUpgrade>,
 ) {
+    // Handlers set `Connection` only on the last HTTP response, to close or upgrade the connection.
     if response.headers().contains_key(header::CONNECTION)
         && let Some(reason) = drop_reason_of_status(response.status())
     {
@@ -194,28 +202,37 @@ where
             io.unread(unparsed);
             HyperExit::FastPath(io)
         }
-        CloseReason::Protocol(Ok(_)) if let Some(upgrade) = upgrade => {
-            HyperExit::Upgraded(upgrade.clone(), io)
+        CloseReason::Protocol(Ok(NextStep::Finish)) => {
+            let client_may_still_send = !tracker.is_read_closed();
+            if let Some(upgrade) = upgrade {
+                HyperExit::LastStep(LastStep::Upgraded(upgrade.clone(), io))
+            } else if client_may_still_send && !closer.is_draining() {
+                HyperExit::LastStep(LastStep::Lingering(io))
+            } else {
+                HyperExit::Ended
+            }
         }
-        CloseReason::Protocol(Ok(_)) if !tracker.is_read_closed() && !closer.is_draining() => {
-            HyperExit::Lingering(io)
-        }
-        CloseReason::Protocol(Err(error))
-            if error.is_timeout() && tracker.has_partial_headers() =>
-        {
-            let detail =
-                "The request headers did not arrive in time. Send all headers without pausing.";
-            HyperExit::Rejected(io, ApiProblem::new(ProblemKind::HeaderTimeout, detail))
-        }
-        CloseReason::Protocol(Err(_)) if tracker.ran_out_of_memory() => {
-            HyperExit::Rejected(io, RejectionReason::BuffersFull.into())
-        }
+        CloseReason::Protocol(Err(error)) => match problem_of_error(&error, tracker) {
+            Some(problem) => HyperExit::LastStep(LastStep::Rejected(io, problem)),
+            None => HyperExit::Ended,
+        },
         // The body is incomplete, so the request has not been executed.
         CloseReason::Evicted if tracker.is_handling_request() => {
-            HyperExit::Rejected(io, RejectionReason::TooManyConnections.into())
+            HyperExit::LastStep(LastStep::Rejected(io, RejectionReason::TooManyConnections.into()))
         }
-        CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => HyperExit::Ended,
+        CloseReason::Evicted | CloseReason::Aborted => HyperExit::Ended,
     }
+}
+
+/// Returns the problem to send after hyper has failed, or `None` to close the connection silently.
+fn problem_of_error(error: &hyper::Error, tracker: &RequestTracker) -> Option<ApiProblem> {
+    if error.is_timeout() && tracker.has_partial_headers() {
+        let detail =
+            "The request headers did not arrive in time. Send all headers without pausing.";
+        return Some(ApiProblem::new(ProblemKind::HeaderTimeout, detail));
+    }
+
+    tracker.ran_out_of_memory().then(|| RejectionReason::BuffersFull.into())
 }
 
 /// Classifies a response that closes its connection, because the rest of the request is unusable.
@@ -277,10 +294,12 @@ where
         let ended = Pin::new(&mut self.connection).poll(cx);
         self.tracker.set_keep_open(false);
 
-        if ended.is_pending() {
+        let Poll::Ready(ended) = ended else {
+            // hyper did not stop at once. Let it read the waiting request, and poll it again.
             self.tracker.set_between_requests(false);
             cx.waker().wake_by_ref();
-        }
-        Poll::Ready(ready!(ended).map(|()| NextStep::ResumeFastPath))
+            return Poll::Pending;
+        };
+        Poll::Ready(ended.map(|()| NextStep::ResumeFastPath))
     }
 }

@@ -17,6 +17,9 @@ const STATUSES: [u16; 24] = [
     500, 501, 503, 504, 507,
 ];
 
+/// The index of the counter for all statuses that are not in `STATUSES`.
+const OTHER_STATUS_INDEX: usize = STATUSES.len();
+
 /// The statuses that alerts depend on. Their series are initialized to 0 because `increase()` would
 /// otherwise miss the first response.
 const WRITE_ALERT_STATUSES: &[u16] = &[503, 504, 507];
@@ -33,6 +36,7 @@ struct OperationMetrics {
 
 /// The handles for all request metrics.
 pub(crate) struct RequestMetrics {
+    /// Indexed by the discriminant of `Operation`.
     operations: Vec<OperationMetrics>,
 }
 
@@ -52,7 +56,7 @@ impl RequestMetrics {
     ) {
         let Some(handles) = self.operations.get(operation as usize) else { return };
         handles.duration.record(elapsed.as_secs_f64());
-        handles.count(status.as_u16(), 1);
+        handles.add_responses(status.as_u16(), 1);
     }
 }
 
@@ -73,19 +77,22 @@ impl OperationMetrics {
             &[]
         };
         for &status in alert_statuses {
-            handles.count(status, 0);
+            // Adding 0 creates the series.
+            handles.add_responses(status, 0);
         }
 
         handles
     }
 
-    fn count(&self, status: u16, responses: u64) {
-        // The last slot counts all statuses that have no label of their own.
-        let index = STATUSES.iter().position(|known| *known == status);
-        let Some(slot) = self.by_status.get(index.unwrap_or(STATUSES.len())) else { return };
+    /// Adds to the counter for `status`, and registers the counter on its first use.
+    fn add_responses(&self, status: u16, responses: u64) {
+        let index =
+            STATUSES.iter().position(|known| *known == status).unwrap_or(OTHER_STATUS_INDEX);
+        let Some(slot) = self.by_status.get(index) else { return };
 
         let counter = slot.get_or_init(|| {
-            let label = if index.is_some() { status.to_string() } else { "other".to_owned() };
+            let label =
+                if index == OTHER_STATUS_INDEX { "other".to_owned() } else { status.to_string() };
             counter!("kvstore_requests_total", "operation" => self.name, "status" => label)
         });
         counter.increment(responses);

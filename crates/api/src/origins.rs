@@ -91,12 +91,19 @@ impl AllowedOrigins {
         let origin = headers.get(header::ORIGIN);
         let is_same_origin = match headers.get(SEC_FETCH_SITE) {
             // `same-site` is not sufficient, because it includes other ports on the same host.
+            // `none` means that the user started the request, for example from a bookmark.
             Some(site) => site == "same-origin" || site == "none",
+            // A request with neither header is assumed not to come from a page of another origin.
             None => {
                 origin.is_none_or(|origin| origin_matches_host(origin, headers.get(header::HOST)))
             }
         };
-        if is_same_origin || self.allows_all || origin.is_some_and(|origin| self.allows(origin)) {
+        if is_same_origin {
+            return Ok(());
+        }
+
+        let is_allowed_origin = self.allows_all || origin.is_some_and(|origin| self.allows(origin));
+        if is_allowed_origin {
             return Ok(());
         }
 

@@ -182,6 +182,27 @@ impl ValidationErrors {
     pub(crate) const fn count(&self) -> usize {
         self.count
     }
+
+    /// Returns the `detail` of a problem that lists these errors.
+    fn summary(&self, kind: ProblemKind) -> String {
+        let count = self.count;
+        if count == 1
+            && let Some(only) = self.list.first()
+        {
+            let subject = if only.pointer.is_empty() { "The body" } else { &only.pointer };
+            return format!("{subject}: {}.", only.detail);
+        }
+        if kind == ProblemKind::PreconditionFailed {
+            return format!("{count} preconditions failed. See errors.");
+        }
+
+        let listed = self.list.len();
+        if count > listed {
+            format!("The body has {count} validation errors. The first {listed} are listed.")
+        } else {
+            format!("The body has {count} validation errors. See errors.")
+        }
+    }
 }
 
 /// An error to be sent to the client. It is boxed to keep `Result` values small.
@@ -234,25 +255,7 @@ impl ApiProblem {
 
     /// Creates a problem that lists validation errors.
     pub(crate) fn with_errors(kind: ProblemKind, errors: ValidationErrors) -> Self {
-        let detail = match errors.list.first() {
-            Some(only) if errors.count == 1 => {
-                let subject = if only.pointer.is_empty() { "The body" } else { &only.pointer };
-                format!("{subject}: {}.", only.detail)
-            }
-            _ if kind == ProblemKind::PreconditionFailed => {
-                format!("{} preconditions failed. See errors.", errors.count)
-            }
-            _ if errors.count > errors.list.len() => {
-                format!(
-                    "The body has {} validation errors. The first {} are listed.",
-                    errors.count,
-                    errors.list.len()
-                )
-            }
-            _ => format!("The body has {} validation errors. See errors.", errors.count),
-        };
-
-        let mut problem = Self::new(kind, detail);
+        let mut problem = Self::new(kind, errors.summary(kind));
         problem.0.errors = errors;
         problem
     }
@@ -321,7 +324,8 @@ impl ApiProblem {
 
         let status = self.0.kind.status().as_u16();
         let reason = self.0.reason.map(RejectionReason::code);
-        if reason.is_none_or(|reason| log_limit::allows(status, reason)) {
+        let should_log = reason.is_none_or(|reason| log_limit::allows(status, reason));
+        if should_log {
             tracing::error!(request_id, operation, status, reason, cause, "request failed");
         }
     }
@@ -351,8 +355,13 @@ impl ApiProblem {
     /// Serializes a complete HTTP response for a connection that is being closed before a full
     /// request was received.
     pub(crate) fn into_bytes(self) -> Vec<u8> {
-        let (status, body) = self.document("-", true);
-        let retry = if self.0.reason.is_some() { "retry-after: 1\r\n" } else { "" };
+        // Neither the request ID nor the operation is known, and the request may have been a write.
+        let request_id = "-";
+        let may_be_write = true;
+        let (status, body) = self.document(request_id, may_be_write);
+
+        let is_rejection = self.0.reason.is_some();
+        let retry = if is_rejection { "retry-after: 1\r\n" } else { "" };
         let fields = "content-type: application/problem+json\r\ncache-control: no-store\r\n\
          connection: close";
 

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     app::HttpApp,
     fast_path::{self, FastPath, FastPathExit, IdleTimeout},
-    hyper_fallback::{HyperExit, HyperFallback},
+    hyper_fallback::{HyperExit, HyperFallback, LastStep},
     limits::{
         EVENTS_UNREAD_SECONDS_MAX, HEADER_BYTES_MAX, HEADER_TIMEOUT_MS_DEFAULT,
         SEND_TIMEOUT_MS_DEFAULT,
@@ -92,7 +92,7 @@ pub fn serve(
     })
 }
 
-/// The HTTP implementation of `Protocol`.
+/// The HTTP implementation of `ListenerProtocol`.
 struct HttpProtocol {
     http: http1::Builder,
     /// The same configuration as `http`, but with keep-alive disabled.
@@ -150,51 +150,48 @@ impl ListenerProtocol for HttpProtocol {
         let mut fast_path = FastPath::new(app, &tracker, closer);
         let mut timer = pin!(tokio::time::sleep(self.idle_timeout));
 
-        loop {
-            let mut response = None;
+        // The fast path and hyper take turns, each serving the requests that it can handle.
+        let last_step = loop {
+            let mut pending_response = None;
             if allowed_requests == AllowedRequests::All {
                 let idle = IdleTimeout { timer: timer.as_mut(), limit: self.idle_timeout };
                 let end = {
                     let mut serving = pin!(fast_path.serve(&mut io, idle));
                     closer.drive(&permit, &tracker, &mut serving, |_| ()).await
                 };
-                match end {
-                    CloseReason::Protocol(Ok(FastPathExit::Fallback(bytes, pending))) => {
-                        response = pending;
-                        io.unread(bytes);
-                    }
-                    CloseReason::Protocol(_) | CloseReason::Evicted | CloseReason::Aborted => {
-                        return;
-                    }
-                }
+                let CloseReason::Protocol(Ok(FastPathExit::Fallback(bytes, response))) = end else {
+                    return;
+                };
+                pending_response = response;
+                io.unread(bytes);
             }
 
             let http = match allowed_requests {
                 AllowedRequests::All => &self.http,
                 AllowedRequests::Probes => &self.http_once,
             };
-            let fallback = HyperFallback { http, app, allowed_requests, response };
+            let fallback =
+                HyperFallback { http, app, allowed_requests, response: pending_response };
 
             match fallback.serve(io, &tracker, &permit, closer).await {
                 HyperExit::FastPath(returned) => io = returned,
                 HyperExit::Ended => return,
-                HyperExit::Upgraded(PeerUpgrade(handle_peer), io) => {
-                    drop(permit);
-                    return handle_peer(io.into_inner());
-                }
-                HyperExit::Lingering(io) => {
-                    drop(permit);
-                    // Lingering discards whatever the client still sends. Tell the tracker that a
-                    // request has started, so that those bytes count as a body and are not charged
-                    // to the header buffer budget.
-                    tracker.start_request();
-                    return closer.linger(io).await;
-                }
-                HyperExit::Rejected(io, problem) => {
-                    drop(permit);
-                    return closer.reject(io, &problem.into_bytes()).await;
-                }
+                HyperExit::LastStep(last_step) => break last_step,
             }
+        };
+
+        // The connection no longer counts toward the connection limit.
+        drop(permit);
+        match last_step {
+            LastStep::Upgraded(PeerUpgrade(handle_peer), io) => handle_peer(io.into_inner()),
+            LastStep::Lingering(io) => {
+                // Lingering discards whatever the client still sends. Tell the tracker that a
+                // request has started, so that those bytes count as a body and are not charged
+                // to the header buffer budget.
+                tracker.start_request();
+                closer.linger(io).await;
+            }
+            LastStep::Rejected(io, problem) => closer.reject(io, &problem.into_bytes()).await,
         }
     }
 

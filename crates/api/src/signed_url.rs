@@ -114,8 +114,10 @@ impl SignedUrl {
         // Only raw values have `Accept-Ranges`. Other responses are JSON and must not be saved with
         // the extension of an image or an archive, for example.
         let extension = if headers.contains_key(header::ACCEPT_RANGES) { "" } else { ".json" };
-        let filename =
-            self.filename.or_else(|| Some(format!("{}{extension}", last_key_segment(&self.uri)?)));
+        let filename = self.filename.or_else(|| {
+            let segment = last_key_segment(&self.uri)?;
+            Some(format!("{segment}{extension}"))
+        });
         if let Some(disposition) = filename.as_deref().and_then(disposition) {
             headers.insert(header::CONTENT_DISPOSITION, disposition);
         }

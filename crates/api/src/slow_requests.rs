@@ -30,12 +30,13 @@ pub(crate) fn describe(
 
 /// Returns the key or prefix that a URI names. Other query parameters may hold secrets.
 pub(crate) fn key_of(operation: Operation, uri: &Uri) -> Option<Key> {
-    let rest = [KV, ELEMENTS].iter().find_map(|prefix| uri.path().strip_prefix(prefix));
-    if let Some(rest) = rest
-        && !rest.is_empty()
+    let key_in_path = [KV, ELEMENTS].iter().find_map(|prefix| uri.path().strip_prefix(prefix));
+    // The path of a batch, `/kv/batch/`, looks like the path of a key.
+    if let Some(key_in_path) = key_in_path
+        && !key_in_path.is_empty()
         && operation != Operation::Batch
     {
-        return key::from_path(rest).ok();
+        return key::from_path(key_in_path).ok();
     }
 
     let mut parameters = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));

@@ -17,7 +17,7 @@ use crate::{
     origins::AllowedOrigins, readiness::ReadinessTracker, response::Response,
 };
 
-/// Passes one call of a list through the middleware.
+/// Passes a *call*, which is one of the requests in a `POST /calls/`, through the middleware.
 pub(crate) type CallHandler =
     fn(Arc<ApiState>, Option<SocketAddr>, Request) -> BoxFuture<'static, Response>;
 
@@ -36,7 +36,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) peer: Option<SocketAddr>,
     /// The first key in the request's body, for the slow log.
     pub(crate) body_key: OnceLock<Key>,
-    /// Set once a large body has arrived. The rest of the request then counts as long work.
+    /// Set once a large body has arrived. The rest of the request then runs through `long_work`, so
+    /// that it does not stall the other connections of its worker thread.
     pub(crate) has_large_body: AtomicBool,
     pub(crate) delivery: Delivery,
     shared: &'a Arc<ApiState>,

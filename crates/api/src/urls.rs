@@ -33,27 +33,28 @@ pub(crate) fn operation(method: &Method, uri: &Uri) -> Result<Operation, NoRoute
     let path = route_template(method, uri.path()).ok_or(NoRoute::Path)?;
     let found = ROUTES.iter().find(|route| route.path == path && route.method == *method);
 
-    match found.map(|route| route.operation) {
-        Some(Operation::ReadRange) if query::has_key_parameter(uri.query()) => {
-            Ok(Operation::ReadValue)
-        }
-        Some(Operation::HeadRange) if query::has_key_parameter(uri.query()) => {
-            Ok(Operation::HeadValue)
-        }
-        Some(Operation::DeleteRange) if query::has_key_parameter(uri.query()) => {
-            Ok(Operation::DeleteValue)
-        }
-        Some(operation) => Ok(operation),
-        None => Err(NoRoute::Method(allowed_methods(path, uri.path()))),
-    }
+    let Some(route) = found else {
+        return Err(NoRoute::Method(allowed_methods(path, uri.path())));
+    };
+
+    let single_key_operation = match route.operation {
+        Operation::ReadRange => Operation::ReadValue,
+        Operation::HeadRange => Operation::HeadValue,
+        Operation::DeleteRange => Operation::DeleteValue,
+        other => return Ok(other),
+    };
+    Ok(if query::has_key_parameter(uri.query()) { single_key_operation } else { route.operation })
 }
 
 /// Returns whether a request that matches no route was probably meant for the Redis endpoints.
 pub(crate) fn is_meant_for_redis<B>(request: &Request<B>) -> bool {
     let segments = request.uri().path().split('/');
     let mut segments = segments.filter(|segment| !matches!(*segment, "" | "kv-store" | "v1"));
-    let has_redis_path = match segments.clone().next() {
+    let first_segment = segments.clone().next();
+    let has_redis_path = match first_segment {
+        // An Upstash client posts a command to its base URL, which here lacks `/redis`.
         None => request.method() == Method::POST,
+        // Upstash also accepts a command in the path, such as `/get/<key>`.
         Some("redis" | "get" | "set") => true,
         Some(_) => matches!(segments.next_back(), Some("redis" | "pipeline" | "multi-exec")),
     };
@@ -103,8 +104,9 @@ fn route_template(method: &Method, path: &str) -> Option<&'static str> {
         return Some(ASSET);
     }
 
-    let mut known = ROUTES.iter().map(|route| route.path).filter(|known| !known.contains('{'));
-    known.find(|known| known.strip_suffix('/').unwrap_or(known) == path)
+    let mut fixed_paths =
+        ROUTES.iter().map(|route| route.path).filter(|template| !template.contains('{'));
+    fixed_paths.find(|fixed| fixed.strip_suffix('/').unwrap_or(fixed) == path)
 }
 
 /// Returns whether `path` consists of `prefix` and exactly one more segment.
@@ -112,6 +114,8 @@ fn is_one_segment_below(path: &str, prefix: &str) -> bool {
     path.strip_prefix(prefix).is_some_and(|segment| !segment.is_empty() && !segment.contains('/'))
 }
 
+/// Returns the value of the `Allow` header. `/kv/batch/` allows the methods of both the key `batch`
+/// and the batch endpoint.
 fn allowed_methods(template: &str, path: &str) -> String {
     let is_batch = matches!(path.strip_prefix(KV), Some("batch" | "batch/"));
     let routes =

@@ -13,7 +13,7 @@ use std::{
     future::poll_fn,
     io,
     pin::{Pin, pin},
-    task::{Poll, ready},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -77,6 +77,18 @@ pub(crate) struct FastPath<'a> {
     responses: ResponseBuffer<'a>,
 }
 
+/// Why a batch of pipelined requests ended. The responses of a batch are sent in one write.
+enum BatchEnd {
+    /// The input is used up, or the output buffer is full.
+    Complete,
+    /// Only a part of the next request has arrived.
+    PartialRequest { has_headers: bool },
+    /// hyper must take over. The response is included if the next request has been executed.
+    Fallback(Option<Response>),
+    /// The client disconnected, or the last response closes the connection.
+    Closed,
+}
+
 /// The outcome of one request on the fast path.
 enum FastPathOutcome {
     /// The response has been added to the output buffer.
@@ -85,8 +97,6 @@ enum FastPathOutcome {
     Unhandled,
     /// The request was executed, but only hyper can send its response.
     NeedsHyper(Response),
-    /// The client disconnected.
-    Abandoned,
 }
 
 /// The result of executing a request, before a response from a regular handler is buffered.
@@ -127,68 +137,75 @@ impl<'a> FastPath<'a> {
     {
         let mut input = Vec::new();
         while self.wait_for_input(stream, &mut input, &mut idle).await? {
-            if let Some(exit) = self.handle_buffered(stream, &mut input).await? {
-                return Ok(exit);
+            let is_shutting_down = self.closer.is_draining() || self.app.is_shutting_down();
+            while !input.is_empty() {
+                let end = self.execute_batch(stream, &mut input, is_shutting_down).await?;
+                self.flush_responses(stream).await?;
+
+                match end {
+                    BatchEnd::Complete => {}
+                    BatchEnd::PartialRequest { has_headers } => {
+                        let has_more = self.read_remainder(stream, &mut input, has_headers).await?;
+                        if !has_more {
+                            // Nothing is left to send, but this marks the connection as idle again.
+                            self.flush_responses(stream).await?;
+                            return Ok(FastPathExit::Fallback(input, None));
+                        }
+                    }
+                    BatchEnd::Fallback(response) => {
+                        return Ok(FastPathExit::Fallback(input, response));
+                    }
+                    BatchEnd::Closed => return Ok(FastPathExit::Closed),
+                }
             }
         }
         Ok(FastPathExit::Closed)
     }
 
-    /// Serves all buffered requests. Returns `Some` if the fast path must stop serving this
-    /// connection.
-    async fn handle_buffered<S, R>(
+    /// Executes the requests at the start of `input` and buffers their responses. A request is
+    /// removed from `input` once its response is buffered.
+    async fn execute_batch<S, R>(
         &mut self,
         stream: &mut GuardedIo<S, R>,
         input: &mut Vec<u8>,
-    ) -> io::Result<Option<FastPathExit>>
+        is_shutting_down: bool,
+    ) -> io::Result<BatchEnd>
     where
         S: AsyncRead + AsyncWrite + SendQueue + Unpin,
         R: FnMut(u64) -> bool + Unpin,
     {
-        let is_shutting_down = self.closer.is_draining() || self.app.is_shutting_down();
-        while !input.is_empty() {
-            let (length, outcome) = match request::parse(input) {
-                ParsedRequest::Simple(simple) if !is_shutting_down => {
-                    self.tracker.start_request();
-                    let outcome =
-                        stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
-                    let outcome = outcome.unwrap_or(Ok(FastPathOutcome::Abandoned))?;
-                    (simple.bytes.len(), outcome)
-                }
+        while !input.is_empty() && self.responses.bytes.len() < WRITE_BATCH_BYTES_MAX {
+            let simple = match request::parse(input) {
+                ParsedRequest::Simple(simple) => simple,
                 ParsedRequest::Partial { has_headers } => {
-                    self.flush_responses(stream).await?;
-                    if self.read_remainder(stream, input, has_headers).await? {
-                        continue;
-                    }
-                    (0, FastPathOutcome::Unhandled)
+                    return Ok(BatchEnd::PartialRequest { has_headers });
                 }
-                ParsedRequest::Simple(_) | ParsedRequest::Other => (0, FastPathOutcome::Unhandled),
+                ParsedRequest::Other => return Ok(BatchEnd::Fallback(None)),
             };
-
-            let can_extend_batch = matches!(outcome, FastPathOutcome::Buffered)
-                && !self.responses.closes_connection
-                && self.responses.bytes.len() < WRITE_BATCH_BYTES_MAX;
-            if !can_extend_batch {
-                self.flush_responses(stream).await?;
+            if is_shutting_down {
+                // The fallback adds `Connection: close` to the response.
+                return Ok(BatchEnd::Fallback(None));
             }
 
-            match outcome {
-                FastPathOutcome::Buffered if self.responses.closes_connection => {
-                    return Ok(Some(FastPathExit::Closed));
-                }
-                FastPathOutcome::Abandoned => return Ok(Some(FastPathExit::Closed)),
-                FastPathOutcome::Buffered => drop(input.drain(..length)),
-                FastPathOutcome::Unhandled => {
-                    return Ok(Some(FastPathExit::Fallback(std::mem::take(input), None)));
-                }
+            self.tracker.start_request();
+            let outcome = stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
+            let Some(outcome) = outcome else { return Ok(BatchEnd::Closed) };
+            match outcome? {
+                FastPathOutcome::Buffered => {}
+                FastPathOutcome::Unhandled => return Ok(BatchEnd::Fallback(None)),
                 FastPathOutcome::NeedsHyper(response) => {
-                    return Ok(Some(FastPathExit::Fallback(std::mem::take(input), Some(response))));
+                    return Ok(BatchEnd::Fallback(Some(response)));
                 }
             }
+            if self.responses.closes_connection {
+                return Ok(BatchEnd::Closed);
+            }
+
+            let request_len = simple.bytes.len();
+            input.drain(..request_len);
         }
 
-        self.flush_responses(stream).await?;
-        Ok(None)
+        Ok(BatchEnd::Complete)
     }
 
     /// Waits briefly for more of a partial request and returns whether any bytes arrived.
@@ -202,8 +219,18 @@ impl<'a> FastPath<'a> {
             self.tracker.start_request();
         }
         let read = tokio::time::timeout(PARTIAL_REQUEST_TIMEOUT, read(stream, input)).await;
-        self.tracker.start_response(false);
-        Ok(read.unwrap_or(Ok(0))? > 0)
+        self.mark_request_handled();
+
+        match read {
+            Ok(bytes_read) => Ok(bytes_read? > 0),
+            Err(_timed_out) => Ok(false),
+        }
+    }
+
+    /// Tells the tracker that no request is being handled any longer.
+    fn mark_request_handled(&self) {
+        let is_streaming = false;
+        self.tracker.start_response(is_streaming);
     }
 
     /// Waits for more input. Returns `false` if the idle timeout expires, the client disconnects,
@@ -220,20 +247,12 @@ impl<'a> FastPath<'a> {
                 return Poll::Ready(read.map(|bytes| bytes > 0));
             }
 
-            while !self.closer.is_draining() {
-                ready!(idle.timer.as_mut().poll(cx));
-                let remaining = idle.limit.saturating_sub(self.tracker.state.idle_for());
-                if remaining.is_zero() {
-                    self.tracker.state.report_drop(DropReason::IdleTimeout);
-                    break;
-                }
-                idle.timer.as_mut().reset(Instant::now() + remaining);
-            }
-            Poll::Ready(Ok(false))
+            idle.poll_expired(cx, self.tracker, self.closer).map(|()| Ok(false))
         })
         .await
     }
 
+    /// Sends the buffered responses, if there are any, and marks the connection as idle.
     async fn flush_responses<S: AsyncWrite + Unpin>(&mut self, stream: &mut S) -> io::Result<()> {
         if !self.responses.bytes.is_empty() {
             stream.write_all(&self.responses.bytes).await?;
@@ -242,7 +261,7 @@ impl<'a> FastPath<'a> {
             self.responses.clear();
         }
 
-        self.tracker.start_response(false);
+        self.mark_request_handled();
         self.tracker.state.mark_idle();
         Ok(())
     }
@@ -272,7 +291,8 @@ impl<'a> FastPath<'a> {
     /// Reads an entry. The response is buffered if the entry exists and its value is short.
     async fn get(&mut self, api: &ApiState, simple: &SimpleRequest<'_>) -> Execution {
         let Ok(key) = key::from_path(simple.key) else { return Execution::Skipped };
-        let Some(session) = self.auth_cache.admit(api, simple, 0) else {
+        let peak_memory = 0;
+        let Some(session) = self.auth_cache.admit(api, simple, peak_memory) else {
             return Execution::Skipped;
         };
 
@@ -283,6 +303,7 @@ impl<'a> FastPath<'a> {
         let result = catch_panic(read).await;
         trace.log_if_slow(&session, self.app.peer, || Some(key.clone()));
 
+        // The outer result reports a panic, and the inner result is the result of the read.
         match result {
             Ok(Ok(ReadValueResult { entry: Some(entry), .. }))
                 if entry.header.value_len <= INLINE_VALUE_BYTES_MAX as u64 =>
@@ -352,9 +373,11 @@ impl ConnectionAuthCache {
         &'a mut self,
         api: &'a ApiState,
         simple: &SimpleRequest<'_>,
-        bytes: u64,
+        peak_memory: u64,
     ) -> Option<Session<'a>> {
-        if simple.host.is_empty() || self.host != simple.host {
+        // The cached host starts out empty, so an empty host must never count as validated.
+        let is_validated_host = !simple.host.is_empty() && self.host == simple.host;
+        if !is_validated_host {
             let host = std::str::from_utf8(simple.host).ok()?;
             if !api.hosts.allows(host) {
                 return None;
@@ -363,7 +386,7 @@ impl ConnectionAuthCache {
         }
 
         let caller = self.caller.caller(&api.service, bearer_token(simple.authorization)).ok()?;
-        api.service.enter(caller, ResourceDemand::Entries { bytes }).ok()
+        api.service.enter(caller, ResourceDemand::Entries { bytes: peak_memory }).ok()
     }
 }
 
@@ -371,6 +394,29 @@ impl ConnectionAuthCache {
 pub(crate) struct IdleTimeout<'a> {
     pub(crate) timer: Pin<&'a mut Sleep>,
     pub(crate) limit: Duration,
+}
+
+impl IdleTimeout<'_> {
+    /// Completes when the connection has been idle for `limit`, or when the server is draining.
+    fn poll_expired(
+        &mut self,
+        cx: &mut Context<'_>,
+        tracker: &RequestTracker,
+        closer: &ConnectionCloser,
+    ) -> Poll<()> {
+        while !closer.is_draining() {
+            ready!(self.timer.as_mut().poll(cx));
+
+            // Requests may have been served since the timer was set.
+            let remaining = self.limit.saturating_sub(tracker.state.idle_for());
+            if remaining.is_zero() {
+                tracker.state.report_drop(DropReason::IdleTimeout);
+                break;
+            }
+            self.timer.as_mut().reset(Instant::now() + remaining);
+        }
+        Poll::Ready(())
+    }
 }
 
 /// Appends the next available bytes to `input`.

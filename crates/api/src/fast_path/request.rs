@@ -75,8 +75,9 @@ pub(super) enum SimpleRequestKind {
 }
 
 /// Returns whether the request targets a single key and has no query parameters except the common
-/// ones. This cheap check rules out most of the requests that need hyper.
+/// ones (`_` and `format=json`). This cheap check rules out most of the requests that need hyper.
 pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
+    // The request line is `METHOD TARGET VERSION`.
     let Some(target) = bytes.splitn(3, |byte| *byte == b' ').nth(1) else { return false };
     if !target.starts_with(KV.as_bytes()) {
         return false;
@@ -131,16 +132,23 @@ impl<'a> SimpleRequestHeaders<'a> {
             return None;
         }
 
-        let HeaderSummary { host, authorization, content_length, is_json, needs_handler } =
+        let HeaderSummary { host, authorization, content_length, has_content_type, needs_handler } =
             HeaderSummary::scan(request.headers)?;
         let length = content_length.unwrap_or(0);
 
-        let kind = match method {
-            "GET" if length > 0 => return None,
-            _ if needs_handler => SimpleRequestKind::General,
-            "GET" => SimpleRequestKind::Get,
-            "PUT" if is_json => SimpleRequestKind::Put,
-            _ => SimpleRequestKind::General,
+        if method == "GET" && length > 0 {
+            return None;
+        }
+
+        // Unless `needs_handler` is set, a `Content-Type` can only be JSON.
+        let kind = if needs_handler {
+            SimpleRequestKind::General
+        } else if method == "GET" {
+            SimpleRequestKind::Get
+        } else if method == "PUT" && has_content_type {
+            SimpleRequestKind::Put
+        } else {
+            SimpleRequestKind::General
         };
         Some(Self { kind, key, host: host?, authorization, length })
     }
@@ -152,8 +160,8 @@ struct HeaderSummary<'a> {
     host: Option<&'a [u8]>,
     authorization: Option<&'a [u8]>,
     content_length: Option<usize>,
-    /// Whether the request declares a JSON body. It is meaningless if `needs_handler` is set.
-    is_json: bool,
+    /// Whether the request has a `Content-Type`. A type other than JSON also sets `needs_handler`.
+    has_content_type: bool,
     /// Whether the request has a header that only the regular handlers interpret.
     needs_handler: bool,
 }
@@ -163,38 +171,54 @@ impl<'a> HeaderSummary<'a> {
     fn scan(headers: &[Header<'a>]) -> Option<Self> {
         let mut summary = Self::default();
         for &Header { name, value } in headers {
-            if name.eq_ignore_ascii_case("host") {
-                if summary.host.is_some() {
-                    return None;
-                }
-                summary.host = Some(value);
-            } else if name.eq_ignore_ascii_case("content-length") {
-                if summary.content_length.is_some() {
-                    return None;
-                }
-                summary.content_length = Some(parse_content_length(value)?);
-            } else if name.eq_ignore_ascii_case("connection") {
-                if !value.eq_ignore_ascii_case(b"keep-alive") {
-                    return None;
-                }
-            } else if FRAMING_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
-                return None;
-            } else if name.eq_ignore_ascii_case("authorization") {
-                summary.needs_handler |= summary.authorization.is_some();
-                summary.authorization = Some(value);
-            } else if name.eq_ignore_ascii_case("content-type") {
-                summary.needs_handler |= summary.is_json || value != b"application/json";
-                summary.is_json = true;
-            } else if name.eq_ignore_ascii_case("accept") {
-                summary.needs_handler |= value != b"*/*" && value != b"application/json";
-            } else {
-                let is_ignored =
-                    IGNORED_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
-                summary.needs_handler |= !is_ignored;
-            }
+            summary.add(name, value)?;
         }
-
         Some(summary)
+    }
+
+    /// Adds one header. Returns `None` if the header requires hyper.
+    #[inline]
+    fn add(&mut self, name: &str, value: &'a [u8]) -> Option<()> {
+        if name.eq_ignore_ascii_case("host") {
+            if self.host.is_some() {
+                return None;
+            }
+            self.host = Some(value);
+        } else if name.eq_ignore_ascii_case("content-length") {
+            if self.content_length.is_some() {
+                return None;
+            }
+            self.content_length = Some(parse_content_length(value)?);
+        } else if name.eq_ignore_ascii_case("connection") {
+            if !value.eq_ignore_ascii_case(b"keep-alive") {
+                return None;
+            }
+        } else if FRAMING_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
+            return None;
+        } else {
+            self.add_application_header(name, value);
+        }
+        Some(())
+    }
+
+    /// Adds a header that never requires hyper, but may require a regular handler.
+    #[inline]
+    fn add_application_header(&mut self, name: &str, value: &'a [u8]) {
+        if name.eq_ignore_ascii_case("authorization") {
+            let is_repeated = self.authorization.is_some();
+            self.needs_handler |= is_repeated;
+            self.authorization = Some(value);
+        } else if name.eq_ignore_ascii_case("content-type") {
+            let is_repeated = self.has_content_type;
+            self.needs_handler |= is_repeated || value != b"application/json";
+            self.has_content_type = true;
+        } else if name.eq_ignore_ascii_case("accept") {
+            let selects_json = value == b"*/*" || value == b"application/json";
+            self.needs_handler |= !selects_json;
+        } else {
+            let is_ignored = IGNORED_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
+            self.needs_handler |= !is_ignored;
+        }
     }
 }
 
@@ -204,9 +228,10 @@ fn key_in_target(target: &str) -> Option<&str> {
     let (path, query) = target.split_at_checked(trim_common_parameters(target).len())?;
     let key = path.strip_prefix(KV)?;
 
+    let mut after_question_mark = query.bytes().skip(1);
     let is_simple = !key.is_empty()
         && key.bytes().all(is_unambiguous_path_byte)
-        && query.bytes().skip(1).all(|byte| byte == b'&' || is_unambiguous_path_byte(byte));
+        && after_question_mark.all(|byte| byte == b'&' || is_unambiguous_path_byte(byte));
     is_simple.then_some(key)
 }
 

@@ -124,6 +124,7 @@ fn write_entry_headers(out: &mut Vec<u8>, entry: &Entry, action: EntryAction<'_>
         EntryAction::Read | EntryAction::Replaced(_) => b"HTTP/1.1 200 OK\r\n",
     });
 
+    // Caches do not know an entry's TTL, so they must not store an entry that expires.
     let is_cacheable = entry.header.expires_at.is_none();
     out.extend_from_slice(if is_cacheable {
         b"cache-control: no-cache\r\n"
@@ -167,7 +168,8 @@ fn write_date(out: &mut Vec<u8>) {
     }
 
     CACHED_DATE.with_borrow_mut(|(formatted_at, text)| {
-        if formatted_at.is_none_or(|at| at.elapsed() >= CACHE_DURATION) {
+        let is_stale = formatted_at.is_none_or(|time| time.elapsed() >= CACHE_DURATION);
+        if is_stale {
             *text = http_date_now();
             *formatted_at = Some(Instant::now());
         }

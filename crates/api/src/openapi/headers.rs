@@ -159,6 +159,7 @@ fn reference(name: &str) -> RefOr<Header> {
     RefOr::Ref(Ref::new(format!("#/components/headers/{name}")))
 }
 
+/// Returns the headers that a response has because of its route and status.
 fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
     let is_kv = route.operation.can_be_shed() && route.operation != Operation::ReadUsage;
@@ -171,9 +172,11 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     // The operations on elements have no ETags, byte ranges or stale reads.
     let is_entry = !route.path.starts_with(ELEMENTS);
     let is_entry_read = is_kv && !is_write && is_entry;
-    let can_be_replayed = route.takes_idempotency_key()
-        && !is_range_delete
-        && (!is_problem || (route.method == Method::DELETE && status == 404));
+
+    // Errors are not replayed, except for the 404 of a delete that found no key.
+    let is_delete_of_missing_key = route.method == Method::DELETE && status == 404;
+    let is_replayable_status = !is_problem || is_delete_of_missing_key;
+    let can_be_replayed = route.takes_idempotency_key() && !is_range_delete && is_replayable_status;
 
     let groups: [(bool, &[&'static str]); 15] = [
         (true, &["Cache-Control", "X-Request-Id"]),

@@ -76,7 +76,8 @@ fn endpoints(document: &Value) -> Vec<Endpoint<'_>> {
     let mut endpoints = Vec::new();
     for (path, methods) in fields(&document["paths"]) {
         for (method, operation) in fields(methods) {
-            if method != "head" || methods["get"].is_null() {
+            let is_covered_by_get = method == "head" && !methods["get"].is_null();
+            if !is_covered_by_get {
                 endpoints.push(Endpoint { method: method.to_uppercase(), path, operation });
             }
         }
@@ -101,15 +102,24 @@ impl<'a> Endpoint<'a> {
 
     /// Returns whether a line is a curl command with this endpoint's method and path.
     fn is_requested_by(&self, line: &str) -> bool {
-        let method = line.split(' ').skip_while(|word| *word != "-X").nth(1).unwrap_or("GET");
-        let Some((_, rest)) = line.split_once("http://") else { return false };
-        let url = rest.split([' ', '?', '\'', '"']).next().unwrap_or_default();
+        let mut words_from_flag = line.split(' ').skip_while(|word| *word != "-X");
+        let method = words_from_flag.nth(1).unwrap_or("GET");
+        let Some((_, after_scheme)) = line.split_once("http://") else { return false };
+        let host_and_path = after_scheme.split([' ', '?', '\'', '"']).next().unwrap_or_default();
 
-        let mut segments = self.path.split('/').zip(url.split('/')).skip(1);
-        line.starts_with("curl ")
-            && method == self.method
-            && url.matches('/').count() == self.path.matches('/').count()
-            && segments.all(|(expected, actual)| expected == actual || expected.starts_with('{'))
+        line.starts_with("curl ") && method == self.method && self.matches_path(host_and_path)
+    }
+
+    /// Returns whether a URL such as `host/livez` has this endpoint's path. A placeholder such as
+    /// `{key}` matches any segment.
+    fn matches_path(&self, host_and_path: &str) -> bool {
+        if host_and_path.matches('/').count() != self.path.matches('/').count() {
+            return false;
+        }
+
+        // The part before the first slash is the host, which is not compared.
+        let mut segments = self.path.split('/').zip(host_and_path.split('/')).skip(1);
+        segments.all(|(expected, actual)| expected == actual || expected.starts_with('{'))
     }
 
     fn index_row(&self) -> [String; 2] {
@@ -118,6 +128,7 @@ impl<'a> Endpoint<'a> {
 
     fn section(&self, document: &Value) -> String {
         let operation = self.operation;
+        // In OpenAPI, an empty security requirement makes authentication optional.
         let is_public = items(&operation["security"]).any(|scheme| fields(scheme).count() == 0);
         let access = if is_public { " (needs no token)" } else { "" };
         let summary = text(&operation["summary"]);
@@ -162,23 +173,30 @@ fn request_body(body: &Value) -> String {
     }
 }
 
+/// Returns a table of an operation's own responses, followed by its less common errors.
 fn responses(document: &Value, responses: &Value) -> String {
-    let mut rows = Vec::new();
-    let mut errors = Vec::new();
-    for (status, response) in fields(responses) {
-        match referenced_name(response) {
-            None => rows.push([status.to_owned(), description(response), content(response)]),
-            Some(_) if COMMON_ERRORS.contains(&status) => {}
-            Some(name) => {
-                for problem in problem_types(&document["components"], name) {
-                    errors.push(format!("{status} `{problem}`"));
-                }
-            }
-        }
-    }
+    let inline = fields(responses).filter(|(_, response)| referenced_name(response).is_none());
+    let rows = inline
+        .map(|(status, response)| [status.to_owned(), description(response), content(response)]);
+    let errors = uncommon_errors(document, responses);
 
     let table = table(&["Status", "Meaning", "Body"], rows);
     if errors.is_empty() { table } else { format!("{table}\n\n**Errors:** {}.", errors.join(", ")) }
+}
+
+/// Returns the status and type of each problem whose status is not in `COMMON_ERRORS`.
+fn uncommon_errors(document: &Value, responses: &Value) -> Vec<String> {
+    let mut errors = Vec::new();
+    for (status, response) in fields(responses) {
+        // Error responses are references to shared responses.
+        if let Some(name) = referenced_name(response)
+            && !COMMON_ERRORS.contains(&status)
+        {
+            let problems = problem_types(&document["components"], name);
+            errors.extend(problems.iter().map(|problem| format!("{status} `{problem}`")));
+        }
+    }
+    errors
 }
 
 /// Returns the problem types for which a shared response has examples, without their URN prefix.
@@ -234,6 +252,7 @@ fn type_name(schema: &Value) -> String {
     } else if let Some(values) = schema.get("enum") {
         join(items(values).map(|value| format!("`{}`", text(value))), ", ")
     } else if let Some(types) = schema.get("type") {
+        // `type` is either one name or an array of names.
         let names = types.as_str().into_iter().chain(items(types).map(text));
         let names = names.map(|name| match name {
             "array" => format!("array of {}", type_of(&schema["items"])),

@@ -94,6 +94,7 @@ pub(super) fn add_to_operation(openapi_operation: &mut OpenApiOperation, route: 
             .entry(status.to_string())
             .or_insert_with(|| RefOr::T(Response::new(status_description(status))));
         let RefOr::T(response) = entry else { continue };
+        // A response to HEAD has no body.
         if route.method == Method::HEAD {
             continue;
         }
@@ -180,10 +181,20 @@ pub(super) fn add_components(components: &mut Components) {
     for &kind in ProblemKind::ALL {
         // Only a write can have an unknown outcome.
         if kind != ProblemKind::OutcomeUnknown {
-            add_example(components, kind, false);
+            add_read_example(components, kind);
         }
-        add_example(components, kind, true);
+        add_write_example(components, kind);
     }
+}
+
+fn add_read_example(components: &mut Components, kind: ProblemKind) {
+    let is_write = false;
+    add_example(components, kind, is_write);
+}
+
+fn add_write_example(components: &mut Components, kind: ProblemKind) {
+    let is_write = true;
+    add_example(components, kind, is_write);
 }
 
 fn add_example(components: &mut Components, kind: ProblemKind, is_write: bool) {

@@ -58,20 +58,34 @@ impl From<RejectionReason> for ApiProblem {
 impl From<RedisFailure> for ApiProblem {
     fn from(RedisFailure { text, is_from_server, reason, .. }: RedisFailure) -> Self {
         let code = text.split(' ').next().unwrap_or_default();
-        let kind = match code {
-            "UNKNOWN" => ProblemKind::OutcomeUnknown,
-            _ if !is_from_server => ProblemKind::CommandFailed,
-            _ if reason == Some(RejectionReason::RateLimited) => ProblemKind::RateLimited,
-            "NOAUTH" => ProblemKind::Unauthorized,
-            "NOPERM" => ProblemKind::Forbidden,
-            "OOM" => ProblemKind::NoSpace,
-            "TRYAGAIN" | "CLUSTERDOWN" | "READONLY" => ProblemKind::Unavailable,
-            _ => ProblemKind::CommandFailed,
+        let kind = if code == "UNKNOWN" {
+            ProblemKind::OutcomeUnknown
+        } else if is_from_server {
+            kind_of_server_error(code, reason)
+        } else {
+            // A script can return any code, even after it has written, so its code must not be
+            // turned into a status that invites a retry.
+            ProblemKind::CommandFailed
         };
 
         let mut problem = with_retry_advice(kind, text);
         problem.0.reason = reason;
         problem
+    }
+}
+
+/// Classifies a Redis error whose code was chosen by the server.
+fn kind_of_server_error(code: &str, reason: Option<RejectionReason>) -> ProblemKind {
+    if reason == Some(RejectionReason::RateLimited) {
+        return ProblemKind::RateLimited;
+    }
+
+    match code {
+        "NOAUTH" => ProblemKind::Unauthorized,
+        "NOPERM" => ProblemKind::Forbidden,
+        "OOM" => ProblemKind::NoSpace,
+        "TRYAGAIN" | "CLUSTERDOWN" | "READONLY" => ProblemKind::Unavailable,
+        _ => ProblemKind::CommandFailed,
     }
 }
 
@@ -115,6 +129,7 @@ pub(super) fn from_rejection(rejection: Rejection) -> ApiProblem {
     let mut problem = with_retry_advice(kind, sentence(&rejection.detail()));
     problem.0.reason = Some(rejection.reason);
     if kind == ProblemKind::RateLimited {
+        // `r` is the remaining quota, and `t` is the number of seconds until the quota resets.
         problem = problem.header(
             HeaderName::from_static("ratelimit"),
             HeaderValue::from_static("\"token\";r=0;t=1"),

@@ -57,7 +57,7 @@ fn reason_row(reason: RejectionReason) -> String {
     let meaning = single_line(meaning);
     let advice = single_line(advice);
 
-    let (status, _) = from_rejection(reason.into()).document("-", true);
+    let status = from_rejection(reason.into()).0.kind.status();
     // Whether a write's outcome is unknown depends on where the error is raised, not on the reason
     // itself, so only the reason's doc comment records that 504 is possible.
     let other_status = if meaning.contains("504") { ", 504" } else { "" };

@@ -15,10 +15,21 @@ pub(crate) enum ResponseFormat {
 /// How well a media range matches a media type. The default value means that it does not match.
 #[derive(Clone, Copy, Default)]
 struct RangeMatch {
-    /// 3 for an exact match, 2 for `type/*`, and 1 for `*/*`.
-    specificity: u8,
+    specificity: Specificity,
     /// The `q` parameter, in thousandths.
     weight: u16,
+}
+
+/// How precisely a media range names a media type, from the least to the most precise.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Specificity {
+    #[default]
+    NoMatch,
+    /// `*/*`.
+    AnyType,
+    /// A range such as `image/*`.
+    AnySubtype,
+    Exact,
 }
 
 /// Returns the format that `Accept` prefers for a value with the media type `stored`.
@@ -74,15 +85,20 @@ fn best_match(headers: &HeaderMap, kind: &str, subtype: &str) -> RangeMatch {
 fn match_range(range: &str, kind: &str, subtype: &str) -> Option<RangeMatch> {
     let mut parts = range.split(';').map(str::trim);
     let (range_kind, range_subtype) = parts.next()?.split_once('/')?;
-    let specificity = match (range_kind, range_subtype) {
-        ("*", "*") => 1,
-        (name, "*") if name.eq_ignore_ascii_case(kind) => 2,
-        (name, sub) if name.eq_ignore_ascii_case(kind) && sub.eq_ignore_ascii_case(subtype) => 3,
-        _ => return None,
+    let is_same_kind = range_kind.eq_ignore_ascii_case(kind);
+    let specificity = if range_kind == "*" && range_subtype == "*" {
+        Specificity::AnyType
+    } else if is_same_kind && range_subtype == "*" {
+        Specificity::AnySubtype
+    } else if is_same_kind && range_subtype.eq_ignore_ascii_case(subtype) {
+        Specificity::Exact
+    } else {
+        return None;
     };
 
-    let q = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
-    let q = q.map_or(1.0, |q| q.parse::<f32>().unwrap_or(0.0)).clamp(0.0, 1.0);
+    // A missing `q` means full weight, and a malformed `q` means that the type is not accepted.
+    let q_text = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));
+    let q = q_text.map_or(1.0, |text| text.parse::<f32>().unwrap_or(0.0)).clamp(0.0, 1.0);
     Some(RangeMatch { specificity, weight: (q * 1000.0) as u16 })
 }
 

@@ -23,6 +23,9 @@ use crate::{
 /// The media type of a body that consists of one line of JSON, a line feed and the attachment.
 const MEDIA_TYPE: &str = "application/vnd.kvstore.attachment";
 
+/// The factor by which escaping can enlarge a Redis name, as in `ATTACHMENT_JSON_BYTES_MAX`.
+const ESCAPED_SIZE_FACTOR: usize = 7;
+
 /// Returns the JSON and the attachment. The reservation of the body covers both.
 pub(crate) async fn receive_document<'a>(
     api: &'a RequestContext<'_>,
@@ -37,13 +40,16 @@ pub(crate) async fn receive_document<'a>(
         return Err(not_json);
     }
 
-    let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(7));
+    // The size limit applies only to the attachment, so the line of JSON gets an extra allowance.
+    let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(ESCAPED_SIZE_FACTOR));
     let mut received = receive_with_allowance(api, headers, body, limit, allowance).await?;
 
-    let mut attachment = Bytes::from(std::mem::take(&mut received.bytes));
-    let json_end = attachment.iter().take(allowance).position(|byte| *byte == b'\n');
-    let json_end = json_end.ok_or_else(|| invalid("must follow one short line of JSON"))?;
-    received.bytes = attachment.split_to(json_end + 1).to_vec();
+    let mut bytes = Bytes::from(std::mem::take(&mut received.bytes));
+    let line_feed = bytes.iter().take(allowance).position(|byte| *byte == b'\n');
+    let line_feed = line_feed.ok_or_else(|| invalid("must follow one short line of JSON"))?;
+    let json_line_len = line_feed + 1;
+    received.bytes = bytes.split_to(json_line_len).to_vec();
+    let attachment = bytes;
 
     if attachment.len() > limit.bytes {
         return Err(too_large(limit, None));

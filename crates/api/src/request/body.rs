@@ -53,7 +53,10 @@ impl ReceivedBody<'_> {
         match self.delivery {
             Delivery::Direct => Ok(resize.await?),
             // A call must not wait for memory that the other calls of its list hold until it ends.
-            Delivery::InList => Ok(resize.now_or_never().ok_or(RejectionReason::MemoryFull)??),
+            Delivery::InList => {
+                let resized = resize.now_or_never().ok_or(RejectionReason::MemoryFull)?;
+                Ok(resized?)
+            }
         }
     }
 
@@ -110,10 +113,12 @@ pub(crate) async fn receive<'a>(
     body: Body,
     limit: BodyLimit,
 ) -> Result<ReceivedBody<'a>, ApiProblem> {
-    receive_with_allowance(api, headers, body, limit, 0).await
+    let no_allowance = 0;
+    receive_with_allowance(api, headers, body, limit, no_allowance).await
 }
 
-/// Like [`receive`], but the body may exceed the limits by `allowance` bytes.
+/// Like [`receive`], but the body may exceed the limits by `allowance` bytes. Only a body with an
+/// attachment (see `attachment.rs`) has an allowance.
 pub(super) async fn receive_with_allowance<'a>(
     api: &'a RequestContext<'_>,
     headers: &HeaderMap,
@@ -121,25 +126,14 @@ pub(super) async fn receive_with_allowance<'a>(
     limit: BodyLimit,
     allowance: usize,
 ) -> Result<ReceivedBody<'a>, ApiProblem> {
+    let size_limits = SizeLimits::new(api, limit, allowance);
     let declared = declared_length(headers);
-    if declared.saturating_sub(allowance as u64) > limit.bytes as u64 {
-        return Err(too_large(limit, Some(declared)));
-    }
+    size_limits.check(api, declared, Some(declared))?;
 
     let declared = declared as usize;
-    let budget = api.session.budget().limit();
-    // A value can grow to the size of the budget, for example through `SETBIT`.
-    let bytes_max =
-        if allowance == 0 { budget / BODY_COPIES } else { budget.saturating_add(allowance as u64) };
-    if declared as u64 > bytes_max {
-        return Err(over_budget(api));
-    }
-
-    // The largest value must get back into a server whose budget is never completely free.
-    let memory_max = if allowance == 0 { budget } else { budget / 8 * 7 };
     let mut received = ReceivedBody {
         bytes: Vec::new(),
-        memory_max,
+        memory_max: size_limits.memory_max,
         upload: api.session.upload(),
         delivery: api.delivery,
     };
@@ -147,19 +141,13 @@ pub(super) async fn receive_with_allowance<'a>(
     let mut deadlines = UploadDeadlines::new(api);
     while let Some(data) = next_data(api, &mut body, &received.upload, &deadlines).await? {
         let length = received.bytes.len() + data.len();
-        if length.saturating_sub(allowance) > limit.bytes {
-            return Err(too_large(limit, None));
-        }
-        if length as u64 > bytes_max {
-            return Err(over_budget(api));
-        }
+        size_limits.check(api, length as u64, None)?;
 
         received.reserve(peak_memory(length)).await.map_err(ApiProblem::close)?;
         received.append(&data, declared)?;
         deadlines.record_progress(data.len());
 
-        let previous_length = length - data.len();
-        if length / long_work::BYTES_MIN > previous_length / long_work::BYTES_MIN {
+        if crosses_yield_boundary(length - data.len(), length) {
             // The socket of a fast client never blocks, so this is the only pause.
             tokio::task::yield_now().await;
         }
@@ -173,11 +161,71 @@ pub(super) async fn receive_with_allowance<'a>(
     Ok(received)
 }
 
+/// The limits on the size of one body, from its setting and from the memory budget.
+struct SizeLimits {
+    setting: BodyLimit,
+    /// The number of bytes that do not count toward `setting`.
+    allowance: u64,
+    /// The longest body that the memory budget allows.
+    budget_bytes_max: u64,
+    /// The most memory that is reserved for the body.
+    memory_max: u64,
+}
+
+impl SizeLimits {
+    fn new(api: &RequestContext<'_>, setting: BodyLimit, allowance: usize) -> Self {
+        let budget = api.session.budget().limit();
+        let allowance = allowance as u64;
+        let has_attachment = allowance > 0;
+        if !has_attachment {
+            return Self {
+                setting,
+                allowance,
+                budget_bytes_max: budget / BODY_COPIES,
+                memory_max: budget,
+            };
+        }
+
+        // An attachment must be able to write back any stored value.
+        Self {
+            setting,
+            allowance,
+            // A value can grow to the size of the budget, for example through `SETBIT`.
+            budget_bytes_max: budget.saturating_add(allowance),
+            // The budget is never completely free, so reserving all of it would always fail.
+            memory_max: budget / 8 * 7,
+        }
+    }
+
+    /// Rejects a body of `length` bytes if it is too long. The error quotes `declared`, if present.
+    fn check(
+        &self,
+        api: &RequestContext<'_>,
+        length: u64,
+        declared: Option<u64>,
+    ) -> Result<(), ApiProblem> {
+        if length.saturating_sub(self.allowance) > self.setting.bytes as u64 {
+            return Err(too_large(self.setting, declared));
+        }
+        if length > self.budget_bytes_max {
+            return Err(over_budget(api));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a growing body has passed another multiple of `long_work::BYTES_MIN`.
+const fn crosses_yield_boundary(previous_length: usize, length: usize) -> bool {
+    length / long_work::BYTES_MIN > previous_length / long_work::BYTES_MIN
+}
+
 /// Returns the capacity for a body of which `length` bytes have arrived. It does not exceed the
 /// `declared` length, because the unused part of a recycled buffer is resident too.
 fn buffer_capacity(length: usize, declared: usize) -> usize {
     let doubled = length.saturating_mul(2);
-    if declared < length { doubled } else { doubled.max(INITIAL_CAPACITY_BYTES).min(declared) }
+    // Without `Content-Length`, the declared length is 0.
+    let is_total_unknown = declared < length;
+    if is_total_unknown { doubled } else { doubled.max(INITIAL_CAPACITY_BYTES).min(declared) }
 }
 
 /// Returns the value of `Content-Length`, or 0 if there is none.
@@ -250,25 +298,24 @@ async fn next_data(
         let next = match first_poll {
             Poll::Ready(next) => next,
             Poll::Pending => {
+                // A request that waits for its client must not count toward the in-flight limit.
                 let _pause = api.session.pause();
                 tokio::select! {
                     next = frame => next,
                     () = tokio::time::sleep_until(deadlines.earliest()) => {
                         return Err(deadlines.timed_out());
                     }
+                    // The memory of this upload is needed for an older upload.
                     () = upload.displaced() => return Err(memory_exhausted()),
                 }
             }
         };
 
-        match next {
-            None => return Ok(None),
-            Some(Ok(frame)) => match frame.into_data() {
-                Ok(data) => return Ok(Some(data)),
-                // Trailers are ignored.
-                Err(_) => continue,
-            },
-            Some(Err(_)) => return Err(interrupted()),
+        let Some(frame) = next else { return Ok(None) };
+        let frame = frame.map_err(|_| interrupted())?;
+        // Any frame other than data contains trailers, which are ignored.
+        if let Ok(data) = frame.into_data() {
+            return Ok(Some(data));
         }
     }
 }

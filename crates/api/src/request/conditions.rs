@@ -33,6 +33,7 @@ pub(crate) fn evaluate_read(
     modified: Option<Timestamp>,
 ) -> PreconditionOutcome {
     let is_expected_version = if headers.contains_key(header::IF_MATCH) {
+        // `If-Match` asks about the revision, so the ETag of either format matches.
         list_matches(headers, &header::IF_MATCH, &etag(), strip_raw_suffix)
     } else {
         is_unmodified(headers, &header::IF_UNMODIFIED_SINCE, modified).unwrap_or(true)
@@ -42,6 +43,7 @@ pub(crate) fn evaluate_read(
     }
 
     let is_cached = if headers.contains_key(header::IF_NONE_MATCH) {
+        // A cached copy is valid only for its own format, so the `-raw` suffix must match too.
         list_matches(headers, &header::IF_NONE_MATCH, &etag(), |tag| tag)
     } else {
         is_unmodified(headers, &header::IF_MODIFIED_SINCE, modified).unwrap_or(false)
@@ -188,9 +190,9 @@ pub(crate) fn if_none_match(text: &str) -> Result<Condition, &'static str> {
 fn revision(tag: &str) -> Option<Revision> {
     let digits = strip_raw_suffix(tag);
     // `parse` would also accept a plus sign or leading zeros.
-    let is_canonical = digits.bytes().all(|byte| byte.is_ascii_digit())
-        && !(digits.len() > 1 && digits.starts_with('0'));
-    if !is_canonical {
+    let has_only_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let has_leading_zero = digits.len() > 1 && digits.starts_with('0');
+    if !has_only_digits || has_leading_zero {
         return None;
     }
 
@@ -208,7 +210,8 @@ fn opaque_tag(tag: &str) -> &str {
     let without_coding =
         CODINGS.iter().find_map(|coding| unquoted.strip_suffix(*coding)?.strip_suffix('-'));
     match without_coding {
-        Some(rest) => rest.strip_suffix('-').unwrap_or(rest),
+        // The coding may follow two hyphens, as in `5--gzip`.
+        Some(tag) => tag.strip_suffix('-').unwrap_or(tag),
         None => unquoted,
     }
 }

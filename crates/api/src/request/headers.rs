@@ -87,15 +87,20 @@ fn reject_encoded_or_partial_body(headers: &HeaderMap) -> Result<(), ApiProblem>
 /// # Errors
 /// Fails if `Content-Type` declares a different format.
 pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), ApiProblem> {
-    match body_type(headers)? {
-        BodyType::Json | BodyType::Form => Ok(()),
-        BodyType::Bytes if !headers.contains_key(header::CONTENT_TYPE) => Ok(()),
-        other if other.ends_with("+json") => Ok(()),
-        _ => Err(ApiProblem::new(
-            ProblemKind::MediaType,
-            "This operation requires JSON. Send Content-Type: application/json.",
-        )),
+    let is_accepted = match body_type(headers)? {
+        // curl sends the form type by default.
+        BodyType::Json | BodyType::Form => true,
+        BodyType::Bytes => !headers.contains_key(header::CONTENT_TYPE),
+        other @ BodyType::Other(_) => other.ends_with("+json"),
+    };
+    if is_accepted {
+        return Ok(());
     }
+
+    Err(ApiProblem::new(
+        ProblemKind::MediaType,
+        "This operation requires JSON. Send Content-Type: application/json.",
+    ))
 }
 
 /// Returns the idempotency key of a write, if it has one.

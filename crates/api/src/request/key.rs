@@ -41,15 +41,15 @@ pub(crate) fn key_and_query_under<'a>(
     uri: &'a Uri,
     known: &[&str],
 ) -> Result<(Key, Query<'a>), ApiProblem> {
-    let rest = uri.path().strip_prefix(prefix).unwrap_or_default();
-    if rest.is_empty() {
+    let key_in_path = uri.path().strip_prefix(prefix).unwrap_or_default();
+    if key_in_path.is_empty() {
         let known: Vec<&str> = known.iter().copied().chain(["key"]).collect();
         let query = Query::parse(uri.query(), &known)?;
         let key = query.get("key").ok_or(KeyError::Empty).and_then(Key::new).map_err(bad_key)?;
         return Ok((key, query));
     }
 
-    let key = from_path(rest)?;
+    let key = from_path(key_in_path)?;
     let query = Query::parse(uri.query(), known)?;
     Ok((key, query))
 }
@@ -58,8 +58,8 @@ pub(crate) fn key_and_query_under<'a>(
 ///
 /// # Errors
 /// Fails if the key is invalid.
-pub(crate) fn from_path(rest: &str) -> Result<Key, ApiProblem> {
-    let raw = rest.strip_suffix('/').unwrap_or(rest);
+pub(crate) fn from_path(key_in_path: &str) -> Result<Key, ApiProblem> {
+    let raw = key_in_path.strip_suffix('/').unwrap_or(key_in_path);
     let bytes =
         percent_decode(raw).map_err(|detail| ApiProblem::new(ProblemKind::BadKey, detail))?;
     Key::from_bytes(&bytes).map_err(bad_key)

@@ -33,8 +33,8 @@ pub(crate) fn trim_common_parameters(target: &str) -> &str {
         .rsplit('&')
         .take_while(|pair| matches!(*pair, "_" | "format=json") || pair.starts_with("_="));
     // Each parameter is preceded by one separator.
-    let common: usize = common_pairs.map(|pair| pair.len() + 1).sum();
-    target.get(..target.len() - common).unwrap_or(target)
+    let common_len: usize = common_pairs.map(|pair| pair.len() + 1).sum();
+    target.get(..target.len() - common_len).unwrap_or(target)
 }
 
 impl<'a> Query<'a> {
@@ -44,34 +44,43 @@ impl<'a> Query<'a> {
     /// Fails if the percent-encoding is invalid, or if a parameter is repeated or is not in
     /// `known`.
     pub(crate) fn parse(query: Option<&'a str>, known: &[&str]) -> Result<Self, ApiProblem> {
-        let mut parameters: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();
-        let mut requests_json = false;
-
+        let mut parsed = Self::default();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
-            if name == "_" {
-                continue;
+            match &*name {
+                "_" => {}
+                "format" => parsed.set_format(value)?,
+                _ => parsed.add_parameter(name, value, known)?,
             }
-
-            if name == "format" {
-                if decode(value)? != "json" {
-                    return Err(bad_query("`format` must be `json` or omitted.".to_owned()));
-                }
-                requests_json = true;
-                continue;
-            }
-
-            if !known.contains(&&*name) {
-                return Err(unknown_parameter(&name, known));
-            }
-            if parameters.iter().any(|(earlier, _)| *earlier == name) {
-                return Err(bad_query(format!("The parameter {name:?} is repeated.")));
-            }
-            parameters.push((name, decode(value)?));
         }
 
-        Ok(Self { parameters, requests_json })
+        Ok(parsed)
+    }
+
+    fn set_format(&mut self, encoded_value: &str) -> Result<(), ApiProblem> {
+        if decode(encoded_value)? != "json" {
+            return Err(bad_query("`format` must be `json` or omitted.".to_owned()));
+        }
+        self.requests_json = true;
+        Ok(())
+    }
+
+    fn add_parameter(
+        &mut self,
+        name: Cow<'a, str>,
+        encoded_value: &'a str,
+        known: &[&str],
+    ) -> Result<(), ApiProblem> {
+        if !known.contains(&&*name) {
+            return Err(unknown_parameter(&name, known));
+        }
+        if self.get(&name).is_some() {
+            return Err(bad_query(format!("The parameter {name:?} is repeated.")));
+        }
+
+        self.parameters.push((name, decode(encoded_value)?));
+        Ok(())
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
@@ -142,8 +151,9 @@ pub(crate) fn percent_decode(text: &str) -> Result<Cow<'_, [u8]>, &'static str> 
         return Ok(Cow::Borrowed(bytes));
     }
 
-    let mut escapes = bytes.split(|byte| *byte == b'%').skip(1);
-    if !escapes.all(starts_with_two_hex_digits) {
+    // Every part except the first follows a percent sign.
+    let mut after_percent_signs = bytes.split(|byte| *byte == b'%').skip(1);
+    if !after_percent_signs.all(starts_with_two_hex_digits) {
         return Err(
             "A % must be followed by two hexadecimal digits. Send a literal percent sign as %25.",
         );

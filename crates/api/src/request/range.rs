@@ -22,7 +22,11 @@ pub(crate) fn requested_range(
     modified: Option<&HeaderValue>,
 ) -> RequestedRange {
     let mut ranges = headers.get_all(header::RANGE).into_iter();
-    let (Some(range), None) = (ranges.next(), ranges.next()) else { return RequestedRange::Whole };
+    let Some(range) = ranges.next() else { return RequestedRange::Whole };
+    let is_repeated = ranges.next().is_some();
+    if is_repeated {
+        return RequestedRange::Whole;
+    }
 
     let is_current = headers
         .get(header::IF_RANGE)
@@ -42,8 +46,11 @@ fn parse(text: &str, length: usize) -> Option<RequestedRange> {
     }
 
     let part = match (first, last) {
-        ("", last) => length.saturating_sub(number(last)?)..length,
+        // `-500` selects the last 500 bytes.
+        ("", suffix_len) => length.saturating_sub(number(suffix_len)?)..length,
+        // `500-` selects everything from offset 500.
         (first, "") => number(first)?..length,
+        // `0-499` includes the byte at offset 499.
         (first, last) => {
             let first = number(first)?;
             let last = number(last)?;

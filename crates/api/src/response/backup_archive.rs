@@ -73,9 +73,11 @@ impl BackupBodyState {
     async fn next(mut self) -> Option<(BackupChunk, Self)> {
         self.transfer.record_chunk_read();
         let chunk = match self.chunks.recv().await {
-            // Return an error, because the archive would otherwise appear to be complete.
+            Some(chunk) => chunk,
+            // A transfer is revoked if the disk is full or another backup needs its permit. Return
+            // an error, because the archive would otherwise appear to be complete.
             None if self.transfer.revoked().is_cancelled() => Err(io::ErrorKind::TimedOut.into()),
-            chunk => chunk?,
+            None => return None,
         };
 
         tokio::time::sleep_until(self.next_send_at).await;
@@ -87,6 +89,7 @@ impl BackupBodyState {
     }
 }
 
+/// Writes the archive to the channel and logs the result. This runs on the blocking thread.
 fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
     let revision = backup.manifest().revision().0;
     let started = Instant::now();
@@ -97,25 +100,27 @@ fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
         "sending backup"
     );
 
-    match write(&backup, out) {
-        Ok(()) => tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent"),
-        Err(_) if out.is_closed() => tracing::warn!(
+    let Err(error) = write(&backup, out) else {
+        tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent");
+        return;
+    };
+
+    if out.is_closed() {
+        tracing::warn!(
             revision,
             "backup interrupted because the client disconnected or the server is shutting down; \
              take the backup again"
-        ),
-        Err(_) if backup.transfer().revoked().is_cancelled() => {
-            tracing::warn!(
-                revision,
-                "backup interrupted because the disk is full, or because the client stopped \
-                 reading and another backup needed its permit; take the backup again"
-            );
-        }
-        Err(error) => {
-            tracing::error!(revision, %error, "backup failed; check the disk");
-            // The send fails only if the client has disconnected, which is harmless.
-            let _ = out.blocking_send(Err(error));
-        }
+        );
+    } else if backup.transfer().revoked().is_cancelled() {
+        tracing::warn!(
+            revision,
+            "backup interrupted because the disk is full, or because the client stopped reading \
+             and another backup needed its permit; take the backup again"
+        );
+    } else {
+        tracing::error!(revision, %error, "backup failed; check the disk");
+        // The send fails only if the client has disconnected, which is harmless.
+        let _ = out.blocking_send(Err(error));
     }
 }
 

@@ -139,11 +139,14 @@ fn read_expiry(
     let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
     let ttl = ttl.and_then(|raw| TtlInput::read(raw, "", errors));
 
-    match ttl {
-        None if deadline.is_some() => Expiry::Set(deadline),
-        Some(TtlInput::Keep) => Expiry::Keep,
-        ttl => TtlInput::expiry_for_patch(ttl, String::new, errors),
+    if ttl.is_none() && deadline.is_some() {
+        return Expiry::Set(deadline);
     }
+    // An append treats `ttl` as a patch does, except that it also accepts "keep".
+    if matches!(ttl, Some(TtlInput::Keep)) {
+        return Expiry::Keep;
+    }
+    TtlInput::expiry_for_patch(ttl, String::new, errors)
 }
 
 /// Returns the length of the array `name`, or records an error if it is missing, is not an array or

@@ -29,7 +29,8 @@ use crate::{
     request::attachment::{attach_value, not_one_empty_item},
 };
 
-/// Parses the body of a batch request. `value_bytes_max` limits the size of patched values.
+/// Parses the body of a batch request. `value_bytes_max` limits the size of patched values. Also
+/// returns the original Redis names of the keys that are stored under a shortened name.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
@@ -53,8 +54,11 @@ pub(crate) fn parse_batch(
     // Keep the keys so that duplicates can be named in error messages.
     let keys: Vec<Key> = items.iter().map(|item| item.key.clone()).collect();
     match WriteBatch::new(items, idempotency_key) {
-        Ok(batch) if errors.count() == 0 => return Ok((batch, names)),
-        Ok(_) => {}
+        Ok(batch) => {
+            if errors.count() == 0 {
+                return Ok((batch, names));
+            }
+        }
         Err(BatchError::DuplicateKeys(duplicates)) => {
             record_duplicates(&duplicates, &keys, &positions, &mut errors);
         }
@@ -70,6 +74,8 @@ fn parse_items(text: &str) -> Result<CheckedItems, ApiProblem> {
         Ok(batch) => Ok(batch.items),
         Err(error) if json::is_syntax_error(&error) => Err(json::syntax_problem(&error)),
         Err(_) => {
+            // Deserialization stopped at the first unexpected field or type, so the rest of the
+            // text may still contain a syntax error.
             json::check_syntax(text)?;
 
             let mut checked = CheckedItems::default();
@@ -81,8 +87,8 @@ fn parse_items(text: &str) -> Result<CheckedItems, ApiProblem> {
     }
 }
 
-/// Parses the batch a second time, field by field, after deserialization has failed, so that every
-/// structural error is reported.
+/// Parses the batch a second time, field by field, after deserialization has failed. This accepts
+/// the items that `BatchItemInput` does not cover, and reports every structural error.
 fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec<DraftItem<'a>> {
     let Some([items]) = json::fields(text, "", &["items"], errors) else { return Vec::new() };
     let Some(items) = json::batch_items(items, errors) else { return Vec::new() };
@@ -131,6 +137,8 @@ fn record_duplicates(
     }
 }
 
+/// The common form of an item, which is parsed in a single pass. Other valid items, such as those
+/// with a value that is not a string, are left to `parse_batch_by_field`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BatchItemInput<'a> {
@@ -176,6 +184,7 @@ struct CheckedItems {
     /// The index in the request of each valid item.
     positions: Vec<usize>,
     names: Vec<LongName>,
+    /// The number of items so far, including the invalid ones.
     count: usize,
     errors: ValidationErrors,
 }

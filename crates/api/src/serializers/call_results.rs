@@ -16,6 +16,9 @@ use kvstore_types::keep_alive;
 use super::entry::{SEGMENT_BYTES, write_escaped};
 use crate::{limits::CALL_MEMORY_BYTES, problem::ApiProblem, response::Response};
 
+/// The estimated size of the status and headers of one response in JSON.
+const HEAD_BYTES: u64 = CALL_MEMORY_BYTES / 2;
+
 /// Returns the body of the outer response. `reservation` is resized to cover what is copied.
 ///
 /// # Errors
@@ -28,7 +31,7 @@ pub(crate) async fn results_body(
         responses.iter().filter_map(|response| copied_size(response.body())).sum();
     // Base64 expands three bytes to four.
     let encoded_bytes = copied_bytes / 3 * 4;
-    let head_bytes = responses.len() as u64 * CALL_MEMORY_BYTES / 2;
+    let head_bytes = responses.len() as u64 * HEAD_BYTES;
     if !reservation.resize(encoded_bytes + head_bytes) {
         return Err(ApiProblem::responses_lost());
     }
@@ -68,9 +71,11 @@ impl ResultsWriter {
         self.write_headers(&head.headers);
         self.buffer.push(b'}');
 
-        // Only a raw value has `Accept-Ranges`. Every other body is JSON that this server wrote.
-        if body.size_hint().exact() != Some(0) {
-            if head.headers.contains_key(header::ACCEPT_RANGES) {
+        let has_body = body.size_hint().exact() != Some(0);
+        if has_body {
+            // Only a raw value has `Accept-Ranges`. Any other body is JSON that this server wrote.
+            let is_raw_value = head.headers.contains_key(header::ACCEPT_RANGES);
+            if is_raw_value {
                 self.write_raw_body(body).await?;
             } else {
                 self.write_json_body(body).await?;
@@ -116,6 +121,7 @@ impl ResultsWriter {
         Ok(())
     }
 
+    /// Appends `body` to the output without copying it into the buffer.
     fn pass_through(&mut self, body: Body) {
         let before = self.take_buffer();
         self.finished.extend([before, body]);

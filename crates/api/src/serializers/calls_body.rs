@@ -66,6 +66,7 @@ fn calls(text: &str, errors: &mut ValidationErrors) -> Option<Vec<Request>> {
 
 /// Parses one call. A method that returns `None` has recorded an error.
 struct CallParser<'a> {
+    /// The JSON pointer to the call, for error messages.
     at: String,
     errors: &'a mut ValidationErrors,
 }
@@ -91,6 +92,7 @@ impl CallParser<'_> {
         if body.is_some() {
             headers.insert(header::CONTENT_LENGTH, bytes.len().into());
         }
+        // A body without `encoding` is JSON.
         if body.is_some() && encoding.is_none() {
             headers.entry(header::CONTENT_TYPE).or_insert(JSON);
         }
@@ -140,7 +142,8 @@ impl CallParser<'_> {
         Some(headers)
     }
 
-    /// A JSON body keeps its exact text, so it has the same size and hash as in a direct request.
+    /// Returns the bytes of the call's body. A JSON body keeps its exact text, so it has the same
+    /// size and hash as in a direct request.
     fn body(&mut self, body: Option<&RawValue>, encoding: Option<&RawValue>) -> Option<Vec<u8>> {
         if encoding.is_none() {
             return Some(body.map_or("", RawValue::get).into());

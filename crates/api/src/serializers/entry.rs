@@ -23,7 +23,7 @@ use serde_json::ser::Formatter;
 use super::time::write_time;
 use crate::{operation::ELEMENTS, request::key::ENCODED};
 
-/// The start of the value of a collection whose elements are stored separately.
+/// The start of the value of a *paged* collection, whose elements are stored separately.
 const PAGED_HEAD_START: &[u8] = b"{\"tree\":";
 /// The approximate chunk size. A response up to this size is sent as a single buffer.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -186,6 +186,7 @@ fn write_metadata(out: &mut Vec<u8>, header: &Header) {
     let created_at_range = created_at_start..out.len();
 
     out.extend_from_slice(b"\",\"updated_at\":\"");
+    // Copying the text is cheaper than formatting the same time again.
     if header.updated_at == header.created_at {
         out.extend_from_within(created_at_range);
     } else {
@@ -281,6 +282,7 @@ pub(crate) fn entry_body(entry: Entry) -> Body {
     if estimated_size(&entry) <= CHUNK_BYTES {
         let mut out = Vec::with_capacity(estimated_size(&entry));
         write_entry(&mut out, &entry);
+        // A large value owns its reservation, so holding the value keeps the memory reserved.
         return Body::from(into_bytes(out, entry.value));
     }
 
@@ -321,6 +323,7 @@ struct ChunkedArrayBody<S> {
     before: Vec<u8>,
     elements: std::vec::IntoIter<ArrayElement>,
     current: Option<PartialEntry>,
+    /// The text after the array. It is `None` once the whole body has been written.
     after: Option<Vec<u8>>,
     is_first: bool,
     /// Whether other tasks must get a turn before the next chunk.
@@ -347,6 +350,21 @@ impl<S> ChunkedArrayBody<S> {
             must_yield: false,
             reservation,
         }
+    }
+
+    /// Serializes the next chunk, which is empty if nothing is left.
+    fn next_chunk(&mut self) -> Vec<u8> {
+        let mut out = std::mem::take(&mut self.before);
+        // The last step usually writes past `CHUNK_BYTES`.
+        out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
+
+        while out.len() < CHUNK_BYTES {
+            let has_written = self.step(&mut out);
+            if !has_written {
+                break;
+            }
+        }
+        out
     }
 
     /// Writes the next part of the body. Returns `false` if nothing is left.
@@ -413,15 +431,8 @@ impl<S: Clone + Send + Unpin + 'static> HttpBody for ChunkedArrayBody<S> {
             ready!(pin!(tokio::task::yield_now()).poll(context));
         }
 
-        let mut out = std::mem::take(&mut self.before);
-        out.reserve(CHUNK_BYTES + CHUNK_BYTES / 4);
-        while out.len() < CHUNK_BYTES {
-            let has_written = self.step(&mut out);
-            if !has_written {
-                break;
-            }
-        }
-        self.must_yield = self.after.is_some();
+        let out = self.next_chunk();
+        self.must_yield = !self.is_end_stream();
 
         if out.is_empty() {
             return Poll::Ready(None);

@@ -26,7 +26,8 @@ impl EntryMetadata {
         ["version", "revision", "created_at", "updated_at", "expires_at"];
 
     /// Reads the fields, which are in the order of [`Self::FIELDS`], and records an error for each
-    /// invalid one.
+    /// invalid one. `at` is the JSON pointer to their object. All fields except `expires_at` are
+    /// only validated.
     pub(crate) fn read(
         at: &str,
         fields: [Option<&RawValue>; 5],
@@ -76,10 +77,12 @@ impl EntryMetadata {
         at: impl Fn() -> String,
         errors: &mut ValidationErrors,
     ) -> Expiry {
-        match (ttl, self.expires_at) {
-            (None, Some(deadline)) => Expiry::Set(Some(Ttl::until(deadline))),
-            (ttl, _) => TtlInput::expiry_for_put(ttl, at, errors),
+        if ttl.is_none()
+            && let Some(deadline) = self.expires_at
+        {
+            return Expiry::Set(Some(Ttl::until(deadline)));
         }
+        TtlInput::expiry_for_put(ttl, at, errors)
     }
 }
 

@@ -34,7 +34,8 @@ impl Grant {
         errors: &mut ValidationErrors,
     ) -> kvstore_service::PermissionGrant {
         let rights: Vec<_> = self.rights.iter().filter_map(|name| permission_named(name)).collect();
-        if rights.is_empty() || rights.len() < self.rights.len() {
+        let has_unknown_right = rights.len() < self.rights.len();
+        if rights.is_empty() || has_unknown_right {
             errors.push(
                 format!("{pointer}/rights"),
                 "must contain one or more of read, write, admin, metrics and reserve",

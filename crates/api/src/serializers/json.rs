@@ -148,11 +148,15 @@ impl<'de, const N: usize, const M: usize> Visitor<'de> for FieldsVisitor<'_, N, 
         while let Some(JsonString(name)) = map.next_key()? {
             let raw = map.next_value::<&RawValue>()?;
             let slots = found.iter_mut().chain(&mut also_found);
-            let slot = self.names().zip(slots).find(|(known, _)| *known == name);
-            match slot {
-                Some((_, slot @ None)) => *slot = Some(raw),
-                Some((_, Some(_))) => self.errors.push(pointer(self.at, &name), "duplicate field"),
-                None => self.reject_unknown(&name),
+            let Some((_, slot)) = self.names().zip(slots).find(|(known, _)| *known == name) else {
+                self.reject_unknown(&name);
+                continue;
+            };
+
+            if slot.is_some() {
+                self.errors.push(pointer(self.at, &name), "duplicate field");
+            } else {
+                *slot = Some(raw);
             }
         }
 
@@ -180,13 +184,16 @@ pub(crate) fn elements<'a>(
         return None;
     };
 
-    let detail = match array(raw.get(), max) {
-        Some(ArrayPrefix { elements, total }) if total <= max => return Some(elements),
-        Some(ArrayPrefix { total, .. }) => too_long(total),
-        None => "must be an array".into(),
+    let Some(ArrayPrefix { elements, total }) = array(raw.get(), max) else {
+        errors.push(pointer("", name), "must be an array");
+        return None;
     };
-    errors.push(pointer("", name), detail);
-    None
+    if total > max {
+        errors.push(pointer("", name), too_long(total));
+        return None;
+    }
+
+    Some(elements)
 }
 
 /// Returns the raw elements of the array `items` in the body of a batch or a restore.

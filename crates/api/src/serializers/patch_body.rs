@@ -59,7 +59,9 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
 /// Returns the patch in the body of a PATCH request if that body has no errors.
 fn read_patch(text: &str, errors: &mut ValidationErrors) -> Option<(Edit, Expiry)> {
     let fields = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], errors)?;
-    if fields.iter().all(Option::is_none) && errors.count() == 0 {
+    // If the body has only unknown fields, those errors already list the supported fields.
+    let is_empty_object = fields.iter().all(Option::is_none) && errors.count() == 0;
+    if is_empty_object {
         errors.push("", "must contain merge, increment or ttl");
     }
 
@@ -117,30 +119,41 @@ impl<'a> PatchInput<'a> {
 
     /// Returns the edit to apply.
     fn edit(&self) -> Result<Edit, ObjectError> {
-        match (self.merge, self.increment, self.initial_ttl) {
-            (Some(_), Some(_), _) => {
-                Err(ObjectError::new("merge and increment cannot be combined"))
-            }
-            (_, None, Some(_)) => Err(ObjectError::in_field(
+        if self.merge.is_some() && self.increment.is_some() {
+            return Err(ObjectError::new("merge and increment cannot be combined"));
+        }
+        if let Some(by) = self.increment {
+            return self.increment_edit(by);
+        }
+
+        if self.initial_ttl.is_some() {
+            return Err(ObjectError::in_field(
                 "initial_ttl",
                 "initial_ttl requires increment, because it applies only when an increment \
                  creates the entry",
-            )),
-            (None, Some(_), Some(_)) if self.ttl.is_some() => Err(ObjectError::in_field(
-                "initial_ttl",
-                "initial_ttl and ttl cannot be combined, because ttl always sets the expiry",
-            )),
-            (Some(merge), None, None) => {
+            ));
+        }
+
+        match self.merge {
+            Some(merge) => {
                 merge_edit(merge).map_err(|reason| ObjectError::in_field("merge", reason))
             }
-            (None, Some(by), None) => Ok(Edit::Increment(by)),
-            (None, Some(by), Some(seconds)) => {
-                let initial_ttl = Ttl::from_seconds(seconds)
-                    .map_err(|error| ObjectError::in_field("initial_ttl", error.to_string()))?;
-                Ok(Edit::IncrementFor { by, initial_ttl })
-            }
-            (None, None, None) => Ok(Edit::Keep),
+            None => Ok(Edit::Keep),
         }
+    }
+
+    fn increment_edit(&self, by: i64) -> Result<Edit, ObjectError> {
+        let Some(seconds) = self.initial_ttl else { return Ok(Edit::Increment(by)) };
+        if self.ttl.is_some() {
+            return Err(ObjectError::in_field(
+                "initial_ttl",
+                "initial_ttl and ttl cannot be combined, because ttl always sets the expiry",
+            ));
+        }
+
+        let initial_ttl = Ttl::from_seconds(seconds)
+            .map_err(|error| ObjectError::in_field("initial_ttl", error.to_string()))?;
+        Ok(Edit::IncrementFor { by, initial_ttl })
     }
 }
 

@@ -35,10 +35,14 @@ pub(crate) fn preview_element(mut entry: Entry) -> ArrayElement {
 fn text(prefix: &[u8], size: u64) -> Option<&str> {
     let text = match std::str::from_utf8(prefix) {
         Ok(text) => text,
-        Err(error) if error.error_len().is_none() && (prefix.len() as u64) < size => {
+        Err(error) => {
+            let ends_inside_character = error.error_len().is_none();
+            let is_truncated = (prefix.len() as u64) < size;
+            if !(ends_inside_character && is_truncated) {
+                return None;
+            }
             std::str::from_utf8(prefix.get(..error.valid_up_to())?).ok()?
         }
-        Err(_) => return None,
     };
 
     let is_printable =

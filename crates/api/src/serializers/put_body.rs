@@ -26,6 +26,8 @@ pub(crate) struct ParsedPutBody {
     pub(crate) expiry: Expiry,
 }
 
+/// The common form of a body, which is parsed in a single pass. Other valid bodies, such as those
+/// with a value that is not a string, are left to `parse_put_by_field`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PutInput<'a> {
@@ -108,6 +110,8 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
         }
         Err(error) if json::is_syntax_error(&error) => return Err(json::syntax_problem(&error)),
         Err(_) => {
+            // Deserialization stopped at the first unexpected field or type, so the rest of the
+            // text may still contain a syntax error.
             json::check_syntax(text)?;
             let Some(parsed) = parse_put_by_field(text, key, &mut errors) else {
                 return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
@@ -150,7 +154,8 @@ pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
     let Some([.., ttl]) = json::fields(text, "", &known, &mut errors) else { return false };
 
     let has_null_ttl = ttl.is_some_and(|raw| raw.get() == "null");
-    !has_null_ttl && errors.count() == 0
+    let has_other_fields = errors.count() > 0;
+    !has_null_ttl && !has_other_fields
 }
 
 /// Validates a value and its media type, and returns the value if there are no errors. A missing
@@ -219,26 +224,28 @@ fn build_value(
         .map_err(|error| ObjectError::in_field("content_type", error.to_string()))?;
     let is_json = media_type.as_ref().is_some_and(MediaType::is_json);
 
-    let value = match (literal, encoding) {
-        (ValueLiteral::Json(_), Some(_)) => {
-            let detail = "encoding is only allowed if the value is a string";
-            return Err(ObjectError::in_field("encoding", detail));
+    let value = match literal {
+        ValueLiteral::Json(text) => {
+            if encoding.is_some() {
+                let detail = "encoding is only allowed if the value is a string";
+                return Err(ObjectError::in_field("encoding", detail));
+            }
+            if media_type.is_some() && !is_json {
+                let detail = "must be a string unless content_type is application/json";
+                return Err(ObjectError::in_field("value", detail));
+            }
+            Value::json(text)
         }
-        (ValueLiteral::Json(text), None) if is_json || media_type.is_none() => Value::json(text),
-        (ValueLiteral::Json(_), None) => {
-            let detail = "must be a string unless content_type is application/json";
-            return Err(ObjectError::in_field("value", detail));
-        }
-        // With a JSON media type, a string is stored as a JSON string, including its quotes.
-        (ValueLiteral::Text(text), None) if is_json => {
+        ValueLiteral::Text(text) => match encoding {
+            // With a JSON media type, a string is stored as a JSON string, including its quotes.
             // Serializing a string cannot fail.
-            Value::json(&serde_json::to_string(&text).unwrap_or_default())
-        }
-        (ValueLiteral::Text(text), None) => Value::new(owned_bytes(text), media_type),
-        (ValueLiteral::Text(text), Some("base64")) => Value::new(decode_base64(&text)?, media_type),
-        (ValueLiteral::Text(_), Some(_)) => {
-            return Err(ObjectError::in_field("encoding", "must be \"base64\" or omitted"));
-        }
+            None if is_json => Value::json(&serde_json::to_string(&text).unwrap_or_default()),
+            None => Value::new(owned_bytes(text), media_type),
+            Some("base64") => Value::new(decode_base64(&text)?, media_type),
+            Some(_) => {
+                return Err(ObjectError::in_field("encoding", "must be \"base64\" or omitted"));
+            }
+        },
     };
 
     value.map_err(|reason| {

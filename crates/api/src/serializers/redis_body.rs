@@ -27,22 +27,19 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
 
     let mut batch = RedisBatch::default();
     let mut bytes = Vec::with_capacity(body.len());
-    let mut remaining = REDIS_ARGUMENTS_MAX;
+    let mut remaining_arguments = REDIS_ARGUMENTS_MAX;
     for (index, command) in commands.into_iter().enumerate() {
-        let Some(arguments) = bounded_array(command, remaining)? else {
+        let Some(arguments) = bounded_array(command, remaining_arguments)? else {
             let at = command_pointer(mode, index);
             return Err(invalid(at, r#"must be a command, such as ["GET", "a"]"#));
         };
-        remaining -= arguments.len();
+        remaining_arguments -= arguments.len();
 
         let ranges = append_arguments(&mut bytes, &arguments);
-        if ranges.len() < arguments.len() {
-            let position = ranges.len();
-            if mode != RedisBatchMode::Pipeline {
-                let at = format!("{}/{position}", command_pointer(mode, index));
-                return Err(invalid(at, INVALID_ARGUMENT));
-            }
-            batch.errors.insert(index, format!("ERR argument {position} {INVALID_ARGUMENT}"));
+        let has_invalid_argument = ranges.len() < arguments.len();
+        if has_invalid_argument {
+            let invalid_position = ranges.len();
+            reject_argument(&mut batch, mode, index, invalid_position)?;
         }
         batch.commands.push(ranges);
     }
@@ -50,6 +47,22 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
     batch.mode = mode;
     batch.bytes = bytes.into_boxed_slice().into();
     Ok(batch)
+}
+
+/// Fails only the command at `index` in a pipeline, and the whole request in any other mode.
+fn reject_argument(
+    batch: &mut RedisBatch,
+    mode: RedisBatchMode,
+    index: usize,
+    position: usize,
+) -> Result<(), ApiProblem> {
+    if mode != RedisBatchMode::Pipeline {
+        let at = format!("{}/{position}", command_pointer(mode, index));
+        return Err(invalid(at, INVALID_ARGUMENT));
+    }
+
+    batch.errors.insert(index, format!("ERR argument {position} {INVALID_ARGUMENT}"));
+    Ok(())
 }
 
 /// Returns the JSON text of each command in the body.
@@ -70,6 +83,7 @@ fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> Vec<Range<u
         let raw = argument.get();
         let start = bytes.len();
 
+        // These characters start a string, an array, an object and `null`.
         let is_number_or_boolean = !raw.starts_with(['"', '[', '{', 'n']);
         if is_number_or_boolean {
             bytes.extend_from_slice(raw.as_bytes());
@@ -89,11 +103,15 @@ fn command_pointer(mode: RedisBatchMode, index: usize) -> String {
     if mode == RedisBatchMode::Single { String::new() } else { format!("/{index}") }
 }
 
-/// Returns `None` if the value is not an array or is empty.
+/// Returns the elements of an array, or `None` if the value is not an array or is empty. Fails if
+/// there are more than `max` elements.
 fn bounded_array(text: &str, max: usize) -> Result<Option<Vec<&RawValue>>, ApiProblem> {
-    let Some(ArrayPrefix { elements, total: total @ 1.. }) = json::array(text, max) else {
+    let Some(ArrayPrefix { elements, total }) = json::array(text, max) else {
         return Ok(None);
     };
+    if total == 0 {
+        return Ok(None);
+    }
     if total > max {
         let detail = format!(
             "A request can have at most {REDIS_COMMANDS_MAX} commands and {REDIS_ARGUMENTS_MAX} \

@@ -27,7 +27,8 @@ pub(super) fn read_redis_name(
     name
 }
 
-/// Checks the number of entries that a request writes, including the hidden ones.
+/// Checks the number of entries that a request writes. Each original name is stored in a hidden
+/// entry, which the caller must include in the count.
 pub(crate) fn check_entry_count(entries: usize) -> Result<(), ApiProblem> {
     if entries <= BATCH_ITEMS_MAX {
         return Ok(());

@@ -19,7 +19,8 @@ use crate::{
     request::attachment::{attach_value, not_one_empty_item},
 };
 
-/// Parses the body of a restore request.
+/// Parses the body of a restore request. Also returns the original Redis names of the keys that are
+/// stored under a shortened name.
 ///
 /// # Errors
 /// Returns 400 with a list of the validation errors.
@@ -136,7 +137,9 @@ fn read_value(entry: &WireEntry<'_>, at: &str, errors: &mut ValidationErrors) ->
     let value = required_field(entry.value, at, "value", "JSON", errors);
 
     let errors_before = errors.count();
-    let input = ValueInput::read(at, [value, entry.encoding, entry.content_type, None], errors);
+    // An exported entry has `expires_at` instead of a TTL.
+    let ttl = None;
+    let input = ValueInput::read(at, [value, entry.encoding, entry.content_type, ttl], errors);
     if errors.count() > errors_before {
         return None;
     }
@@ -167,6 +170,7 @@ fn read_header(entry: &WireEntry<'_>, at: &str, errors: &mut ValidationErrors) -
         created_at: created_at?,
         updated_at: updated_at?,
         expires_at,
+        // `RestoreItem::new` sets the length from the value.
         value_len: 0,
     })
 }

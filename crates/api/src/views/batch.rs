@@ -83,9 +83,10 @@ pub(crate) async fn batch(
     let is_undo = parts.headers.get("kv-undo").is_some_and(|value| value == "true");
     api.set_body_key(batch.items().first().map(|item| &item.key));
 
+    // Each original Redis name of a shortened key is stored in a hidden entry.
     let mut entry_count = batch.items().len() + names.len();
     if is_undo {
-        // The service may add a hidden item to an undo.
+        // The service may add a marker that keeps an undo from publishing Pub/Sub messages.
         entry_count += 1;
     }
     check_entry_count(entry_count)?;

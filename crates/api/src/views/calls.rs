@@ -78,8 +78,9 @@ pub(crate) async fn calls(
     // Each call reserves the memory for its own body, and is admitted on its own.
     drop(received);
     let reservation = api.session.reserve(calls.len() as u64 * CALL_MEMORY_BYTES)?;
-    let _pause = api.session.pause();
 
+    // This request only waits for its calls, so it must not take an in-flight slot from them.
+    let _pause = api.session.pause();
     let responses = run_all(api, &outer, calls).await?;
     let body = results_body(responses, reservation).await?;
     let mut response = headers::kv_json(StatusCode::OK, body);

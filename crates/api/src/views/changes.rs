@@ -77,6 +77,7 @@ pub(crate) async fn changes(
         &["cursor", "initial", "prefix", "limit", "wait", "keys_only"],
     )?;
     let is_stream = accept::prefers(request.headers(), "text", "event-stream");
+    // A browser that reconnects repeats the original URL, so its last event ID overrides `cursor`.
     let resumed = if is_stream { last_event_id(request.headers()) } else { None };
     let after = resumed.or(query.non_empty("cursor")).map(parse_cursor).transpose()?;
 
@@ -86,7 +87,7 @@ pub(crate) async fn changes(
 
     let from_beginning = query.flag("initial")?;
     let has_start = after.is_some() || from_beginning;
-    let query = ChangesQuery {
+    let changes_query = ChangesQuery {
         after,
         from_beginning,
         prefix: query.non_empty("prefix").unwrap_or_default().into(),
@@ -94,10 +95,11 @@ pub(crate) async fn changes(
         projection: if query.flag("keys_only")? { Projection::Header } else { Projection::Full },
     };
 
-    let mut watcher = api.session.watch(query, is_stream || !wait.is_zero()).await?;
+    let will_wait = is_stream || !wait.is_zero();
+    let mut watcher = api.session.watch(changes_query, will_wait).await?;
     if is_stream {
         // Read the first page before responding, so that an unusable cursor results in an error
-        // status.
+        // status. A retryable error is left to the stream, which retries in `next_page`.
         let first = match watcher.next(Duration::ZERO).await {
             Err(error) if error.is_retryable() => None,
             first => first?,
@@ -105,6 +107,7 @@ pub(crate) async fn changes(
         return Ok(event_stream_response(watcher, first));
     }
 
+    // A request without a starting point only asks for the current cursor.
     let page = if has_start { watcher.next(wait).await? } else { None };
     let page = page.unwrap_or_else(|| ChangesPage::empty(watcher.cursor().clone()));
     Ok(page_response(page))
@@ -233,6 +236,7 @@ const LINE_END: char = '\0';
 fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
     let body = if page.has_updates {
+        // An empty line ends the event.
         let end = [json_suffix(&page), vec![LINE_END as u8; 2]].concat();
         array_body(
             format!("{id}data: {{\"changes\":[").into_bytes(),

@@ -128,12 +128,14 @@ impl Cluster {
 
     /// Builds the status of a Raft cluster.
     fn replicated(status: &ClusterStatus, health: &NodeHealth) -> Self {
-        let this_node = status.nodes.first();
+        // The first member is this node, whose health is known locally.
+        let mut members = status.nodes.iter();
+        let this_node = members.next();
         let mut nodes = Vec::with_capacity(status.nodes.len());
         if let Some(member) = this_node {
             nodes.push(Node::from_member(member, health.can_serve(), Some(health.status.state)));
         }
-        for member in status.nodes.iter().skip(1) {
+        for member in members {
             let is_healthy = member.state.is_some_and(StoreState::serves_reads);
             nodes.push(Node::from_member(member, is_healthy, member.state));
         }
@@ -353,10 +355,13 @@ pub(crate) async fn health(
 
     let health = api.session.health().await;
     let can_serve = health.can_serve();
-    let (status_code, status) = match health.status.state {
-        StoreState::Ready if can_serve && !health.has_warning => (StatusCode::OK, "healthy"),
-        _ if can_serve => (StatusCode::OK, "degraded"),
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "unhealthy"),
+    let has_no_problem = health.status.state == StoreState::Ready && !health.has_warning;
+    let (status_code, status) = if !can_serve {
+        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy")
+    } else if has_no_problem {
+        (StatusCode::OK, "healthy")
+    } else {
+        (StatusCode::OK, "degraded")
     };
 
     let document = Health {

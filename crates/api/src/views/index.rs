@@ -141,7 +141,9 @@ fn redis_section(api: &RequestContext<'_>, origin: &str) -> String {
     // Reuse the host name from the request, unless the Redis port listens on a different IP address
     // than the HTTP port.
     let shares_host = address.ip().is_unspecified() || address.ip() == api.options.listen.ip();
-    let authority = match origin.split('/').nth(2).and_then(split_port) {
+    // An origin is `SCHEME://AUTHORITY`, so the authority follows the second slash.
+    let http_authority = origin.split('/').nth(2);
+    let authority = match http_authority.and_then(split_port) {
         Some((host, _)) if shares_host => format!("{host}:{}", address.port()),
         _ => address.to_string(),
     };

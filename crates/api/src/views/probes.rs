@@ -52,6 +52,7 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
     }
 
     let health = api.session.health().await;
+    // A node that cannot authenticate callers is not ready, even if its store is.
     if !api.session.token_cache().can_admit() {
         return Ok(headers::uncacheable(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -85,14 +86,18 @@ pub(crate) async fn readyz(api: &RequestContext<'_>, _: Request) -> Result<Respo
 ))]
 pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Response, ApiProblem> {
     let status = api.session.health().await.status;
-    // A node that is still waiting to join a cluster is not a leader.
-    let cluster = status.cluster.as_ref();
-    let role = cluster.map_or(MemberRole::Leader, |cluster| {
-        cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role)
-    });
+    let (role, is_leader) = match &status.cluster {
+        None => (MemberRole::Leader, true),
+        Some(cluster) => {
+            // The first member is this node. A node that is still waiting to join a cluster is
+            // not a leader.
+            let role =
+                cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role);
+            let has_quorum = cluster.leader().is_some();
+            (role, role == MemberRole::Leader && has_quorum)
+        }
+    };
 
-    let is_leader =
-        role == MemberRole::Leader && cluster.is_none_or(|cluster| cluster.leader().is_some());
     let code = if is_leader { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     Ok(headers::uncacheable(code, PLAIN_TEXT, format!("{}\n", role.as_str())))
 }

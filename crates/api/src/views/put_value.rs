@@ -93,24 +93,20 @@ async fn put(
     let media = storable_body_type(headers)?;
 
     let is_raw = query.flag("raw")?;
-    let is_json = media == BodyType::Json && !is_raw;
+    // An envelope is the JSON object `{"value": ...}`. Any other body is itself the value.
+    let is_envelope = media == BodyType::Json && !is_raw;
     let query_expiry = parse_ttl_parameter(query)?;
-    if is_json && query_expiry.is_some() {
+    if is_envelope && query_expiry.is_some() {
         return Err(query::bad_query(
             "With a JSON body, set the TTL in the \"ttl\" field instead of the query parameter."
                 .to_owned(),
         ));
     }
 
-    let limits = api.session.limits();
-    let limit = if is_json || limits.body_bytes_max < limits.value_bytes_max {
-        BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" }
-    } else {
-        BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" }
-    };
+    let limit = body_limit(api, is_envelope);
     let (bytes, reservation) = body::receive(api, headers, body, limit).await?.into_parts();
 
-    let ParsedPutBody { value, expiry } = if is_json {
+    let ParsedPutBody { value, expiry } = if is_envelope {
         let parsed = parse_put(&bytes, key)?;
         drop(bytes);
         parsed
@@ -131,6 +127,19 @@ async fn put(
 
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
     put_response(api.session.put_value(put).await?, headers)
+}
+
+/// Returns the size limit for the body of a put.
+fn body_limit(api: &RequestContext<'_>, is_envelope: bool) -> BodyLimit {
+    let limits = api.session.limits();
+    let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
+    if is_envelope {
+        return body_limit;
+    }
+
+    // A raw body is the value, so the smaller of the two limits applies.
+    let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
+    if body_limit.bytes < value_limit.bytes { body_limit } else { value_limit }
 }
 
 /// Builds the response to a put. The request headers determine whether it includes the value.
@@ -190,18 +199,29 @@ fn storable_body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
 /// Converts a raw request body into a value.
 fn raw_value(key: &Key, media: BodyType, body: Vec<u8>) -> Result<Value, ApiProblem> {
     let media_type = match media {
+        // JSON is a raw body only with `?raw=true`.
         BodyType::Json => return Value::json(json::text(&body)?).map_err(invalid_json),
-        BodyType::Form if is_put_body(&body, key) => {
-            return Err(ApiProblem::new(
-                ProblemKind::BadRequest,
-                "The body is JSON but was sent as a form. Send Content-Type: application/json, or \
-                 application/octet-stream to store the body unchanged.",
-            ));
+        BodyType::Form => {
+            reject_envelope_sent_as_form(&body, key)?;
+            None
         }
-        BodyType::Form | BodyType::Bytes => None,
+        BodyType::Bytes => None,
         BodyType::Other(media_type) => Some(media_type),
     };
     Value::new(body, media_type).map_err(invalid_json)
+}
+
+/// Catches `curl -d '{"value": ...}'` without a `Content-Type`, for which curl sends the form type.
+/// The whole envelope would otherwise be stored as the value.
+fn reject_envelope_sent_as_form(body: &[u8], key: &Key) -> Result<(), ApiProblem> {
+    if is_put_body(body, key) {
+        return Err(ApiProblem::new(
+            ProblemKind::BadRequest,
+            "The body is JSON but was sent as a form. Send Content-Type: application/json, or \
+             application/octet-stream to store the body unchanged.",
+        ));
+    }
+    Ok(())
 }
 
 fn invalid_json(reason: String) -> ApiProblem {

@@ -52,7 +52,9 @@ pub(crate) async fn read_many(
     let (parts, body) = request.into_parts();
     let query = Query::parse(parts.uri.query(), &["consistency", "snapshot"])?;
     let consistency = consistency(&query)?;
-    let needs_snapshot = query.get("snapshot").is_none() || query.flag("snapshot")?;
+    // Unlike other flags, `snapshot` defaults to true.
+    let needs_snapshot =
+        if query.get("snapshot").is_some() { query.flag("snapshot")? } else { true };
     expect_json(&parts.headers)?;
 
     let limit = BodyLimit { bytes: api.session.limits().body_bytes_max, name: "max_body_bytes" };

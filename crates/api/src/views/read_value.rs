@@ -95,7 +95,8 @@ fn raw_range_response(
             Ok(raw_response(Body::from(value), &header, media_type.as_ref(), applied))
         }
         RequestedRange::Bytes(part) => {
-            let content_range = format!("bytes {}-{}/{length}", part.start, part.end - 1);
+            let last_byte = part.end - 1;
+            let content_range = format!("bytes {}-{last_byte}/{length}", part.start);
             let body = Body::from(value.slice(part));
 
             let mut response = raw_response(body, &header, media_type.as_ref(), applied);
@@ -174,10 +175,12 @@ struct ReadParameters {
 impl ReadParameters {
     fn parse(request: &Request) -> Result<Self, ApiProblem> {
         let (key, query) = key::key_and_query(request.uri(), &["raw", "consistency"])?;
-        let format = match query.get("raw") {
-            None => query.requests_json.then_some(ResponseFormat::Json),
-            Some(_) if query.flag("raw")? => Some(ResponseFormat::Raw),
-            Some(_) => Some(ResponseFormat::Json),
+        let format = if query.flag("raw")? {
+            Some(ResponseFormat::Raw)
+        } else if query.get("raw") == Some("false") || query.requests_json {
+            Some(ResponseFormat::Json)
+        } else {
+            None
         };
         Ok(Self { key, format, consistency: consistency(&query)? })
     }
@@ -278,6 +281,7 @@ pub(super) fn not_found() -> ApiProblem {
     ApiProblem::new(ProblemKind::KeyNotFound, "The key does not exist, or it has expired.")
 }
 
+/// Like [`not_found`], but a stale read also reports the revision that this node has applied.
 fn not_found_as_of(applied: Option<Revision>) -> ApiProblem {
     match applied {
         None => not_found(),

@@ -52,6 +52,7 @@ pub(crate) async fn restore(
     api.set_body_key(batch.items().first().map(|item| &item.key));
 
     let count = batch.items().len();
+    // Each original Redis name of a shortened key is stored in a hidden entry.
     check_entry_count(count + names.len())?;
     let name_bytes: usize = names.iter().map(|name| name.name().len()).sum();
     let _reservation = received.into_batch_reservation(count, batch.weight() + name_bytes).await?;

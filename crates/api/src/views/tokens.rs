@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use axum_core::extract::Request;
 use http::StatusCode;
-use kvstore_service::{TokenRecord, TokenSpec};
+use kvstore_service::{PermissionGrant, TokenRecord, TokenSpec};
 use kvstore_types::limits::TTL_SECONDS_MAX;
 use serde::{Deserialize, Serialize};
 
@@ -112,29 +112,13 @@ impl TokenBody {
             );
         }
 
-        let grants = match (self.grants, self.rights) {
-            (None, rights) => {
-                let grant = Grant { rights: rights.unwrap_or_default(), prefixes: self.prefixes };
+        let has_top_level_grant = self.rights.is_some() || !self.prefixes.is_empty();
+        let grants = match self.grants {
+            Some(grants) => validate_grants(grants, has_top_level_grant, &mut errors),
+            None => {
+                let grant =
+                    Grant { rights: self.rights.unwrap_or_default(), prefixes: self.prefixes };
                 vec![grant.validate("", &mut errors)]
-            }
-            (Some(grants), None)
-                if self.prefixes.is_empty() && (1..=GRANTS_MAX).contains(&grants.len()) =>
-            {
-                grants
-                    .into_iter()
-                    .enumerate()
-                    .map(|(index, grant)| grant.validate(&format!("/grants/{index}"), &mut errors))
-                    .collect()
-            }
-            (Some(_), _) => {
-                errors.push(
-                    "/grants",
-                    format!(
-                        "must contain 1 to {GRANTS_MAX} grants and cannot be combined with the \
-                         `rights` or `prefixes` fields"
-                    ),
-                );
-                Vec::new()
             }
         };
 
@@ -160,7 +144,32 @@ impl TokenBody {
     }
 }
 
+/// Validates the field `grants`, which excludes the top-level fields `rights` and `prefixes`.
+fn validate_grants(
+    grants: Vec<Grant>,
+    has_top_level_grant: bool,
+    errors: &mut ValidationErrors,
+) -> Vec<PermissionGrant> {
+    if has_top_level_grant || !(1..=GRANTS_MAX).contains(&grants.len()) {
+        errors.push(
+            "/grants",
+            format!(
+                "must contain 1 to {GRANTS_MAX} grants and cannot be combined with the `rights` or \
+                 `prefixes` fields"
+            ),
+        );
+        return Vec::new();
+    }
+
+    grants
+        .into_iter()
+        .enumerate()
+        .map(|(index, grant)| grant.validate(&format!("/grants/{index}"), errors))
+        .collect()
+}
+
 fn is_valid_name(name: &str) -> bool {
+    // A single hyphen is the name of the root token.
     (1..=NAME_CHARS_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
         && name != "-"
@@ -243,7 +252,8 @@ pub(crate) async fn revoke_token(
     Query::parse(request.uri().query(), &[])?;
     let name = request.uri().path().strip_prefix(TOKENS).unwrap_or_default().trim_end_matches('/');
 
-    if !api.session.revoke_token(name).await? {
+    let existed = api.session.revoke_token(name).await?;
+    if !existed {
         return Err(ApiProblem::new(
             ProblemKind::TokenNotFound,
             "There is no token with this name.",

@@ -1,4 +1,5 @@
-//! Reads the fields of one batch item and validates them.
+//! Reads the fields of one batch item and validates them. `at` is the item's JSON pointer, or a
+//! closure that builds the pointer only if an error needs it.
 
 use std::{borrow::Cow, fmt};
 
@@ -90,13 +91,15 @@ impl<'a> DraftItem<'a> {
             errors.push(json::pointer(at, "key"), "the field is missing");
         }
 
+        // The item's `ttl` is read once, as part of `value`, even if the item is a patch.
+        let patch_ttl = None;
         Some(Self {
             metadata: EntryMetadata::read(at, metadata, errors),
             redis_name,
             key: json::optional_field(key, at, "key", "a string", errors)
                 .map(|JsonString(text)| text),
             value: ValueInput::read(at, [value, encoding, content_type, ttl], errors),
-            patch: PatchInput::read(at, [merge, increment, None, initial_ttl], errors),
+            patch: PatchInput::read(at, [merge, increment, patch_ttl, initial_ttl], errors),
             delete: json::optional_field(delete, at, "delete", "true", errors),
             check: json::optional_field(check, at, "check", "true", errors),
             if_match: json::optional_field(
@@ -175,13 +178,17 @@ impl<'a> DraftItem<'a> {
         let is_delete = self.delete == Some(true);
         let is_check = self.check == Some(true);
 
-        match (self.is_put(), self.is_patch(), is_delete, is_check) {
-            (true, false, false, false) => Some(ItemKind::Put),
-            (false, true, false, false) => Some(ItemKind::Patch),
-            (false, false, true, false) => Some(ItemKind::Delete),
-            (false, false, false, true) => Some(ItemKind::Check),
-            _ => None,
-        }
+        let candidates = [
+            (self.is_put(), ItemKind::Put),
+            (self.is_patch(), ItemKind::Patch),
+            (is_delete, ItemKind::Delete),
+            (is_check, ItemKind::Check),
+        ];
+
+        let mut selected = candidates.into_iter().filter(|(is_selected, _)| *is_selected);
+        let (_, kind) = selected.next()?;
+        let is_ambiguous = selected.next().is_some();
+        if is_ambiguous { None } else { Some(kind) }
     }
 
     fn condition(
@@ -261,6 +268,7 @@ impl<'a> DraftItem<'a> {
             }
             ItemKind::Patch => {
                 let (edit, expiry) = PatchInput { ttl, ..self.patch }.validate(&at(), errors)?;
+                // `parse_batch` sets the size limit after all items have been validated.
                 Some(Mutation::Patch(Patch { edit, expiry, value_bytes_max: 0 }))
             }
             ItemKind::Delete => Some(Mutation::Delete),

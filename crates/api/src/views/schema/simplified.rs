@@ -106,25 +106,43 @@ fn simplify_paths(paths: &mut Value) -> Option<()> {
 
 /// Turns a union into an object. A field stays required only if every variant requires it.
 fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
-    let mut properties = Mapping::new();
-    let mut required: Option<Vec<Value>> = None;
-    for variant in schema.shift_remove("oneOf")?.as_sequence()? {
-        let variant = match referenced_name(variant.as_mapping()?) {
-            Some(name) => original.get(name)?,
-            None => variant,
-        };
+    let union = schema.shift_remove("oneOf")?;
+    let variants = resolve_variants(&union, original)?;
+    let required = required_by_all(&variants)?;
 
-        let names = variant.get("required")?.as_sequence()?;
-        required.get_or_insert_with(|| names.clone()).retain(|name| names.contains(name));
+    let mut properties = Mapping::new();
+    for variant in variants {
         merge_properties(&mut properties, variant.get("properties")?.as_mapping()?)?;
     }
 
     schema.insert("type".into(), "object".into());
-    if let Some(required) = required.filter(|names| !names.is_empty()) {
+    if !required.is_empty() {
         schema.insert("required".into(), required.into());
     }
     schema.insert("properties".into(), properties.into());
     Some(())
+}
+
+/// Returns the variants of a union, with each reference replaced by its schema in `original`.
+fn resolve_variants<'a>(union: &'a Value, original: &'a Value) -> Option<Vec<&'a Value>> {
+    let resolved =
+        union.as_sequence()?.iter().map(|variant| match referenced_name(variant.as_mapping()?) {
+            Some(name) => original.get(name),
+            None => Some(variant),
+        });
+    resolved.collect()
+}
+
+/// Returns the names of the fields that every variant requires.
+fn required_by_all(variants: &[&Value]) -> Option<Vec<Value>> {
+    let Some((first, others)) = variants.split_first() else { return Some(Vec::new()) };
+
+    let mut required = first.get("required")?.as_sequence()?.clone();
+    for variant in others {
+        let names = variant.get("required")?.as_sequence()?;
+        required.retain(|name| names.contains(name));
+    }
+    Some(required)
 }
 
 /// Adds the properties of one variant. If a property exists already, only its `enum` values are
