@@ -102,7 +102,7 @@ fn page_response(
     let reservation = api.session.reserve(page.buffered_bytes() as u64)?;
     let chunks = page_document(key, page);
     let body = if page.has_large_element() {
-        // The last chunk holds the reservation until the others have been sent.
+        // An empty last chunk holds the reservation until the other chunks have been sent.
         let chunks = chunks.chain([reservation.attach(Bytes::new())]);
         Body::from_stream(stream::iter(chunks.map(Ok::<_, Infallible>)))
     } else {
@@ -166,21 +166,28 @@ async fn append(
     let ParsedAppendBody { mut append, count } = parse_append(&received.bytes, key)?;
     let kind = append.kind;
     append.idempotency = idempotency_key.map(|request_key| {
-        let parts =
-            [b"append", key.as_bytes(), &received.bytes].into_iter().chain(attachment.as_deref());
-        (request_key, RequestHash::of_parts(&Vec::from_iter(parts)))
+        (request_key, request_hash(key, &received.bytes, attachment.as_deref()))
     });
 
-    // The transaction reserves the second copy of an attachment.
-    let bytes = append.elements.get().len() + attachment.as_ref().map_or(0, Bytes::len) / 2;
-    append.extras.attached = attachment
-        .filter(|bytes| !bytes.is_empty())
-        .map(|bytes| attachment::attached_element(kind, bytes))
-        .transpose()?;
+    // The reservation covers two copies of `bytes`. An attachment counts only half, because the
+    // transaction reserves its second copy.
+    let attachment_bytes = attachment.as_ref().map_or(0, Bytes::len);
+    let bytes = append.elements.get().len() + attachment_bytes / 2;
+    if let Some(attachment) = attachment
+        && !attachment.is_empty()
+    {
+        append.extras.attached = Some(attachment::attached_element(kind, attachment)?);
+    }
     let _reservation = received.into_batch_reservation(count, bytes).await?;
 
     let outcome = api.session.append_elements(append).await?;
     append_response(outcome, key, kind)
+}
+
+/// Hashes the parts of a request that must be the same when its idempotency key is used again.
+fn request_hash(key: &Key, json: &[u8], attachment: Option<&[u8]>) -> RequestHash {
+    let parts = [b"append", key.as_bytes(), json].into_iter().chain(attachment);
+    RequestHash::of_parts(&Vec::from_iter(parts))
 }
 
 fn append_response(
@@ -226,6 +233,7 @@ fn document_start(key: &Key, type_name: &str, length: u64) -> Vec<u8> {
     out
 }
 
+/// Returns the JSON of a page in chunks, so that a large element can be streamed.
 fn page_document(key: &Key, page: &ElementsPage) -> impl Iterator<Item = Bytes> + use<> {
     let mut out = document_start(key, page.kind.name(), page.length);
     out.extend_from_slice(format!(",\"revision\":{}", page.revision).as_bytes());

@@ -165,8 +165,8 @@ impl FieldTtlHandling {
             return Ok(Self::Include);
         }
 
-        let is_earlier_export =
-            is_plain_listing && query.flag("redis_names")? && query.get("field_ttls").is_none();
+        let omits_parameter = query.get("field_ttls").is_none();
+        let is_earlier_export = is_plain_listing && query.flag("redis_names")? && omits_parameter;
         Ok(if is_earlier_export { Self::Reject } else { Self::Omit })
     }
 }
@@ -181,20 +181,24 @@ async fn read_page(
         return Ok(api.session.read_range(scan, consistency).await?);
     }
 
-    let (read, first_hash) = api.session.read_range_with_field_ttls(scan, consistency).await?;
-    match first_hash {
+    let (read, first_hash_with_ttls) =
+        api.session.read_range_with_field_ttls(scan, consistency).await?;
+    if field_ttls == FieldTtlHandling::Reject
+        && let Some(key) = first_hash_with_ttls
+    {
         // The status matters to an earlier export. After 400 it repeats the request without
         // `redis_names`, and after 500 it may skip the key.
-        Some(key) if field_ttls == FieldTtlHandling::Reject => Err(ApiProblem::new(
+        return Err(ApiProblem::new(
             ProblemKind::FieldTtlsOmitted,
             format!(
                 "The hash {key:?} has field TTLs, which this export would lose. Retrying will \
                  not help, so export with a newer version of kvstore. In your own program, add \
                  field_ttls=true to the listing to get the TTLs, or field_ttls=false to omit them."
             ),
-        )),
-        _ => Ok(read),
+        ));
     }
+
+    Ok(read)
 }
 
 fn count_response(page: &Page) -> Response {
@@ -203,6 +207,7 @@ fn count_response(page: &Page) -> Response {
     headers::kv_json(StatusCode::OK, Body::from(out))
 }
 
+/// Lists a range in which the keys that share a prefix up to `delimiter` are grouped like folders.
 async fn delimited_response(
     api: &RequestContext<'_>,
     scan: RangeQuery,
@@ -265,8 +270,12 @@ async fn with_previews(
 
     // The prefixes that follow the last entry of a shortened page belong to the next page.
     if let (Some(last), Some(prefixes)) = (&truncated_after, &mut page.prefixes) {
-        let reverse = query.flag("reverse")?;
-        prefixes.retain(|prefix| (prefix.as_str() < last.as_str()) != reverse);
+        let is_reverse = query.flag("reverse")?;
+        if is_reverse {
+            prefixes.retain(|prefix| prefix.as_str() >= last.as_str());
+        } else {
+            prefixes.retain(|prefix| prefix.as_str() < last.as_str());
+        }
     }
 
     page.reservations.extend(reservations);
@@ -310,7 +319,8 @@ fn serialize_page(page: PageContents, to_element: fn(Entry) -> ArrayElement) -> 
     response
 }
 
-/// Reads the original names of a page's shortened keys. The page may be shortened as a result.
+/// Returns the JSON field that maps each shortened key on a page to its original Redis name. The
+/// page may lose its last entries as a result.
 async fn redis_names_field(
     api: &RequestContext<'_>,
     page: &mut Page,
@@ -395,6 +405,7 @@ fn range_query(query: &Query<'_>) -> Result<RangeQuery, ApiProblem> {
         after: key_parameter(query, "cursor")?,
         limit: query.get("limit").map_or(Ok(PAGE_ENTRIES_MAX), parse_limit)?,
         reverse: query.flag("reverse")?,
+        // Previews are read in a second step, so the scan does not need the values.
         projection: if preview(query)?.is_some() || query.flag("keys_only")? {
             Projection::Header
         } else {
@@ -421,14 +432,15 @@ fn preview(query: &Query<'_>) -> Result<Option<usize>, ApiProblem> {
 pub(super) fn parse_limit(text: &str) -> Result<usize, ApiProblem> {
     let digits = text.strip_prefix('+').unwrap_or(text);
     let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let limit = digits.parse().unwrap_or(PAGE_ENTRIES_MAX).min(PAGE_ENTRIES_MAX);
-
-    if is_number && limit > 0 {
-        Ok(limit)
-    } else {
-        Err(bad_query(format!(
+    let is_zero = digits.bytes().all(|byte| byte == b'0');
+    if !is_number || is_zero {
+        return Err(bad_query(format!(
             "limit must be a positive integer. Values above {PAGE_ENTRIES_MAX} are reduced to \
              that maximum."
-        )))
+        )));
     }
+
+    // The text consists of digits, so parsing can fail only by overflowing.
+    let limit = digits.parse().unwrap_or(usize::MAX);
+    Ok(limit.min(PAGE_ENTRIES_MAX))
 }
