@@ -90,33 +90,44 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     Ok(request)
 }
 
-/// Returns the request for a valid line, if it was exported from a paged hash.
+/// Returns the request for a valid line, if it was exported from a paged hash. That is a hash whose
+/// fields the server stores in pages instead of in a single value.
 pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequest> {
     // Avoid parsing the lines of all other entries a second time.
     let end = line.last_chunk::<PAGED_FIELD_SEARCH_BYTES>()?;
     memchr::memmem::rfind(end, b"\"paged\"")?;
     let hash = HashLine::parse(line).filter(|hash| hash.paged && hash.ttl.is_none())?;
 
-    let mut arrays = Vec::new();
-    let mut fields = hash.value.iter();
-    while fields.len() > 0 {
-        let mut pairs = Vec::new();
-        let mut bytes = 0;
-        while bytes < IMPORT_BATCH_BYTES_MAX
-            && pairs.len() < IMPORT_BATCH_ITEMS_MAX
-            && let Some(pair @ (name, value)) = fields.next()
-        {
-            bytes += name.len() + value.len();
-            pairs.push(pair);
-        }
-        arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
-    }
-
+    let arrays = split_into_arrays(&hash)?;
     let expires_at = hash.expires_at.as_deref();
     let mut request =
         replacing_request(&hash.key, CollectionKind::Hash, arrays, expires_at, now).ok()?;
     request.options.redis_name = hash.redis_name;
     Some(request)
+}
+
+/// Divides the fields of a hash into JSON arrays of pairs, each of about the size of a batch.
+fn split_into_arrays(hash: &HashLine) -> Option<Vec<Box<RawValue>>> {
+    let mut arrays = Vec::new();
+    let mut pairs = Vec::new();
+    let mut bytes = 0;
+
+    for (name, value) in &hash.value {
+        bytes += name.len() + value.len();
+        pairs.push((name, value));
+
+        let is_full = bytes >= IMPORT_BATCH_BYTES_MAX || pairs.len() >= IMPORT_BATCH_ITEMS_MAX;
+        if is_full {
+            arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
+            pairs.clear();
+            bytes = 0;
+        }
+    }
+
+    if !pairs.is_empty() {
+        arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
+    }
+    Some(arrays)
 }
 
 /// Returns a request that replaces a key.

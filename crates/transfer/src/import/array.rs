@@ -32,6 +32,7 @@ impl ScanResult {
 /// item is parsed.
 #[derive(Debug, Default)]
 pub(super) struct ArrayScanner {
+    /// The number of open objects and arrays in the current item.
     depth: usize,
     string: StringState,
     /// Whether the scanner is inside a number or another literal that has no closing delimiter.
@@ -50,35 +51,54 @@ enum StringState {
 impl ArrayScanner {
     /// Scans the next chunk of the array.
     pub(super) fn scan(&mut self, chunk: &[u8]) -> ScanResult {
-        for (at, byte) in chunk.iter().enumerate() {
-            if self.string != StringState::Outside {
-                self.string = self.string.after(*byte);
-                if self.string == StringState::Outside && self.depth == 0 {
-                    return self.item(at + 1);
-                }
-                continue;
-            }
-
-            match byte {
-                b'"' => self.string = StringState::Inside,
-                b'{' | b'[' => self.depth += 1,
-                b'}' | b']' if self.depth > 0 => {
-                    self.depth -= 1;
-                    if self.depth == 0 {
-                        return self.item(at + 1);
-                    }
-                }
-                _ if self.depth > 0 => {}
-                b']' | b'}' | b',' | b' ' | b'\t' | b'\r' | b'\n' if self.in_literal => {
-                    return self.item(at);
-                }
-                b']' => return ScanResult::End(at + 1),
-                b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
-                _ => self.in_literal = true,
+        for (offset, byte) in chunk.iter().enumerate() {
+            if let Some(result) = self.scan_byte(*byte, offset) {
+                return result;
             }
         }
 
         ScanResult::Incomplete(chunk.len())
+    }
+
+    /// Returns a result if the item or the array ends at this byte.
+    fn scan_byte(&mut self, byte: u8, offset: usize) -> Option<ScanResult> {
+        if self.string != StringState::Outside {
+            self.string = self.string.after(byte);
+            let ends_item = self.string == StringState::Outside && self.depth == 0;
+            return ends_item.then(|| self.item(offset + 1));
+        }
+
+        if byte == b'"' {
+            self.string = StringState::Inside;
+        } else if matches!(byte, b'{' | b'[') {
+            self.depth += 1;
+        } else if self.depth == 0 {
+            return self.scan_top_level_byte(byte, offset);
+        } else if matches!(byte, b'}' | b']') {
+            self.depth -= 1;
+            if self.depth == 0 {
+                return Some(self.item(offset + 1));
+            }
+        }
+        None
+    }
+
+    /// Scans a byte that is outside the strings, objects and arrays of an item.
+    fn scan_top_level_byte(&mut self, byte: u8, offset: usize) -> Option<ScanResult> {
+        let is_separator = matches!(byte, b',' | b' ' | b'\t' | b'\r' | b'\n');
+        let ends_literal = is_separator || matches!(byte, b']' | b'}');
+        if self.in_literal && ends_literal {
+            // The byte is not part of the literal, so the next scan sees it again.
+            return Some(self.item(offset));
+        }
+        if byte == b']' {
+            return Some(ScanResult::End(offset + 1));
+        }
+
+        if !is_separator {
+            self.in_literal = true;
+        }
+        None
     }
 
     const fn item(&mut self, end: usize) -> ScanResult {

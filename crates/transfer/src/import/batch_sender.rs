@@ -51,13 +51,23 @@ pub(super) struct BatchSender {
     keys: HashSet<u64>,
     /// Batches that completed before an earlier batch, by sequence number.
     completed_early: BTreeMap<u64, StoredBatch>,
-    /// Unlike the copy in `state`, this also covers the batches that completed early.
+    /// The collections that are being skipped. Unlike the copy in `state`, which ends at the last
+    /// batch that is known to be stored, this covers every batch that has been started.
     collections: SkippedCollections,
     next_sequence: u64,
     first_unstored_sequence: u64,
     invalid_count: u64,
     bytes_read: u64,
     failure: Option<anyhow::Error>,
+}
+
+/// The messages of the reader thread that have been received but not acted on yet.
+#[derive(Default)]
+struct Inbox {
+    /// The next batch, which waits until it can be started.
+    batch: Option<Box<ImportBatch>>,
+    /// The reader's result, once the reader has finished.
+    end: Option<anyhow::Result<ImportTotals>>,
 }
 
 /// The result of a task that sent a batch.
@@ -121,42 +131,34 @@ impl BatchSender {
             frontend.register_signals().context("failed to register signal handlers")?;
         let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
 
-        let mut waiting: Option<Box<ImportBatch>> = None;
-        let mut end: Option<anyhow::Result<ImportTotals>> = None;
+        let mut inbox = Inbox::default();
         let mut interrupted = false;
-        let mut interrupted_again = false;
 
-        while !interrupted_again {
+        loop {
             let is_stopping = interrupted || self.failure.is_some();
-            if !is_stopping && let Some(batch) = waiting.take_if(|batch| self.can_start(batch)) {
-                self.start(batch);
+            if !is_stopping {
+                self.start_waiting_batch(&mut inbox);
             }
 
-            let has_started_all = end.is_some() && waiting.is_none();
+            let has_started_all = inbox.end.is_some() && inbox.batch.is_none();
             if self.in_flight.is_empty() && (is_stopping || has_started_all) {
                 break;
             }
 
-            let can_receive = !is_stopping && waiting.is_none() && end.is_none();
+            let can_receive = !is_stopping && inbox.batch.is_none() && inbox.end.is_none();
             tokio::select! {
                 biased;
                 _ = signals.next() => {
-                    interrupted_again = interrupted;
-                    interrupted = true;
                     // Cancel the requests that are waiting to retry an unavailable server.
                     self.sender.stop.cancel();
+                    // The first signal waits for the batches in flight, but the second does not.
+                    if interrupted {
+                        break;
+                    }
+                    interrupted = true;
                 }
                 Some(done) = self.in_flight.join_next() => self.on_batch_finished(done?, frontend)?,
-                message = source.recv(), if can_receive => match message {
-                    Some(ReaderMessage::ImportBatch(batch)) => waiting = Some(batch),
-                    Some(ReaderMessage::Invalid { location, reason }) => {
-                        self.report_invalid(&location, &reason);
-                    }
-                    Some(ReaderMessage::Note(text)) => self.progress.message_sink().show(&text),
-                    Some(ReaderMessage::End(result)) => end = Some(result),
-                    None => end = Some(Err(anyhow!("the thread that reads the input exited \
-                        unexpectedly"))),
-                },
+                message = source.recv(), if can_receive => self.on_message(message, &mut inbox),
                 _ = ticks.tick() => {
                     self.show_progress();
                     self.save()?;
@@ -164,7 +166,29 @@ impl BatchSender {
             }
         }
 
-        self.finish(end, interrupted)
+        self.finish(inbox.end, interrupted)
+    }
+
+    fn start_waiting_batch(&mut self, inbox: &mut Inbox) {
+        if let Some(batch) = inbox.batch.take_if(|batch| self.can_start(batch)) {
+            self.start(batch);
+        }
+    }
+
+    /// Handles a message from the reader thread. `None` means that the channel was closed.
+    fn on_message(&mut self, message: Option<ReaderMessage>, inbox: &mut Inbox) {
+        match message {
+            Some(ReaderMessage::ImportBatch(batch)) => inbox.batch = Some(batch),
+            Some(ReaderMessage::Invalid { location, reason }) => {
+                self.report_invalid(&location, &reason);
+            }
+            Some(ReaderMessage::Note(text)) => self.progress.message_sink().show(&text),
+            Some(ReaderMessage::End(result)) => inbox.end = Some(result),
+            None => {
+                let error = anyhow!("the thread that reads the input exited unexpectedly");
+                inbox.end = Some(Err(error));
+            }
+        }
     }
 
     fn finish(
@@ -224,9 +248,14 @@ impl BatchSender {
             return self.in_flight.is_empty();
         }
 
-        self.in_flight.len() < IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX
-            && (!is_large(batch) || self.large_in_flight < IMPORT_BATCHES_IN_FLIGHT_MAX)
-            && batch.keys.iter().all(|key| !self.keys.contains(key))
+        let has_free_slot = self.in_flight.len() < IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX;
+        let needs_to_wait_for_large =
+            is_large(batch) && self.large_in_flight >= IMPORT_BATCHES_IN_FLIGHT_MAX;
+        if !has_free_slot || needs_to_wait_for_large {
+            return false;
+        }
+
+        batch.keys.iter().all(|key| !self.keys.contains(key))
     }
 
     /// Returns whether a batch restores entries with their metadata. An append never does.
@@ -236,7 +265,9 @@ impl BatchSender {
 
     fn start(&mut self, batch: Box<ImportBatch>) {
         self.keys.extend(&batch.keys);
-        self.large_in_flight += usize::from(is_large(&batch));
+        if is_large(&batch) {
+            self.large_in_flight += 1;
+        }
         self.is_restoring = self.is_restore(&batch);
 
         let sequence = self.next_sequence;
@@ -273,27 +304,37 @@ impl BatchSender {
             }
         }
 
-        for key in &batch.keys {
-            self.keys.remove(key);
-        }
-        self.large_in_flight -= usize::from(is_large(&batch));
-        self.is_restoring = false;
+        self.release(&batch);
 
         match result {
             Ok(sent) => {
                 self.record_stored(sequence, batch, &sent);
                 self.advance_stored_prefix();
             }
-            // Keep only the first failure, because later ones may be a result of the cancellation
-            // that it triggered.
             Err(SendError::Stopped) => {}
-            Err(failed) if self.failure.is_none() => {
-                self.failure = Some(failed.explain(&batch, frontend));
-                self.sender.stop.cancel();
-            }
-            Err(_) => {}
+            Err(error) => self.record_failure(error, &batch, frontend),
         }
         Ok(())
+    }
+
+    /// Reverses the bookkeeping of `start`, so that the batches that wait for this batch can start.
+    fn release(&mut self, batch: &ImportBatch) {
+        for key in &batch.keys {
+            self.keys.remove(key);
+        }
+        if is_large(batch) {
+            self.large_in_flight -= 1;
+        }
+        self.is_restoring = false;
+    }
+
+    /// Stops the import. Keeps only the first failure, because later ones may be a result of the
+    /// cancellation that it triggered.
+    fn record_failure(&mut self, error: SendError, batch: &ImportBatch, frontend: &dyn Frontend) {
+        if self.failure.is_none() {
+            self.failure = Some(error.explain(batch, frontend));
+            self.sender.stop.cancel();
+        }
     }
 
     /// Reports the items that the server rejected, and skips the rest of a rejected collection.
@@ -328,6 +369,8 @@ impl BatchSender {
             self.first_unstored_sequence += 1;
             self.bytes_read = batch.bytes_read;
 
+            // Repeat the updates of `self.collections` on the saved copy, so that a resumed import
+            // skips the same collections. The returned plan is not needed here.
             if let Some(request) = &batch.append {
                 self.state.collections.plan(request);
                 if rejected > 0 {

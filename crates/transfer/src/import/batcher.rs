@@ -21,6 +21,10 @@ use super::{
     state::{ImportTotals, InputRange},
 };
 
+/// Stands in for the input bytes of a record that has none. It advances the offset, because a batch
+/// is only sent if the offset has moved.
+const PLACEHOLDER_BYTES: &[u8] = b"?";
+
 /// A group of items that is sent in one request.
 #[derive(Debug)]
 pub(super) struct ImportBatch {
@@ -137,7 +141,7 @@ impl<'a> SourceRecord<'a> {
     pub(super) fn from_entry(parsed: ParsedLine<'a>, data_loss: Option<&'static str>) -> Self {
         let raw: &[u8] = match &parsed {
             ParsedLine::Item { json, .. } => json,
-            _ => b"?",
+            _ => PLACEHOLDER_BYTES,
         };
         Self { raw, parsed, data_loss }
     }
@@ -232,14 +236,15 @@ impl Batcher {
     pub(super) fn report_missing(&mut self, entries: u64, reason: String) -> anyhow::Result<()> {
         self.totals.skipped += entries;
         // Advance the offset, so that a batch with the updated totals is emitted.
-        self.advance(b"?");
+        self.advance(PLACEHOLDER_BYTES);
         self.send(ReaderMessage::Invalid { location: "the input".into(), reason })
     }
 
     /// Records an additional warning for the next entry.
     pub(super) fn report_data_loss(&mut self, kind: &'static str, key: &Key) {
         let mut key = key.clone();
-        if self.prefix.prepend(&mut key, &mut None).is_ok() {
+        let mut redis_name = None;
+        if self.prefix.prepend(&mut key, &mut redis_name).is_ok() {
             self.losses.add(kind, &key);
         }
     }
@@ -364,8 +369,8 @@ impl Batcher {
         self.check_repetition(&key, warning);
 
         let document = if self.detects_documents { convert_to_document(json) } else { None };
-        let at = self.pending.items.len();
-        self.pending.record_key(key, Some(at));
+        let item_index = self.pending.items.len();
+        self.pending.record_key(key, Some(item_index));
         self.pending.items.push(document.as_deref().unwrap_or(json));
         self.pending.lines.push(self.next_line());
         self.totals.entries += 1;
@@ -383,28 +388,33 @@ impl Batcher {
     /// leave a gap in the collection. If the collection's first line were skipped, the remaining
     /// lines would extend the key's old value instead of replacing it.
     fn check_collection_has_no_gap(&mut self, parsed: &ParsedLine<'_>) -> anyhow::Result<()> {
-        let reason = match (parsed, self.previous_line) {
-            (ParsedLine::Blank, _) => return Ok(()),
-            (ParsedLine::InvalidAppend(reason), _)
-            | (ParsedLine::Invalid(reason), PreviousLine::Append) => {
+        match parsed {
+            ParsedLine::Blank => {}
+            ParsedLine::InvalidAppend(reason) => {
                 self.flush()?;
-                reason.as_str()
+                return Err(self.gap_error(reason));
             }
-            // Do not flush, so that a resumed import reads the invalid line again.
-            (ParsedLine::Append(request), PreviousLine::Skipped) if !request.options.replace => {
-                "it continues a collection after an invalid line"
+            ParsedLine::Invalid(reason) => {
+                if self.previous_line == PreviousLine::Append {
+                    self.flush()?;
+                    return Err(self.gap_error(reason));
+                }
+                self.previous_line = PreviousLine::Skipped;
             }
-            _ => {
-                self.previous_line = match parsed {
-                    ParsedLine::Append(_) => PreviousLine::Append,
-                    ParsedLine::Invalid(_) => PreviousLine::Skipped,
-                    _ => PreviousLine::Other,
-                };
-                return Ok(());
+            ParsedLine::Append(request) => {
+                if self.previous_line == PreviousLine::Skipped && !request.options.replace {
+                    // Do not flush, so that a resumed import reads the invalid line again.
+                    return Err(self.gap_error("it continues a collection after an invalid line"));
+                }
+                self.previous_line = PreviousLine::Append;
             }
-        };
+            _ => self.previous_line = PreviousLine::Other,
+        }
+        Ok(())
+    }
 
-        anyhow::bail!(
+    fn gap_error(&self, reason: &str) -> anyhow::Error {
+        anyhow::anyhow!(
             "{} {}: {reason}; fix the input, because the lines of a collection cannot be skipped",
             self.unit,
             self.next_line()
@@ -415,8 +425,10 @@ impl Batcher {
     /// are sent one at a time, so the lines of a collection are applied in order.
     fn push_append(&mut self, request: Box<AppendRequest>, raw: &[u8]) -> anyhow::Result<()> {
         // A collection counts as one entry, even if the import is resumed in the middle of it.
-        let is_first_line = match self.collection.replace(request.key.clone()) {
-            Some(previous) => previous != request.key,
+        let previous_key = self.collection.replace(request.key.clone());
+        let is_first_line = match previous_key {
+            Some(previous_key) => previous_key != request.key,
+            // No earlier append is known, but a resumed import may be continuing a collection.
             None => request.options.replace || self.batch_start == 0,
         };
         if is_first_line && request.options.replace {
@@ -440,15 +452,17 @@ impl Batcher {
     /// Counts a collection as stored or expired. A hash has expired if all its lines have.
     fn count_collection(&mut self, request: &AppendRequest, is_first_line: bool) {
         let fields_have_expired = request.field_ttls == FieldTtls::AllExpired;
+        let line_has_expired = request.has_expired || fields_have_expired;
 
         if is_first_line {
             self.has_only_expired_fields = fields_have_expired;
-            if request.has_expired || fields_have_expired {
+            if line_has_expired {
                 self.totals.expired += 1;
             } else {
                 self.totals.entries += 1;
             }
-        } else if self.has_only_expired_fields && !fields_have_expired && !request.has_expired {
+        } else if self.has_only_expired_fields && !line_has_expired {
+            // The hash was counted as expired, but this line has a field that is still live.
             self.has_only_expired_fields = false;
             self.totals.expired -= 1;
             self.totals.entries += 1;

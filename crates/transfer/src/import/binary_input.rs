@@ -84,6 +84,7 @@ pub(super) fn unsupported_type(beginning: &[u8]) -> Option<&'static str> {
         return Some(signature.description);
     }
 
+    // UTF-32 and binary data can pass for UTF-16, but real text has no NUL characters.
     let only_resembles_utf_16 = detect_utf_16(beginning).is_some()
         && beginning.chunks(2).take(8).any(|unit| unit == [0, 0]);
     only_resembles_utf_16.then_some(BINARY)
@@ -95,6 +96,7 @@ pub(super) fn is_rdb(beginning: &[u8]) -> bool {
 
 /// Returns whether there are too many control characters for text. Random data has about 8%.
 pub(super) fn is_binary(beginning: &[u8]) -> bool {
+    // The ranges leave out whitespace such as tabs and line breaks, and the escape character.
     let controls = beginning.iter().filter(|byte| matches!(byte, 0..=8 | 14..=25)).count();
     controls > beginning.len() / 64
 }

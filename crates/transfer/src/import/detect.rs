@@ -52,13 +52,10 @@ pub(super) fn detect_format(
     format: Option<ImportFormat>,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
-    let needs_first_byte = args.key.is_some()
-        || !matches!(
-            format,
-            Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson)
-        );
+    let is_format_settled = args.key.is_none()
+        && matches!(format, Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson));
     let mut first_byte = None;
-    if needs_first_byte {
+    if !is_format_settled {
         first_byte = input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))?;
         let is_empty = first_byte.is_none();
         if is_empty && format != Some(ImportFormat::Map) {
@@ -66,22 +63,42 @@ pub(super) fn detect_format(
         }
     }
 
-    let detected = match (format, first_byte) {
-        (Some(ImportFormat::Etcd), _) => DetectedFormat::Etcd,
-        (Some(ImportFormat::Consul), _) => DetectedFormat::Consul,
-        (Some(ImportFormat::Map), _) => input.look_ahead(validate_map)?,
-        (Some(ImportFormat::Csv), _) => {
+    let detected = match format {
+        Some(ImportFormat::Etcd) => DetectedFormat::Etcd,
+        Some(ImportFormat::Consul) => DetectedFormat::Consul,
+        Some(ImportFormat::Map) => input.look_ahead(validate_map)?,
+        Some(ImportFormat::Csv) => {
             input.look_ahead(|reader| detect_from_text(reader, format, args))?
         }
-        (_, Some(b'{')) => input.look_ahead(|reader| detect_from_object(reader, file, args))?,
-        (None, Some(byte)) if !starts_with_array(input, byte)? => {
-            input.look_ahead(|reader| detect_from_text(reader, format, args))?
+        Some(ImportFormat::Ndjson) | None => {
+            detect_from_first_byte(input, first_byte, file, format, args)?
         }
-        _ => rows_format(args, None).unwrap_or(DetectedFormat::Lines),
     };
 
     check_options_apply(&detected, args)?;
     Ok(detected)
+}
+
+/// Detects the format if `--format` is missing or is `ndjson`, which can mean items or rows.
+fn detect_from_first_byte(
+    input: &mut ImportInput,
+    first_byte: Option<u8>,
+    file: &Path,
+    format: Option<ImportFormat>,
+    args: &RowOptions,
+) -> anyhow::Result<DetectedFormat> {
+    if first_byte == Some(b'{') {
+        return input.look_ahead(|reader| detect_from_object(reader, file, args));
+    }
+
+    if format.is_none()
+        && let Some(byte) = first_byte
+        && !starts_with_array(input, byte)?
+    {
+        return input.look_ahead(|reader| detect_from_text(reader, format, args));
+    }
+
+    Ok(rows_format(args, None).unwrap_or(DetectedFormat::Lines))
 }
 
 fn starts_with_array(input: &mut ImportInput, first_byte: u8) -> anyhow::Result<bool> {
@@ -137,6 +154,7 @@ fn detect_from_object(
     file: &Path,
     args: &RowOptions,
 ) -> anyhow::Result<DetectedFormat> {
+    // Only an export writes this marker, which announces an item that exceeds the usual size limit.
     if args.key.is_none() && strip_bom(reader.fill_buf()?).starts_with(MARKED_START) {
         return Ok(DetectedFormat::Lines);
     }
@@ -144,16 +162,15 @@ fn detect_from_object(
     let mut json = JsonReader::new(reader)?;
     let mut outline = ObjectOutline::default();
     let key_field = args.key.as_deref().and_then(|key| key_path(key).into_iter().next());
-    match outline.read(&mut json, key_field.as_deref()) {
-        Ok(()) => {}
-        // Let the line reader handle the error, because it reports the line and can skip it.
-        Err(JsonReadError::Syntax { .. })
-            if key_field.is_none() && (outline.is_item() || outline.resembles_item()) =>
-        {
-            return Ok(DetectedFormat::Lines);
+    if let Err(error) = outline.read(&mut json, key_field.as_deref()) {
+        if !matches!(error, JsonReadError::Syntax { .. }) {
+            return Err(error.into());
         }
-        Err(error @ JsonReadError::Syntax { .. }) => bail!("the input is not valid JSON: {error}"),
-        Err(error) => return Err(error.into()),
+
+        let may_be_item = key_field.is_none() && (outline.is_item() || outline.resembles_item());
+        ensure!(may_be_item, "the input is not valid JSON: {error}");
+        // Let the line reader handle the error, because it reports the line and can skip it.
+        return Ok(DetectedFormat::Lines);
     }
 
     // An object that has the key field is a row itself, rather than a page of rows.

@@ -46,13 +46,12 @@ pub(super) async fn run(
                     progress.message_sink().show(&error);
                 }
             }
-            ReaderMessage::Invalid { location, reason }
-                if errors_shown < IMPORT_ERRORS_SHOWN_MAX =>
-            {
-                errors_shown += 1;
-                progress.message_sink().show(&format!("{location}: {reason}"));
+            ReaderMessage::Invalid { location, reason } => {
+                if errors_shown < IMPORT_ERRORS_SHOWN_MAX {
+                    errors_shown += 1;
+                    progress.message_sink().show(&format!("{location}: {reason}"));
+                }
             }
-            ReaderMessage::Invalid { .. } => {}
             ReaderMessage::Note(text) => progress.message_sink().show(&text),
             ReaderMessage::End(ended) => result = ended,
         }
@@ -99,6 +98,7 @@ fn largest_element_bytes(append: &AppendRequest) -> Option<usize> {
     let json = arrays.find(|json| json.len() > VALUE_BYTES_MAX_DEFAULT)?;
     let elements: Vec<Value> = serde_json::from_str(json).ok()?;
 
+    // An element is a string, or an array of strings such as a field and its value.
     let parts = elements
         .iter()
         .flat_map(|element| element.as_array().map_or(slice::from_ref(element), Vec::as_slice));
@@ -113,9 +113,15 @@ fn large_value_bytes(item: &[u8]) -> Option<usize> {
 
     let item = RawFields::parse(str::from_utf8(item).ok()?)?;
     let value = item.get("value")?;
-    Some(match (serde_json::from_str::<String>(value), item.get("encoding")) {
-        (Ok(digits), Some("\"base64\"")) => digits.trim_end_matches('=').len() * 3 / 4,
-        (Ok(text), _) => text.len(),
-        (Err(_), _) => value.len(),
-    })
+    let Ok(text) = serde_json::from_str::<String>(value) else {
+        // A JSON document is stored as it is written.
+        return Some(value.len());
+    };
+
+    let is_base64 = item.get("encoding") == Some("\"base64\"");
+    Some(if is_base64 { base64_decoded_len(&text) } else { text.len() })
+}
+
+fn base64_decoded_len(digits: &str) -> usize {
+    digits.trim_end_matches('=').len() * 3 / 4
 }

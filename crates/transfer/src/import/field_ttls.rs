@@ -31,21 +31,26 @@ impl FieldTtls {
             return Ok(Self::Absent);
         };
 
-        let mut found = Self::Absent;
-        let mut expired = 0;
+        let mut has_ttls = false;
+        let mut expired_count = 0;
         for (index, strings) in fields.iter().enumerate() {
-            match strings.as_slice() {
-                [_, _] => {}
-                [_, _, deadline] => {
-                    let millis = parse_deadline(deadline).ok_or_else(|| invalid_deadline(index))?;
-                    found = Self::Present;
-                    expired += usize::from(millis <= now.as_micros() / 1_000);
-                }
+            let deadline = match strings.as_slice() {
+                [_name, _value] => continue,
+                [_name, _value, deadline] => deadline,
                 _ => return Ok(Self::Absent),
+            };
+
+            let millis = parse_deadline(deadline).ok_or_else(|| invalid_deadline(index))?;
+            has_ttls = true;
+            if millis <= now.as_micros() / 1_000 {
+                expired_count += 1;
             }
         }
 
-        Ok(if expired > 0 && expired == fields.len() { Self::AllExpired } else { found })
+        if !has_ttls {
+            return Ok(Self::Absent);
+        }
+        Ok(if expired_count == fields.len() { Self::AllExpired } else { Self::Present })
     }
 }
 

@@ -28,7 +28,7 @@ struct EtcdEntry {
     lease: i64,
 }
 
-/// What the entries of an etcd export have shown so far.
+/// A summary of the entries of an etcd export that have been read so far.
 #[derive(Default)]
 struct EtcdTally {
     entries: u64,
@@ -130,6 +130,7 @@ fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> 
     ))
 }
 
+/// Parses one entry of an export. `context` starts the error message if the entry is invalid.
 fn parse<'a, E: Deserialize<'a>>(
     element: &'a str,
     context: &str,

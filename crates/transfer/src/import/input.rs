@@ -98,6 +98,7 @@ impl ImportInput {
         &mut self,
         inspect: impl FnOnce(&mut dyn BufRead) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
+        // A regular file can be opened again. Any other input must be recorded as it is read.
         if let Some(path) = &self.path {
             return inspect(Self::open(path)?.reader());
         }

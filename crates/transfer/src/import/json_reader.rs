@@ -219,12 +219,20 @@ fn can_start_value(byte: u8) -> bool {
 
 /// Describes a syntax error in a value that starts after `columns_before` characters of its line.
 fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {
+    // An error on a later line of the value is not shifted by the text before the value.
     let columns_before = if error.line() > 1 { 0 } else { columns_before };
-    let place = |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
+    let column_after =
+        |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
 
-    json::explain_syntax_error(value, error, place).unwrap_or_else(|| {
-        let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
-        let before = line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default();
-        format!("{} at {}", json_error(error), place(&String::from_utf8_lossy(before)))
+    json::explain_syntax_error(value, error, column_after).unwrap_or_else(|| {
+        let before = text_before_error(value, error);
+        format!("{} at {}", json_error(error), column_after(&String::from_utf8_lossy(before)))
     })
+}
+
+/// Returns the part of an error's line that precedes the error. serde_json counts lines and columns
+/// from 1, and its columns are bytes.
+fn text_before_error<'a>(value: &'a str, error: &serde_json::Error) -> &'a [u8] {
+    let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
+    line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default()
 }

@@ -13,7 +13,8 @@ use crate::{
 pub(super) struct KeyPrefix(pub(super) String);
 
 impl KeyPrefix {
-    /// Prepends the prefix to a key, and to its original Redis name if it has one.
+    /// Prepends the prefix to a key, and to its original Redis name if it has one. A Redis key that
+    /// becomes too long is shortened, and any other key that becomes too long is an error.
     pub(super) fn prepend(
         &self,
         key: &mut Key,
@@ -23,8 +24,10 @@ impl KeyPrefix {
             return Ok(());
         }
 
+        // A prefix such as `db1:` moves the key into a Redis database.
         let (database, _) = split_database(&self.0);
-        if redis_name.is_none() && database == 0 {
+        let is_redis_key = redis_name.is_some() || database != 0;
+        if !is_redis_key {
             // An HTTP program would not find its key under a shortened name.
             Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;
@@ -62,11 +65,12 @@ impl KeyPrefix {
         self.prepend(key, &mut redis_name)?;
 
         let others = fields.0.iter().filter(|(name, _)| name != "key" && name != "redis_name");
-        let mut item = json::object(others.map(|(name, json)| (&**name, json.get()))).into_bytes();
-        json::add_field(&mut item, "key", key.as_str());
+        let mut renamed =
+            json::object(others.map(|(name, json)| (&**name, json.get()))).into_bytes();
+        json::add_field(&mut renamed, "key", key.as_str());
         if let Some(name) = &redis_name {
-            json::add_field(&mut item, "redis_name", name);
+            json::add_field(&mut renamed, "redis_name", name);
         }
-        Ok(item.into())
+        Ok(renamed.into())
     }
 }

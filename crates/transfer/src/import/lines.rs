@@ -5,7 +5,7 @@ use std::{fmt::Display, sync::LazyLock};
 use anyhow::Context;
 use kvstore_client::{ImportLine, Lines};
 use kvstore_storage::{Clock, SystemClock};
-use kvstore_types::MediaType;
+use kvstore_types::{Key, MediaType};
 use memchr::memmem::Finder;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
@@ -42,7 +42,7 @@ pub(super) fn read(
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
     let mut splitter = RecordSplitter::new(input.reader());
-    let mut starts_with_consul = None;
+    let mut consul_check = ConsulCheck::default();
 
     loop {
         json.clear();
@@ -65,13 +65,25 @@ pub(super) fn read(
         };
 
         if let ParsedLine::Item { key, .. } = &parsed {
-            let expects_consul =
-                *starts_with_consul.get_or_insert_with(|| is_consul(splitter.text()));
-            if expects_consul && !is_consul(splitter.text()) {
-                batcher.report_data_loss(NOT_CONSUL_WARNING, key);
-            }
+            consul_check.check_item(splitter.text(), key, batcher);
         }
         batcher.push(SourceRecord { raw: splitter.raw(), parsed, data_loss })?;
+    }
+}
+
+/// Warns about ordinary items in an input whose first item is a Consul entry.
+#[derive(Default)]
+struct ConsulCheck {
+    /// `None` until the first valid item has been read.
+    starts_with_consul: Option<bool>,
+}
+
+impl ConsulCheck {
+    fn check_item(&mut self, text: &[u8], key: &Key, batcher: &mut Batcher) {
+        let expects_consul = *self.starts_with_consul.get_or_insert_with(|| is_consul(text));
+        if expects_consul && !is_consul(text) {
+            batcher.report_data_loss(NOT_CONSUL_WARNING, key);
+        }
     }
 }
 
@@ -88,36 +100,44 @@ pub(super) fn parse_line<'a>(
         return (ParsedLine::Blank, None);
     }
 
-    match ImportLine::parse(text, parse_mode) {
-        Ok(item) if item.has_expired => (ParsedLine::Expired { key: item.key }, None),
-        Ok(_)
-            if let Lines::Puts(now) = parse_mode
-                && let Some(request) = parse_paged_hash(text, now) =>
-        {
-            (ParsedLine::Append(Box::new(request)), None)
-        }
-        Ok(item) => {
-            item.write_to(json);
-            if let Err(reason) = check_content_type(json) {
-                return (ParsedLine::Invalid(reason), None);
-            }
+    let item = match ImportLine::parse(text, parse_mode) {
+        Ok(item) => item,
+        Err(_) if is_append_line(text) => return (parse_append(text, parse_mode), None),
+        Err(error) => return parse_foreign_line(text, &error, parse_mode, json),
+    };
+    if item.has_expired {
+        return (ParsedLine::Expired { key: item.key }, None);
+    }
 
-            let data_loss = if item.expires_earlier {
-                Some(TTL_CLAMPED)
-            } else {
-                item.has_later_members.then_some(UNKNOWN_FIELDS)
-            };
-            (ParsedLine::Item { key: item.key, json }, data_loss)
-        }
-        Err(_) if is_append_line(text) => {
-            let now = match parse_mode {
-                Lines::Puts(now) => now,
-                Lines::Entries => SystemClock::default().now(),
-            };
-            let request = parse_append_line(text, now).map(Box::new);
-            (request.map_or_else(ParsedLine::InvalidAppend, ParsedLine::Append), None)
-        }
-        Err(error) => parse_foreign_line(text, &error, parse_mode, json),
+    if let Lines::Puts(now) = parse_mode
+        && let Some(request) = parse_paged_hash(text, now)
+    {
+        return (ParsedLine::Append(Box::new(request)), None);
+    }
+
+    item.write_to(json);
+    if let Err(reason) = check_content_type(json) {
+        return (ParsedLine::Invalid(reason), None);
+    }
+
+    let data_loss = if item.expires_earlier {
+        Some(TTL_CLAMPED)
+    } else {
+        item.has_later_members.then_some(UNKNOWN_FIELDS)
+    };
+    (ParsedLine::Item { key: item.key, json }, data_loss)
+}
+
+/// Parses a line that appends to a collection.
+fn parse_append(text: &[u8], parse_mode: Lines) -> ParsedLine<'static> {
+    let now = match parse_mode {
+        Lines::Puts(now) => now,
+        Lines::Entries => SystemClock::default().now(),
+    };
+
+    match parse_append_line(text, now) {
+        Ok(request) => ParsedLine::Append(Box::new(request)),
+        Err(reason) => ParsedLine::InvalidAppend(reason),
     }
 }
 
@@ -216,7 +236,7 @@ fn is_row(text: &[u8]) -> bool {
     str::from_utf8(text)
         .ok()
         .and_then(RawFields::parse)
-        .is_some_and(|fields| fields.get("key").or(fields.get("value")).is_none())
+        .is_some_and(|fields| fields.get("key").is_none() && fields.get("value").is_none())
 }
 
 fn is_consul(text: &[u8]) -> bool {
@@ -227,7 +247,7 @@ fn resembles_consul(text: &[u8]) -> bool {
     str::from_utf8(text)
         .ok()
         .and_then(RawFields::parse)
-        .is_some_and(|fields| fields.get("Key").and(fields.get("Flags")).is_some())
+        .is_some_and(|fields| fields.get("Key").is_some() && fields.get("Flags").is_some())
 }
 
 /// Names a common cause of invalid JSON, for which the parser's message would be unclear.

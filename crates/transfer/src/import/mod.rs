@@ -258,7 +258,9 @@ impl ImportOptions {
     ) -> Batcher {
         let read = source.bytes_read_counter();
         let bytes_read = Box::new(move || read.load(Ordering::Relaxed));
-        let mut batcher = Batcher::new(sender, on_invalid, !self.with_metadata, bytes_read);
+        // A restore can write each key only once, so it treats a duplicate as invalid.
+        let last_duplicate_wins = !self.with_metadata;
+        let mut batcher = Batcher::new(sender, on_invalid, last_duplicate_wins, bytes_read);
         if self.detects_documents {
             batcher.detect_documents();
         }

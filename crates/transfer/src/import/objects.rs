@@ -86,24 +86,9 @@ fn read_pages(
     let mut next_page_field = None;
 
     while json.peek()?.is_some() {
-        let mut has_rows = false;
-        next_page_field = None;
-
-        json.open(b'{')?;
-        while let Some(name) = json.next_field()? {
-            if name == rows_field {
-                has_rows = true;
-                read_row_or_array(json, source, parse_mode, batcher)?;
-                continue;
-            }
-
-            let value = json.value()?;
-            if announces_next_page(&name, value) {
-                next_page_field = Some(name);
-            }
-        }
-
-        if !has_rows {
+        let page = read_page(json, source, rows_field, parse_mode, batcher)?;
+        next_page_field = page.next_page_field;
+        if !page.has_rows {
             pages_without_rows += 1;
         }
     }
@@ -119,6 +104,39 @@ fn read_pages(
         ))?;
     }
     Ok(())
+}
+
+#[derive(Default)]
+struct PageSummary {
+    has_rows: bool,
+    /// The name of a field that shows that another page follows.
+    next_page_field: Option<String>,
+}
+
+/// Passes the rows of one page to the batcher.
+fn read_page(
+    json: &mut JsonReader<'_>,
+    source: &RowSource,
+    rows_field: &str,
+    parse_mode: &impl Fn() -> Lines,
+    batcher: &mut Batcher,
+) -> anyhow::Result<PageSummary> {
+    let mut page = PageSummary::default();
+
+    json.open(b'{')?;
+    while let Some(name) = json.next_field()? {
+        if name == rows_field {
+            page.has_rows = true;
+            read_row_or_array(json, source, parse_mode, batcher)?;
+            continue;
+        }
+
+        let value = json.value()?;
+        if announces_next_page(&name, value) {
+            page.next_page_field = Some(name);
+        }
+    }
+    Ok(page)
 }
 
 fn read_row_or_array(
@@ -156,14 +174,14 @@ pub(super) fn key_path(key: &str) -> Vec<String> {
 impl RowSource {
     fn item(&self, row: &str) -> Result<JsonItem, String> {
         let name = &self.key;
-        let key =
-            key_path(name).iter().try_fold(row, |json, name| RawFields::parse(json)?.get(name));
-        let key = key.ok_or_else(|| format!("the row has no field {name:?}"))?;
+        let key_json =
+            key_path(name).iter().try_fold(row, |json, field| RawFields::parse(json)?.get(field));
+        let key_json = key_json.ok_or_else(|| format!("the row has no field {name:?}"))?;
 
-        let key = if is_number(key) {
-            Some(key.to_owned())
+        let key = if is_number(key_json) {
+            Some(key_json.to_owned())
         } else {
-            serde_json::from_str::<String>(key).ok()
+            serde_json::from_str::<String>(key_json).ok()
         };
 
         match key {

@@ -202,7 +202,9 @@ impl RedisDumpItem<'_> {
         let item = if ttl == REDIS_EXPIRED_TTL {
             json!({ "key": key, "value": text, "expires_at": "1970-01-01T00:00:00Z" })
         } else {
-            json!({ "key": key, "value": text, "ttl": (ttl >= 0).then_some(ttl.max(1)) })
+            // A negative TTL means no expiry, and 0 means that less than a second is left.
+            let seconds = (ttl >= 0).then_some(ttl.max(1));
+            json!({ "key": key, "value": text, "ttl": seconds })
         };
         Ok(TranslatedItem { item: item.to_string(), data_loss: None })
     }
@@ -232,6 +234,7 @@ impl DenoItem<'_> {
     fn translate(&self) -> Result<TranslatedItem, TranslateError> {
         let parts = self.key.iter().map(DenoValue::text).collect::<Result<Vec<_>, _>>()?;
         let key = Value::String(parts.join("/"));
+        // For example, ["a/b"] and ["a", "b"] become the same key, and so do [1] and ["1"].
         let may_collide = self
             .key
             .iter()

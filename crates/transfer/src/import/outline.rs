@@ -103,15 +103,17 @@ impl ObjectOutline {
     /// Returns whether the object has `key` and either `value` or `append`, or comes from Consul's
     /// HTTP API. It may still be an invalid item.
     pub(super) const fn is_item(&self) -> bool {
-        (self.has_key && (self.has_value || self.has_append))
-            || self.consul_api_fields == CONSUL_API_FIELDS.len()
+        let is_kvstore_item = self.has_key && (self.has_value || self.has_append);
+        let is_consul_entry = self.consul_api_fields == CONSUL_API_FIELDS.len();
+        is_kvstore_item || is_consul_entry
     }
 
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a
     /// map that contains a key with one of those names.
     pub(super) const fn resembles_item(&self) -> bool {
-        self.first_field_is_key_or_value
-            || ((self.has_key || self.has_value) && self.non_item_fields <= 1)
+        let has_key_or_value = self.has_key || self.has_value;
+        let has_mostly_item_fields = self.non_item_fields <= 1;
+        self.first_field_is_key_or_value || (has_key_or_value && has_mostly_item_fields)
     }
 
     /// Returns whether the object resembles an item and has only item fields.
@@ -143,8 +145,9 @@ impl ObjectOutline {
         self.shape.record_name(name);
         self.has_key |= name == "key";
         self.has_value |= name == "value";
-        self.first_field_is_key_or_value |=
-            self.field_count == 0 && (self.has_key || self.has_value);
+        if self.field_count == 0 {
+            self.first_field_is_key_or_value = matches!(name, "key" | "value");
+        }
         self.field_count += 1;
 
         if CONSUL_API_FIELDS.contains(&name) {

@@ -38,14 +38,18 @@ impl PendingBatch {
     /// Returns whether a line with this key and size must go into the next batch.
     pub(super) fn is_full(&self, key: &Key, bytes: usize) -> bool {
         let is_new_key = !self.keys.contains_key(key);
-        (is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX)
-            || (!self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX)
+        let has_too_many_keys = is_new_key && self.keys.len() >= IMPORT_BATCH_ITEMS_MAX;
+        // An empty batch accepts a line of any size.
+        let has_too_many_bytes =
+            !self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX;
+        has_too_many_keys || has_too_many_bytes
     }
 
     /// Records the latest line for a key and marks the key's earlier item in this batch as
-    /// superseded.
-    pub(super) fn record_key(&mut self, key: Key, at: Option<usize>) {
-        let earlier_item = self.keys.insert(key, at).flatten();
+    /// superseded. `item_index` is `None` if the line has no item, because it has expired or is an
+    /// append.
+    pub(super) fn record_key(&mut self, key: Key, item_index: Option<usize>) {
+        let earlier_item = self.keys.insert(key, item_index).flatten();
         if let Some(earlier_item) = earlier_item {
             self.superseded.push(earlier_item);
         }
@@ -62,6 +66,7 @@ impl PendingBatch {
         let is_kept = |at: usize| self.superseded.binary_search(&at).is_err();
         self.items = self.items.filter(is_kept);
 
+        // `retain` passes no index, but it visits the lines in order.
         let mut indexes = 0..;
         self.lines.retain(|_| indexes.next().is_some_and(is_kept));
     }

@@ -105,6 +105,7 @@ impl<'r> RecordSplitter<'r> {
     fn detect_mode(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         let is_resuming = batcher.is_resumed() && self.raw.is_empty();
         let beginning = self.reader.fill_buf()?;
+        // A resumed import can start inside an array, where there is no opening bracket to skip.
         let opening = if is_resuming {
             array::continues_array(beginning).then_some(0)
         } else {
@@ -137,6 +138,7 @@ impl<'r> RecordSplitter<'r> {
                 return Ok(());
             }
 
+            // Do not buffer an unlimited amount of whitespace.
             if self.raw.len() + bytes > IMPORT_LINE_BYTES_MAX {
                 batcher.advance(&self.raw);
                 self.raw.clear();
@@ -148,8 +150,11 @@ impl<'r> RecordSplitter<'r> {
         }
     }
 
+    /// Classifies the end of the input.
     fn at_end(&mut self) -> SplitResult {
-        match self.mode.replace(SplitMode::Lines) {
+        // Leave the array, so that a truncation is reported once and the next call returns `End`.
+        let mode = self.mode.replace(SplitMode::Lines);
+        match mode {
             Some(SplitMode::Items(_)) => SplitResult::Truncated,
             Some(SplitMode::Lines) if !self.raw.is_empty() => SplitResult::LastLine,
             _ => SplitResult::End,
@@ -158,7 +163,8 @@ impl<'r> RecordSplitter<'r> {
 
     /// Moves bytes from the reader's buffer to the current record.
     fn append(&mut self, bytes: usize) -> io::Result<()> {
-        if self.raw.capacity() - self.raw.len() < bytes && self.raw.len() > BUFFER_LARGE_BYTES {
+        let must_grow = self.raw.capacity() - self.raw.len() < bytes;
+        if must_grow && self.raw.len() > BUFFER_LARGE_BYTES {
             self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX.saturating_sub(self.raw.len()));
         }
 

@@ -33,11 +33,15 @@ impl Default for RepeatedKeys {
 impl RepeatedKeys {
     /// Records a key and returns whether it has occurred before.
     pub(super) fn is_repeated(&mut self, key: &Key) -> bool {
-        let order = self.previous.replace(key.clone()).map(|previous| previous.cmp(key));
-        self.is_sorted &= order != Some(Ordering::Greater);
+        let previous = self.previous.replace(key.clone());
+        let order = previous.map(|previous| previous.cmp(key));
+        if order == Some(Ordering::Greater) {
+            self.is_sorted = false;
+        }
 
         if self.hashes.len() < self.hashes_max {
-            return !self.hashes.insert(hash(key));
+            let is_new = self.hashes.insert(hash(key));
+            return !is_new;
         }
 
         let is_repeated = order == Some(Ordering::Equal) || self.hashes.contains(&hash(key));
@@ -49,6 +53,7 @@ impl RepeatedKeys {
 
     /// Returns a warning if a repetition may have gone unnoticed.
     pub(super) fn warning(&self) -> Option<String> {
+        // An unnoticed repetition takes two forgotten keys that are not adjacent.
         (self.forgotten > 1 && !self.is_sorted).then(|| {
             format!(
                 "the input is not sorted by key, so only the first {} keys were checked for \

@@ -1,5 +1,8 @@
 //! Sends one batch until its outcome is known. Retries while the server is unavailable, and can
 //! resend the batch without the items that the server rejected.
+//!
+//! A *restore* is an import with `--with-metadata`. Its items are sent with the store's last
+//! applied revision as a precondition. All other requests are sent with an idempotency key.
 
 use std::{
     borrow::Cow,
@@ -27,6 +30,8 @@ use crate::{
 
 /// The number of hex digits of a batch's hash that are included in its idempotency key.
 const HASH_DIGITS: usize = 16;
+/// The request number of the first append for a line.
+const FIRST_REQUEST_NUMBER: usize = 0;
 const BAD_REQUEST: u16 = 400;
 const CONTENT_TOO_LARGE: u16 = 413;
 
@@ -37,8 +42,8 @@ pub(super) struct RetryingSender {
     on_invalid: OnInvalid,
     /// The prefix of the idempotency keys.
     idempotency_prefix: String,
-    /// For a restore with metadata, the revision from the last response, which the next request
-    /// must include.
+    /// For a restore, the revision from the last response, which the next request must include. It
+    /// is `None` for any other import.
     applied_revision: Option<AtomicU64>,
     /// Cancels any wait between retries.
     pub(super) stop: CancellationToken,
@@ -49,8 +54,8 @@ pub(super) struct RetryingSender {
 #[derive(Debug, Default)]
 pub(super) struct SendResult {
     pub(super) rejected: Vec<(u64, String)>,
-    /// Set if nothing has been stored yet. The caller must save the rejected lines in the state and
-    /// then resend the remaining items.
+    /// Set if a restore stopped at the rejected items. The caller must save the rejected lines in
+    /// the state and then resend the remaining items.
     pub(super) needs_resend: bool,
 }
 
@@ -77,6 +82,18 @@ struct BatchPart<'a> {
     items: Cow<'a, EncodedItems>,
     /// The line number of each item.
     lines: Vec<u64>,
+    /// Whether the part results from halving a request that was too large.
+    is_divided: bool,
+}
+
+/// The server's response to one part of a batch, unless that response stops the import.
+enum PartOutcome {
+    Stored,
+    /// The request was too large as a whole, so its halves may succeed.
+    TooLarge,
+    /// Nothing was stored because of these items, which may be skipped. Each element has a line
+    /// number and a reason.
+    Rejected(Vec<(u64, String)>),
 }
 
 impl RetryingSender {
@@ -104,60 +121,80 @@ impl RetryingSender {
             .map(|applied_revision| applied_revision.load(Ordering::Acquire))
     }
 
-    /// Sends a batch without the items on `skipped_lines`.
+    const fn is_restore(&self) -> bool {
+        self.applied_revision.is_some()
+    }
+
+    /// Sends a batch without the items on `skipped_lines`. This takes one request, unless the
+    /// server finds the request too large or rejects some of its items.
     pub(super) async fn send(
         &self,
         batch: &ImportBatch,
         skipped_lines: &[u64],
     ) -> Result<SendResult, SendError> {
-        let mut sent = SendResult::default();
-        let whole = match skipped_lines {
-            [] => BatchPart { items: Cow::Borrowed(&batch.items), lines: batch.lines.clone() },
-            _ => without_lines(&batch.items, &batch.lines, |line| skipped_lines.contains(&line)),
-        };
+        // This is a stack, so the part that was pushed last is sent next.
+        let mut unsent_parts = vec![BatchPart::whole(batch, skipped_lines)];
+        let mut all_rejected = Vec::new();
 
-        // The parts that remain to be sent, in reverse order.
-        let mut parts = vec![whole];
-        let mut is_divided = false;
-
-        while let Some(BatchPart { items, lines }) = &parts.pop() {
+        while let Some(part) = unsent_parts.pop() {
             // A part is empty if all of its items were rejected, skipped or expired.
-            let Some(middle) = lines.get(lines.len() / 2) else { continue };
-            let mut key = self.idempotency_key(batch, sent.rejected.len());
-            if is_divided {
-                key.push_str(&format!("-{middle}-{}", lines.len()));
-            }
+            let Some(middle_line) = part.middle_line() else { continue };
+            let key = self.part_idempotency_key(batch, &part, middle_line, all_rejected.len());
 
-            let response = self.send_with_retries(|| self.send_once(items, &key)).await;
-            match response.ok_or(SendError::Stopped)? {
-                Ok(()) => {}
-                // The batch was stored before the import was resumed. Its body differs because
-                // entries have expired since then, but the stored entries are correct.
-                Err(error) if is_idempotency_mismatch(&error) => {}
-                Err(error) if items.len() > 1 && is_body_too_large(&error) => {
-                    is_divided = true;
-                    parts.push(without_lines(items, lines, |line| line < *middle));
-                    parts.push(without_lines(items, lines, |line| line >= *middle));
+            match self.send_part(&part, &key).await? {
+                PartOutcome::Stored => {}
+                PartOutcome::TooLarge => {
+                    let (first_half, second_half) = part.split_before(middle_line);
+                    unsent_parts.push(second_half);
+                    unsent_parts.push(first_half);
                 }
-                Err(error) if self.on_invalid == OnInvalid::Skip => {
-                    let rejected = rejected_lines(&error, lines);
-                    if rejected.is_empty() {
-                        return Err(SendError::Server(error, lines.clone()));
-                    }
-                    if self.applied_revision.is_some() {
+                PartOutcome::Rejected(rejected) => {
+                    // A resumed restore must repeat its last request exactly, so the rejected
+                    // lines must be in the state file before the other lines are sent.
+                    if self.is_restore() {
                         return Ok(SendResult { rejected, needs_resend: true });
                     }
 
-                    parts.push(without_lines(items, lines, |line| {
-                        rejected.iter().any(|(rejected, _)| *rejected == line)
-                    }));
-                    sent.rejected.extend(rejected);
+                    unsent_parts.push(part.without_rejected(&rejected));
+                    all_rejected.extend(rejected);
                 }
-                Err(error) => return Err(SendError::Server(error, lines.clone())),
             }
         }
 
-        Ok(sent)
+        Ok(SendResult { rejected: all_rejected, needs_resend: false })
+    }
+
+    /// Sends one part with retries, and classifies the response.
+    async fn send_part(
+        &self,
+        part: &BatchPart<'_>,
+        idempotency_key: &str,
+    ) -> Result<PartOutcome, SendError> {
+        let response =
+            self.send_with_retries(|| self.send_once(&part.items, idempotency_key)).await;
+        let Err(error) = response.ok_or(SendError::Stopped)? else {
+            return Ok(PartOutcome::Stored);
+        };
+
+        // The part was stored before the import was resumed. Its body differs because entries have
+        // expired since then, but the stored entries are correct.
+        if is_idempotency_mismatch(&error) {
+            return Ok(PartOutcome::Stored);
+        }
+
+        let can_be_halved = part.items.len() > 1;
+        if can_be_halved && is_body_too_large(&error) {
+            return Ok(PartOutcome::TooLarge);
+        }
+
+        if self.on_invalid == OnInvalid::Skip {
+            let rejected = rejected_lines(&error, &part.lines);
+            if !rejected.is_empty() {
+                return Ok(PartOutcome::Rejected(rejected));
+            }
+        }
+
+        Err(SendError::Server(error, part.lines.clone()))
     }
 
     /// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
@@ -172,41 +209,66 @@ impl RetryingSender {
             return Ok(SendResult::default());
         }
 
-        let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
         let has_written = AtomicBool::new(false);
-        match self.append(batch, request, 0, &has_written).await {
-            Err(SendError::Server(error, lines)) if may_skip && is_invalid(request, &error) => {
-                if !request.options.replace || has_written.load(Ordering::Relaxed) {
-                    let deletion = request.deletion().map_err(|error| {
-                        SendError::Server(ClientError::BadAnswer(error.to_string()), lines.clone())
-                    })?;
-                    self.append(batch, &deletion, request.arrays.len(), &has_written).await?;
-                }
+        let result = self.append(batch, request, FIRST_REQUEST_NUMBER, &has_written).await;
 
-                let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
-                let rejected = lines.into_iter().zip([reason]).collect();
-                Ok(SendResult { rejected, needs_resend: false })
+        let may_skip = plan == AppendPlan::Skippable && self.on_invalid == OnInvalid::Skip;
+        let (error, lines) = match result {
+            Ok(()) => return Ok(SendResult::default()),
+            Err(SendError::Server(error, lines)) if may_skip && is_invalid(request, &error) => {
+                (error, lines)
             }
-            result => result.map(|()| SendResult::default()),
+            Err(failure) => return Err(failure),
+        };
+
+        let continues_collection = !request.options.replace;
+        let is_partly_stored = continues_collection || has_written.load(Ordering::Relaxed);
+        if is_partly_stored {
+            self.delete_collection(batch, request).await?;
         }
+
+        // The batch of an append has exactly one line.
+        let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
+        let rejected = lines.into_iter().zip([reason]).collect();
+        Ok(SendResult { rejected, needs_resend: false })
     }
 
+    /// Deletes the collection that a rejected request appends to.
+    async fn delete_collection(
+        &self,
+        batch: &ImportBatch,
+        rejected_request: &AppendRequest,
+    ) -> Result<(), SendError> {
+        let deletion = rejected_request.deletion().map_err(|error| {
+            SendError::Server(ClientError::BadAnswer(error.to_string()), batch.lines.clone())
+        })?;
+
+        // Each array of the rejected request has a request number. The deletion takes the next
+        // number, so that it has a separate idempotency key.
+        let request_number = FIRST_REQUEST_NUMBER + rejected_request.arrays.len();
+        let has_written = AtomicBool::new(false);
+        self.append(batch, &deletion, request_number, &has_written).await
+    }
+
+    /// Appends each array of elements with a separate request. Sets `has_written` as soon as the
+    /// server has accepted any elements.
     async fn append(
         &self,
         batch: &ImportBatch,
         request: &AppendRequest,
-        first_call: usize,
+        first_request_number: usize,
         has_written: &AtomicBool,
     ) -> Result<(), SendError> {
         let AppendRequest { key, kind, arrays, .. } = request;
         let mut options = request.options.clone();
         let target = AppendTarget { client: &self.client, key, kind: *kind, has_written };
 
-        for (call, elements) in (first_call..).zip(arrays) {
-            let idempotency_key = parse_key(&self.idempotency_key(batch, call))
+        for (request_number, elements) in (first_request_number..).zip(arrays) {
+            let idempotency_key = parse_key(&self.idempotency_key(batch, request_number))
                 .map_err(|error| SendError::Server(error, batch.lines.clone()))?;
             options.idempotency = Some(idempotency_key);
 
+            // A mismatch means that the server has already applied a request with this key.
             let response = self.send_with_retries(|| target.append(elements, &options)).await;
             if let Err(error) = response.ok_or(SendError::Stopped)?
                 && !is_idempotency_mismatch(&error)
@@ -214,17 +276,38 @@ impl RetryingSender {
                 return Err(SendError::Server(error, batch.lines.clone()));
             }
 
-            // Only the first call may replace the key. The later calls add to its elements.
+            // Only the first request may replace the key. The later ones add to its elements.
             options.replace = false;
         }
         Ok(())
     }
 
-    /// Returns the idempotency key, which depends only on the import, the batch's offset and
-    /// content, and the number of rejected items or earlier calls.
-    fn idempotency_key(&self, batch: &ImportBatch, rejected: usize) -> String {
+    /// Returns the idempotency key for one part of a batch.
+    ///
+    /// A request without the rejected items has a different body, so it needs a different key. The
+    /// number of items that were rejected so far therefore serves as the request number. The parts
+    /// of a divided batch also add their middle line and their length, which tell them apart.
+    fn part_idempotency_key(
+        &self,
+        batch: &ImportBatch,
+        part: &BatchPart<'_>,
+        middle_line: u64,
+        rejected_count: usize,
+    ) -> String {
+        let mut key = self.idempotency_key(batch, rejected_count);
+        if part.is_divided {
+            key.push_str(&format!("-{middle_line}-{}", part.lines.len()));
+        }
+        key
+    }
+
+    /// Returns an idempotency key. `request_number` distinguishes the requests for one batch.
+    ///
+    /// A resumed import derives the same key, so the server does not apply the request twice: the
+    /// prefix is saved in the state file, and a batch's offset and hash depend only on the input.
+    fn idempotency_key(&self, batch: &ImportBatch, request_number: usize) -> String {
         let hash = batch.range.blake3.get(..HASH_DIGITS).unwrap_or_default();
-        format!("{}-{}-{hash}-{rejected}", self.idempotency_prefix, batch.range.from)
+        format!("{}-{}-{hash}-{request_number}", self.idempotency_prefix, batch.range.from)
     }
 
     /// Sends a request with retries and returns the final result, or `None` if the import was
@@ -264,6 +347,7 @@ impl RetryingSender {
         }
     }
 
+    /// Sends items without retrying. A restore also records the revision for its next request.
     async fn send_once(&self, items: &EncodedItems, key: &str) -> Result<(), ClientError> {
         let key = parse_key(key)?;
         let request = match self.applied_revision() {
@@ -289,15 +373,40 @@ fn parse_key(key: &str) -> Result<IdempotencyKey, ClientError> {
     IdempotencyKey::new(key).map_err(|error| ClientError::BadAnswer(error.to_string()))
 }
 
-/// Returns the items and their line numbers, except for the lines that match `is_excluded`.
-fn without_lines(
-    items: &EncodedItems,
-    lines: &[u64],
-    is_excluded: impl Fn(u64) -> bool,
-) -> BatchPart<'static> {
-    let kept_items = items.filter(|at| lines.get(at).is_none_or(|line| !is_excluded(*line)));
-    let kept_lines = lines.iter().copied().filter(|line| !is_excluded(*line)).collect();
-    BatchPart { items: Cow::Owned(kept_items), lines: kept_lines }
+impl<'a> BatchPart<'a> {
+    /// Returns all items of a batch, except for those on `skipped_lines`.
+    fn whole(batch: &'a ImportBatch, skipped_lines: &[u64]) -> Self {
+        let items = Cow::Borrowed(&batch.items);
+        let whole = Self { items, lines: batch.lines.clone(), is_divided: false };
+        if skipped_lines.is_empty() {
+            return whole;
+        }
+        whole.keep_lines(|line| !skipped_lines.contains(&line))
+    }
+
+    /// Returns the line number of the middle item, or `None` if the part is empty.
+    fn middle_line(&self) -> Option<u64> {
+        self.lines.get(self.lines.len() / 2).copied()
+    }
+
+    /// Divides the part into two halves. The second half starts with `middle_line`.
+    fn split_before(&self, middle_line: u64) -> (Self, Self) {
+        let first_half = self.keep_lines(|line| line < middle_line);
+        let second_half = self.keep_lines(|line| line >= middle_line);
+        (Self { is_divided: true, ..first_half }, Self { is_divided: true, ..second_half })
+    }
+
+    fn without_rejected(&self, rejected: &[(u64, String)]) -> Self {
+        self.keep_lines(|line| rejected.iter().all(|(rejected_line, _)| *rejected_line != line))
+    }
+
+    /// Returns a copy with only the items whose line numbers match `is_kept`.
+    fn keep_lines(&self, is_kept: impl Fn(u64) -> bool) -> Self {
+        let items =
+            self.items.filter(|index| self.lines.get(index).is_none_or(|line| is_kept(*line)));
+        let lines = self.lines.iter().copied().filter(|line| is_kept(*line)).collect();
+        Self { items: Cow::Owned(items), lines, is_divided: self.is_divided }
+    }
 }
 
 /// Returns the line number and reason of each item that an error identifies. `lines` has the line
@@ -336,6 +445,7 @@ fn item_index(pointer: &str) -> Option<usize> {
 }
 
 impl SendError {
+    /// Converts the error to a message that names the lines of the batch that failed.
     pub(super) fn explain(self, batch: &ImportBatch, frontend: &dyn Frontend) -> anyhow::Error {
         let Self::Server(error, lines) = self else {
             return anyhow!("the import was stopped while the server was unavailable");
@@ -346,7 +456,7 @@ impl SendError {
             return ImportBatchError { error, text }.into();
         }
 
-        let first = lines.first().copied().unwrap_or(batch.totals.lines);
+        let first_line = lines.first().copied().unwrap_or(batch.totals.lines);
         let outcome = match error.outcome() {
             WriteOutcome::NotApplied => "and was not stored",
             WriteOutcome::Unknown => "and may or may not have been stored",
@@ -362,7 +472,8 @@ impl SendError {
             None => format!("the batch of {} items starting", lines.len()),
         };
 
-        let text = format!("{request} at {} {first} failed {outcome}: {explained:#}", batch.unit);
+        let text =
+            format!("{request} at {} {first_line} failed {outcome}: {explained:#}", batch.unit);
         ImportBatchError { error, text }.into()
     }
 }

@@ -66,6 +66,8 @@ impl ImportSource {
             batcher.count_as_items();
         }
 
+        // A restore keeps the metadata of each line. Any other import needs the current time, to
+        // find the entries that have expired.
         let clock = SystemClock::default();
         let parse_mode =
             move || if with_metadata { Lines::Entries } else { Lines::Puts(clock.now()) };

@@ -231,14 +231,16 @@ impl ImportState {
     pub(super) fn seek_to_offset(&self, input: &mut ImportInput) -> anyhow::Result<()> {
         let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
 
-        let mut same = next_bytes_match(input, head)?;
-        if same && tail.from >= head.to {
+        let mut is_unchanged = next_bytes_match(input, head)?;
+        // If only one batch was stored, `head` and `tail` are the same range.
+        let has_separate_tail = tail.from >= head.to;
+        if is_unchanged && has_separate_tail {
             input.skip(tail.from - head.to)?;
-            same = next_bytes_match(input, tail)?;
+            is_unchanged = next_bytes_match(input, tail)?;
         }
 
         ensure!(
-            same,
+            is_unchanged,
             "the input differs from that of the interrupted import; start over without --resume"
         );
         Ok(())

@@ -17,14 +17,19 @@ pub(super) fn key_warning(key: &str) -> Option<&'static str> {
     }
 
     let number = key.strip_prefix('-').unwrap_or(key);
-    let scientific = number.split_once("e+").or_else(|| number.split_once("E+"));
-    let is_float = match scientific {
-        Some((mantissa, exponent)) => {
-            mantissa.splitn(2, ['.', ',']).all(is_digits) && is_digits(exponent)
-        }
-        None => number.split_once(['.', ',']).is_some_and(|(integer, decimals)| {
-            is_digits(integer) && matches!(decimals, "0" | "00")
-        }),
-    };
+    let is_float = is_scientific(number) || has_zero_decimals(number);
     is_float.then_some(FLOAT_WARNING)
+}
+
+/// Recognizes a number such as `1.2e+15` or `1,2E+15`.
+fn is_scientific(number: &str) -> bool {
+    let parts = number.split_once("e+").or_else(|| number.split_once("E+"));
+    let Some((mantissa, exponent)) = parts else { return false };
+    mantissa.splitn(2, ['.', ',']).all(is_digits) && is_digits(exponent)
+}
+
+/// Recognizes a number such as `42.0` or `42,00`.
+fn has_zero_decimals(number: &str) -> bool {
+    let Some((integer, decimals)) = number.split_once(['.', ',']) else { return false };
+    is_digits(integer) && matches!(decimals, "0" | "00")
 }

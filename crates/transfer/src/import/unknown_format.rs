@@ -46,10 +46,12 @@ pub(super) fn is_decorated_json(text: &str) -> bool {
 /// the column `[id]`, and is therefore not a JSON array.
 pub(super) fn starts_with_section(text: &[u8]) -> bool {
     let Some(rest) = strip_bom(text).trim_ascii_start().strip_prefix(b"[") else { return false };
-    let rest = rest.strip_prefix(b"[").unwrap_or(rest);
+    // TOML writes an array of tables as `[[name]]`.
+    let name = rest.strip_prefix(b"[").unwrap_or(rest);
 
-    let end = rest.iter().find(|byte| !is_name_byte(**byte) && !b" \"".contains(byte));
-    rest.first().is_some_and(u8::is_ascii_alphabetic) && end == Some(&b']')
+    let starts_with_letter = name.first().is_some_and(u8::is_ascii_alphabetic);
+    let after_name = name.iter().find(|byte| !is_name_byte(**byte) && !b" \"".contains(byte));
+    starts_with_letter && after_name == Some(&b']')
 }
 
 /// Returns whether the first line and more than half of all lines match.

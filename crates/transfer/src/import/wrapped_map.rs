@@ -59,6 +59,7 @@ pub(super) struct MapShape {
     fields: usize,
     /// The number of identifying fields that were found for each of [`ENVELOPES`].
     envelope_fields: [usize; ENVELOPES.len()],
+    /// The number of values for which [`is_wrapper`] holds.
     wrappers: usize,
     /// Tools write null for a key that does not exist.
     nulls: usize,
@@ -75,8 +76,10 @@ impl MapShape {
     }
 
     pub(super) fn record_value(&mut self, json: &str) {
-        // After the first ordinary value, the others need not be parsed.
-        if self.wrappers + self.nulls + 1 != self.fields {
+        // After the first ordinary value, the others need not be parsed. `fields` already counts
+        // the field of this value.
+        let has_ordinary_value = self.wrappers + self.nulls + 1 != self.fields;
+        if has_ordinary_value {
             return;
         }
 

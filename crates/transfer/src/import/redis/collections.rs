@@ -47,7 +47,10 @@ fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usiz
 
     let (start, _) = from;
     match kind {
-        CollectionKind::List => command.arg(start).arg(start + count as u64 - 1),
+        CollectionKind::List => {
+            let last_index = start + count as u64 - 1;
+            command.arg(start).arg(last_index)
+        }
         CollectionKind::Stream => command.arg(format_id(from)).arg("+").arg("COUNT").arg(count),
         _ => command.arg(start).arg("COUNT").arg(count),
     };
@@ -135,13 +138,14 @@ impl RedisPage {
         self.elements.iter().map(RedisElement::bytes).sum()
     }
 
-    /// Returns how many elements to request next.
+    /// Returns how many elements of this page's average size fit into the next reply.
     fn next_count(&self) -> usize {
         let fitting = REDIS_FETCH_BYTES * self.elements.len().max(1) / self.bytes().max(1);
         fitting.clamp(1, REDIS_PAGE_ELEMENTS_MAX)
     }
 }
 
+/// Orders the members of a sorted set by score and then by name. All other elements are equal.
 fn by_score(left: &RedisElement, right: &RedisElement) -> Ordering {
     let (RedisElement::Scored(left, left_score), RedisElement::Scored(right, right_score)) =
         (left, right)
@@ -223,24 +227,28 @@ impl CollectionCopy<'_, '_> {
         Ok(self.field_deadlines.apply(&mut page.elements, reply, now).map(|()| page))
     }
 
+    /// Copies `page` and all pages after it, and adds their size to `bytes`.
+    ///
+    /// The members of a sorted set are buffered and written in sorted runs. In the random order of
+    /// a scan, each member would make the kvstore server rewrite one of its storage pages.
     fn copy_pages(&mut self, mut page: RedisPage, bytes: &mut u64) -> CopyResult<()> {
+        let is_sorted_set = self.kind == CollectionKind::SortedSet;
         let mut pending = Vec::new();
-        let mut written_bytes = *bytes;
+        let mut pending_bytes = 0;
 
         loop {
             let count = page.next_count();
-            *bytes += page.bytes() as u64;
+            let page_bytes = page.bytes() as u64;
+            *bytes += page_bytes;
+            pending_bytes += page_bytes;
             pending.append(&mut page.elements);
 
-            // In the random order of a scan, each member would make the server rewrite a page.
-            let pending_bytes = *bytes - written_bytes + size_of_val(&*pending) as u64;
-            let is_sorted_set = self.kind == CollectionKind::SortedSet;
-            if !is_sorted_set || page.next.is_none() || pending_bytes >= REDIS_SORTED_BYTES_MAX {
-                pending.sort_by(by_score);
-                for element in pending.drain(..) {
-                    self.writer.element(element)?;
-                }
-                written_bytes = *bytes;
+            let memory_bytes = pending_bytes + (pending.len() * size_of::<RedisElement>()) as u64;
+            let keeps_buffering =
+                is_sorted_set && page.next.is_some() && memory_bytes < REDIS_SORTED_BYTES_MAX;
+            if !keeps_buffering {
+                self.write_sorted(&mut pending)?;
+                pending_bytes = 0;
             }
 
             let Some(next) = page.next else { return Ok(Ok(())) };
@@ -249,6 +257,15 @@ impl CollectionCopy<'_, '_> {
                 Err(error) => return Ok(Err(error)),
             };
         }
+    }
+
+    /// Moves elements to the writer. Only the members of a sorted set change their order.
+    fn write_sorted(&mut self, elements: &mut Vec<RedisElement>) -> anyhow::Result<()> {
+        elements.sort_by(by_score);
+        for element in elements.drain(..) {
+            self.writer.element(element)?;
+        }
+        Ok(())
     }
 
     /// Copies a list. A copy that takes several pages starts over if the length, the first element

@@ -52,6 +52,7 @@ fn unsupported_commands(stats: &str, is_supported: fn(&str) -> bool) -> Vec<Stri
             continue;
         }
 
+        // INFO writes a subcommand as `config|get`.
         let name = name.replace('|', " ").to_uppercase();
         let plural = if calls == 1 { "" } else { "s" };
         commands.push(format!("{} ({calls} call{plural})", name.escape_debug()));

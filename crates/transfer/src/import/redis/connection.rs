@@ -92,23 +92,24 @@ pub(super) fn parse_reply<T: FromRedisValue>(reply: Option<Value>) -> Result<T, 
 /// Copies the `db` parameter, which redis-py accepts, into the path. The library reads that
 /// parameter only for a Unix socket.
 fn with_database_in_path(url: &str) -> anyhow::Result<String> {
-    let (address, rest) = url.split_once('?').unwrap_or((url, ""));
-    let query = rest.split('#').next().unwrap_or_default();
+    let (address, query_and_fragment) = url.split_once('?').unwrap_or((url, ""));
+    let query = query_and_fragment.split('#').next().unwrap_or_default();
     let mut numbers = query.split('&').filter_map(|parameter| parameter.strip_prefix("db="));
     let Some(number) = numbers.next() else { return Ok(url.to_owned()) };
 
     let tcp_address = address.split_once("://").filter(|(scheme, _)| !scheme.contains("unix"));
-    let Some((scheme, address)) = tcp_address else { return Ok(url.to_owned()) };
+    let Some((scheme, host_and_path)) = tcp_address else { return Ok(url.to_owned()) };
 
-    let address = address.trim_end_matches('/');
-    let (host, path) = address.split_once('/').unwrap_or((address, number));
+    // If the URL also has a path or further `db` parameters, they must name the same database.
+    let host_and_path = host_and_path.trim_end_matches('/');
+    let (host, path) = host_and_path.split_once('/').unwrap_or((host_and_path, number));
     let is_unambiguous = path == number && numbers.all(|other| other == number);
     ensure!(
         number.parse::<u32>().is_ok() && is_unambiguous,
         "a Redis URL with db= must name one database by its number, as in redis://host:6379?db=1"
     );
 
-    Ok(format!("{scheme}://{host}/{number}?{rest}"))
+    Ok(format!("{scheme}://{host}/{number}?{query_and_fragment}"))
 }
 
 /// Returns whether the URL contains a database number. The library treats a missing one as 0.
@@ -136,6 +137,7 @@ async fn connect(
         .set_response_timeout(Some(RESPONSE_TIMEOUT));
     let info = client.get_connection_info();
 
+    // The library opens every connection except one with verified TLS, which must use `ca_file`.
     let ConnectionAddr::TcpTls { host, port, insecure: false, .. } = info.addr() else {
         let connection = client
             .get_multiplexed_async_connection_with_config(&config)

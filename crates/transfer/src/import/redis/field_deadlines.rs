@@ -12,7 +12,7 @@ use super::{
 /// The reply for a field without a TTL. The reply for a missing field is lower.
 const NO_EXPIRY: i64 = -1;
 
-/// What is known about the field TTLs of a server.
+/// Whether the hashes of a server can have field TTLs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FieldTtlUse {
     /// Some hashes may have field TTLs.
@@ -44,11 +44,15 @@ impl FieldDeadlines {
         let has_command =
             error.contains("wrong number of arguments") || error.starts_with("NOPERM");
 
-        let usage = match keyspace {
-            Some(keyspace) if reports_field_ttls(keyspace) => FieldTtlUse::Possible,
-            _ if !has_command => FieldTtlUse::Unsupported,
-            Some(_) => FieldTtlUse::NotReported,
-            None => FieldTtlUse::Possible,
+        let usage = if keyspace.is_some_and(reports_field_ttls) {
+            FieldTtlUse::Possible
+        } else if !has_command {
+            FieldTtlUse::Unsupported
+        } else if keyspace.is_some() {
+            FieldTtlUse::NotReported
+        } else {
+            // Without exact counts, field TTLs cannot be ruled out.
+            FieldTtlUse::Possible
         };
         Ok(Self { usage, copies_expiry_times })
     }
@@ -91,6 +95,7 @@ impl FieldDeadlines {
             return self.tolerate("the reply has an unexpected length");
         }
 
+        // HPEXPIRETIME returns Unix times, whereas the times of HPTTL are relative to now.
         let base = if self.copies_expiry_times { 0 } else { now_millis };
         for (element, time) in std::mem::take(elements).into_iter().zip(times) {
             match element {
@@ -99,6 +104,7 @@ impl FieldDeadlines {
                     elements.push(RedisElement::ExpiringField(field, value, deadline));
                 }
                 element if time == NO_EXPIRY => elements.push(element),
+                // The field no longer exists.
                 _ => {}
             }
         }

@@ -85,8 +85,10 @@ impl GroupCopy<'_> {
             command.arg(self.key).arg(group).arg(from).arg("+").arg(REDIS_PAGE_ELEMENTS_MAX);
             let page: Vec<(String, Vec<u8>, u64, u64)> = self.run(&command)?;
 
-            // Pages overlap by one entry, because exclusive ranges need Redis 6.2.
-            start = page.get(REDIS_PAGE_ELEMENTS_MAX - 1).map(|(id, ..)| id.clone());
+            // The next page starts at the last entry of a full page. Pages overlap by that entry,
+            // because exclusive ranges need Redis 6.2.
+            let last_of_full_page = page.get(REDIS_PAGE_ELEMENTS_MAX - 1);
+            start = last_of_full_page.map(|(id, ..)| id.clone());
 
             for (id, consumer, idle, deliveries) in page {
                 self.visitor.group_record(GroupRecord::Pending {

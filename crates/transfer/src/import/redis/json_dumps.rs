@@ -47,11 +47,13 @@ struct DumpedKey<'a> {
     _size: Option<IgnoredAny>,
 }
 
+/// Parses one key in the [`JsonDumpLayout::Items`] layout.
 fn parse_item(text: &str) -> Option<DumpedKey<'_>> {
     let key: DumpedKey<'_> = serde_json::from_str(text).ok()?;
     (key.db.is_some() && key.key.is_some()).then_some(key)
 }
 
+/// Parses one key in the [`JsonDumpLayout::Map`] layout, if its value fits its type.
 fn parse_wrapper(text: &str) -> Option<DumpedKey<'_>> {
     if !text.starts_with('{') {
         return None;
@@ -201,6 +203,7 @@ fn read_items(json: &mut JsonReader<'_>, writer: &mut RedisWriter<'_>) -> anyhow
 /// Writes a key of the dump, or an item in any other format that was appended to the dump.
 fn write_item(text: &str, writer: &mut RedisWriter<'_>) -> anyhow::Result<()> {
     let dumped = parse_item(text);
+    // `--match` and `--prefix` only apply to Redis keys, so with them any other item is invalid.
     if dumped.is_some() || writer.has_selection() {
         return write_key(dumped, writer);
     }
@@ -219,7 +222,8 @@ fn write_key(dumped: Option<DumpedKey<'_>>, writer: &mut RedisWriter<'_>) -> any
         ));
     };
 
-    // redis-dump writes 0 for a key that has less than a second left.
+    // redis-dump writes 0 for a key that has less than a second left. The TTL of an expired key is
+    // kept, so that its expiry time is in the past. Any other negative TTL means no expiry.
     let after_ttl = ttl
         .filter(|seconds| *seconds >= 0.0 || to_millis(*seconds) == EXPIRED_TTL_MILLIS)
         .map(|seconds| writer.now_millis().saturating_add(to_millis(seconds)));

@@ -89,6 +89,7 @@ impl KeyCopy<'_, '_> {
         let mut bytes = 0;
 
         for (key, length) in keys.into_iter().zip(lengths) {
+            // STRLEN returns an error for a key of any other type.
             let Value::Int(length) = length else {
                 others.push(key);
                 continue;
@@ -136,6 +137,7 @@ impl KeyCopy<'_, '_> {
             self.request_expiry(&mut pipeline, key);
         }
 
+        // The reply to MGET comes first, followed by the expiry time of each key.
         let mut replies = self.connection.run_all(&pipeline)?.into_iter();
         let mut values = parse_reply::<Vec<Value>>(replies.next()).unwrap_or_default().into_iter();
         let now = self.writer.now_millis();
@@ -299,6 +301,7 @@ impl KeyCopy<'_, '_> {
         now: i64,
     ) -> Result<bool, String> {
         let millis: i64 = parse_reply(reply)?;
+        // PEXPIRETIME returns a Unix time, whereas the time of PTTL is relative to now.
         let base = if self.copies_expiry_times { 0 } else { now };
         key.expires_at_millis = (millis >= 0).then(|| base.saturating_add(millis));
         Ok(millis >= NO_EXPIRY)

@@ -48,7 +48,9 @@ pub(super) fn detect_dump(input: &mut ImportInput) -> anyhow::Result<Option<Redi
 
 fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<RedisDumpFormat>> {
     let first = reader.fill_buf().context("cannot read the input")?.first().copied();
-    if !matches!(first, Some(b'R' | b'V' | b'*')) {
+    // An RDB file starts with `REDIS` or `VALKEY`, and a Redis command starts with `*`.
+    let may_be_rdb_or_commands = matches!(first, Some(b'R' | b'V' | b'*'));
+    if !may_be_rdb_or_commands {
         let layout =
             JsonReader::new(reader).ok().and_then(|mut json| json_dumps::detect(&mut json));
         return Ok(layout.transpose()?.map(RedisDumpFormat::Json));

@@ -108,6 +108,7 @@ impl RedisSource {
 
     /// Finds the databases without INFO, by trying them in order until SELECT fails.
     fn probe_databases(&mut self) -> anyhow::Result<Vec<u64>> {
+        // Database 0 always exists. `count` is also the number of the next database to try.
         let mut count = 1;
         while count < DATABASES_PROBED_MAX {
             if let Err(error) = self.select(count)? {
@@ -133,7 +134,8 @@ impl RedisSource {
 
     /// Selects a database unless it is the only one, because some proxies do not support SELECT.
     fn select_if_needed(&mut self, database: u64) -> anyhow::Result<()> {
-        if self.databases == [self.connection.database.unwrap_or(0)] {
+        let selected_on_connect = self.connection.database.unwrap_or(0);
+        if self.databases == [selected_on_connect] {
             return Ok(());
         }
 
@@ -229,7 +231,8 @@ impl RedisSource {
         Ok((next_cursor, keys.collect()))
     }
 
-    /// Reports every reason why this server or user may not see all keys.
+    /// Reports every reason why this server or user may not see all keys. The number of missing
+    /// keys is unknown, so each reason counts as one skipped entry.
     fn report_incomplete_source(&mut self, batcher: &mut Batcher) -> anyhow::Result<()> {
         if self.is_part_of_cluster()? {
             let reason =
@@ -254,16 +257,18 @@ impl RedisSource {
     /// Returns whether the server is a cluster node that is not known to own all slots.
     fn is_part_of_cluster(&mut self) -> anyhow::Result<bool> {
         // Without INFO, a cluster node can be recognized by how it rejects SELECT.
-        let is_cluster = has_field(&self.info, "cluster_enabled:1")
-            || (self.info.is_empty()
-                && self.connection.database.unwrap_or(0) == 0
-                && self.rejects_select_as_cluster()?);
+        let mut is_cluster = has_field(&self.info, "cluster_enabled:1");
+        let is_in_database_0 = self.connection.database.unwrap_or(0) == 0;
+        if self.info.is_empty() && is_in_database_0 {
+            is_cluster = self.rejects_select_as_cluster()?;
+        }
         if !is_cluster {
             return Ok(false);
         }
 
         let nodes = self.connection.run::<String>(cmd("CLUSTER").arg("NODES"))?;
-        Ok(!nodes.is_ok_and(|nodes| nodes.lines().any(is_own_node_with_all_slots)))
+        let owns_all_slots = nodes.is_ok_and(|nodes| nodes.lines().any(is_own_node_with_all_slots));
+        Ok(!owns_all_slots)
     }
 
     fn rejects_select_as_cluster(&mut self) -> anyhow::Result<bool> {

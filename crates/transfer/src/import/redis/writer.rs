@@ -132,6 +132,7 @@ impl<'a> RedisWriter<'a> {
             return Ok(());
         }
 
+        // After the restart, this append replaces the key with no elements, which deletes the key.
         collection.append(None, self.batcher)?;
         self.batcher.end_collection();
 
@@ -207,6 +208,7 @@ impl<'a> RedisWriter<'a> {
         self.batcher.push(SourceRecord::from_entry(ParsedLine::Item { key, json }, None))
     }
 
+    /// Pushes a collection that is small enough to be stored as a single entry.
     fn push_inline(
         &mut self,
         OpenCollection { target, kind, elements, .. }: OpenCollection,
@@ -241,7 +243,8 @@ impl OpenCollection {
         }
     }
 
-    /// Sends the elements that have arrived since the last append.
+    /// Sends the elements that have arrived since the last append. `last_id` is only set for the
+    /// final append of a stream.
     fn append(
         &mut self,
         last_id: Option<StreamEntryId>,
@@ -252,7 +255,7 @@ impl OpenCollection {
         self.elements.clear();
         self.bytes = 0;
 
-        // All appends of a collection count as one item of the source.
+        // All appends of a collection count as one item of the source, but the batcher counts each.
         if self.has_sent {
             batcher.totals.lines -= 1;
         }
@@ -281,7 +284,8 @@ impl RedisVisitor for RedisWriter<'_> {
     fn string(&mut self, key: &RedisKey, value: &[u8]) -> anyhow::Result<()> {
         let Some(target) = self.target(key)? else { return Ok(()) };
 
-        // Control characters take six bytes each in JSON, so base64 is smaller for binary data.
+        // Control characters take six bytes each in JSON, so base64 is smaller for binary data. A
+        // value counts as binary if it is not UTF-8 or contains a NUL byte.
         self.push_item(target, |json| match str::from_utf8(value) {
             Ok(text) if memchr::memchr(0, value).is_none() => {
                 Ok(serde_json::to_writer(json, text)?)
@@ -349,6 +353,7 @@ impl RedisVisitor for RedisWriter<'_> {
             self.batcher.report_data_loss(FIELD_TTLS_CLAMPED, &collection.target.key);
         }
 
+        // A stream's last ID can be greater than that of its last entry if entries were deleted.
         let last_id = (collection.kind == CollectionKind::Stream)
             .then(|| collection.last_id.max(trailer.last_id.unwrap_or_default()));
 

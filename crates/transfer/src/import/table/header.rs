@@ -58,6 +58,7 @@ impl CsvHeader {
         key: Option<&str>,
         delimiter: Option<u8>,
     ) -> anyhow::Result<()> {
+        // An error without a length only means that `beginning` ends in the middle of a character.
         if str::from_utf8(beginning).is_err_and(|error| error.error_len().is_some()) {
             bail!("cannot read the input: {NOT_UTF_8}");
         }
@@ -65,6 +66,7 @@ impl CsvHeader {
         let lines = line_starts(beginning).filter_map(|start| beginning.get(start..));
         let interpretations: Vec<_> =
             lines.flat_map(|line| candidates(line, delimiter)).map(|(_, names)| names).collect();
+        // Describe the first line with the most names, which is the most likely header.
         let widest = interpretations.into_iter().rev().max_by_key(|names| non_empty(names).count());
         let Some(names) = widest else { return Ok(()) };
 
@@ -101,7 +103,8 @@ impl CsvHeader {
 
     /// Returns the number of the row below the header. The first row of the file has number 1.
     pub(super) const fn first_data_row(&self) -> u64 {
-        self.rows_before + 2
+        let header_row = self.rows_before + 1;
+        header_row + 1
     }
 
     pub(super) fn position(&self, name: &str) -> Option<usize> {
@@ -116,11 +119,16 @@ impl CsvHeader {
 
 /// Returns the layout and the index of the key column, or `None` if a required column is missing.
 fn detect_kind(names: &[String], key: Option<&str>) -> Option<(CsvKind, usize)> {
-    let kind = match key {
-        None | Some("key") if position(names, "kv:guard").is_some() => CsvKind::Columns,
-        None if position(names, "value").is_some() => CsvKind::Entries,
-        None => return None,
-        Some(_) => CsvKind::Rows,
+    // Only `export --columns` writes the column `kv:guard`, and it names its key column `key`.
+    let may_be_export = matches!(key, None | Some("key"));
+    let kind = if may_be_export && position(names, "kv:guard").is_some() {
+        CsvKind::Columns
+    } else if key.is_some() {
+        CsvKind::Rows
+    } else if position(names, "value").is_some() {
+        CsvKind::Entries
+    } else {
+        return None;
     };
 
     let key_column = position(names, key.unwrap_or("key").trim())?;
@@ -180,6 +188,7 @@ fn cells(mut line: &[u8], delimiter: u8, whitespace: WhitespaceMode) -> Option<V
 
 /// Returns the offsets of the first lines. A line ends with CR, LF or CRLF.
 fn line_starts(beginning: &[u8]) -> impl Iterator<Item = usize> {
+    // The CR of a CRLF is left out, so that the pair ends only one line.
     let ends = memchr::memchr2_iter(b'\r', b'\n', beginning)
         .filter(|at| beginning.get(*at..at + 2) != Some(b"\r\n"));
     let first = beginning.len() - strip_bom(beginning).len();

@@ -49,6 +49,7 @@ pub(super) struct ColumnLayout<'a> {
     content_type: Option<usize>,
     ttl: Option<usize>,
     expires_at: Option<usize>,
+    /// The column in which an export writes its hints for undoing escapes and number formatting.
     guard: Option<usize>,
     fields: Vec<FieldColumn>,
     /// The columns that are ignored.
@@ -194,7 +195,8 @@ impl<'a> ColumnLayout<'a> {
         }
 
         let label = row.cell(Some(self.header.key)).trim().trim_end_matches(':');
-        let may_have_sums = self.header.kind != CsvKind::Entries || self.guard.is_none();
+        let is_entries_export = self.header.kind == CsvKind::Entries && self.guard.is_some();
+        let may_have_sums = !is_entries_export;
         if may_have_sums && SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum)) {
             warnings.push(TOTALS_ROW_WARNING);
         }
@@ -254,31 +256,50 @@ impl<'a> ColumnLayout<'a> {
             hints.0.iter().map(|(name, hint)| (name.as_str(), hint.get())).collect();
 
         let mut fields = Vec::new();
-        for FieldColumn { at, name, has_numbers } in &self.fields {
-            let cell = row.cell(Some(*at));
-            let field = match self.header.kind {
-                CsvKind::Columns => {
-                    field::from_cell(cell, hints.get(name.as_str()).copied(), &self.numbers)
-                }
-                _ if !has_numbers => Ok(Some(json::string(cell))),
-                _ if cell.trim().is_empty() => Ok(Some("null".to_owned())),
-                _ => self.parse_number(cell).map(Some),
-            };
-
-            let field = field.map_err(|reason| self.header.cell_error(*at, &reason))?;
+        for column in &self.fields {
+            let hint = hints.get(column.name.as_str()).copied();
+            let field = self
+                .field_json(column, row.cell(Some(column.at)), hint)
+                .map_err(|reason| self.header.cell_error(column.at, &reason))?;
             if let Some(field) = field {
-                fields.push((name.as_str(), field));
+                fields.push((column.name.as_str(), field));
             }
         }
 
-        match self.value {
-            Some(_) if fields.is_empty() && hints.is_empty() => Ok(None),
-            Some(at) if !row.cell(self.value).is_empty() => Err(self.header.cell_error(
-                at,
-                "the row has both a value and document fields; clear one or the other",
-            )),
-            _ => Ok(Some(json::object(fields))),
+        if let Some(value_column) = self.value {
+            if fields.is_empty() && hints.is_empty() {
+                return Ok(None);
+            }
+            if !row.cell(self.value).is_empty() {
+                return Err(self.header.cell_error(
+                    value_column,
+                    "the row has both a value and document fields; clear one or the other",
+                ));
+            }
         }
+
+        Ok(Some(json::object(fields)))
+    }
+
+    /// Converts a cell to the JSON of a document field. Returns `None` if the field is absent.
+    fn field_json(
+        &self,
+        column: &FieldColumn,
+        cell: &str,
+        hint: Option<&str>,
+    ) -> Result<Option<String>, String> {
+        if self.header.kind == CsvKind::Columns {
+            return field::from_cell(cell, hint, &self.numbers);
+        }
+
+        let json = if !column.has_numbers {
+            json::string(cell)
+        } else if cell.trim().is_empty() {
+            "null".to_owned()
+        } else {
+            self.parse_number(cell)?
+        };
+        Ok(Some(json))
     }
 
     fn parse_number(&self, cell: &str) -> Result<String, String> {
@@ -287,11 +308,12 @@ impl<'a> ColumnLayout<'a> {
 
     /// Returns the `value` field of an item, and the fields that describe it.
     fn single_cell_value(&self, row: &CsvRow<'_>) -> Result<ItemFields, String> {
-        let mut value = row.text("value", self.value)?;
+        // If a spreadsheet has only reformatted a number, use the exported form from the hint.
+        let mut text = row.text("value", self.value)?;
         let exported =
-            row.hint("value").filter(|number| !number.is_empty() && is_reformatted(&value, number));
+            row.hint("value").filter(|number| !number.is_empty() && is_reformatted(&text, number));
         if let Some(number) = exported {
-            value = number.to_owned();
+            text = number.to_owned();
         }
 
         let mut encoding = row.cell(self.encoding).trim();
@@ -299,25 +321,29 @@ impl<'a> ColumnLayout<'a> {
         let content_type = content_type.trim();
         let is_json = MediaType::new(content_type).is_ok_and(|kind| kind.is_json());
 
-        let value = match serde_json::from_str::<&RawValue>(&value).map(RawValue::get) {
-            _ if !is_json => json::string(&value),
+        let value = if !is_json {
+            json::string(&text)
+        } else if !encoding.is_empty() {
             // Older exports put quotes around a base64-encoded document.
-            _ if !encoding.is_empty() => json::string(value.trim_matches('"')),
-            // Use base64, because embedding the document in the item's JSON would lose its
-            // surrounding whitespace.
-            Ok(document) if document != value && value.contains('\n') => {
-                encoding = "base64";
-                json::string(&STANDARD.encode(&value))
-            }
-            Ok(document) => {
-                // A cell such as `1.250` is valid JSON even if the point marks thousands, so check
-                // the number against the file's decimal separator.
-                if exported.is_none() && is_number(document) {
-                    self.numbers.parse(document).map_err(|reason| self.value_error(&reason))?;
+            json::string(text.trim_matches('"'))
+        } else {
+            match serde_json::from_str::<&RawValue>(&text).map(RawValue::get) {
+                // Use base64, because embedding the document in the item's JSON would lose its
+                // surrounding whitespace.
+                Ok(document) if document != text && text.contains('\n') => {
+                    encoding = "base64";
+                    json::string(&STANDARD.encode(&text))
                 }
-                document.to_owned()
+                Ok(document) => {
+                    // A cell such as `1.250` is valid JSON even if the point marks thousands, so
+                    // check the number against the file's decimal separator.
+                    if exported.is_none() && is_number(document) {
+                        self.numbers.parse(document).map_err(|reason| self.value_error(&reason))?;
+                    }
+                    document.to_owned()
+                }
+                Err(error) => self.scalar_as_json(&text, &error)?,
             }
-            Err(error) => self.scalar_as_json(&value, &error)?,
         };
 
         let mut fields = vec![("value", value)];

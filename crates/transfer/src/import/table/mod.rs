@@ -44,7 +44,9 @@ pub(super) fn read(
 ) -> anyhow::Result<()> {
     let layout = ColumnLayout::new(header, args)?;
     if layout.has_numbers() && !layout.numbers.is_decided() {
-        let bytes_max = input.bytes.map_or(IMPORT_DECIMAL_PROBE_BYTES_MAX, |_| u64::MAX);
+        // Looking ahead in a pipe buffers its data, so only a regular file has no limit.
+        let is_regular_file = input.bytes.is_some();
+        let bytes_max = if is_regular_file { u64::MAX } else { IMPORT_DECIMAL_PROBE_BYTES_MAX };
         input.look_ahead(|reader| probe_numbers(reader, header, &layout, bytes_max))?;
     }
     layout.numbers.end_probe();
@@ -69,7 +71,7 @@ fn open<'r>(
     reader.take(header.bytes_before as u64).read_to_end(&mut preamble)?;
 
     let mut records = CsvReader::new(reader, header.delimiter, header.whitespace);
-    records.next()?;
+    let _header_row = records.next()?;
     Ok((preamble, records))
 }
 
@@ -91,7 +93,8 @@ fn probe_numbers(
         if let Ok(cells) = record
             && cells.iter().any(|cell| may_be_decimal(cell))
         {
-            // The error is reported when the row is read again.
+            // Converting the row shows its numbers to `layout.numbers`. Any error is reported when
+            // the row is read again.
             let _ = layout.item(&cells);
         }
 
@@ -132,15 +135,7 @@ fn read_rows(
         let (parsed, data_loss) = match outcome {
             Ok(RowOutcome::Skipped) => (ParsedLine::Blank, None),
             Ok(RowOutcome::Invalid(reason)) => (ParsedLine::Invalid(reason), None),
-            Ok(RowOutcome::Item(item)) => {
-                let (parsed, data_loss) = parse_line(item.json.as_bytes(), parse_mode(), &mut json);
-                if let ParsedLine::Item { key, .. } = &parsed {
-                    for warning in item.warnings {
-                        batcher.report_data_loss(warning, key);
-                    }
-                }
-                (parsed, data_loss)
-            }
+            Ok(RowOutcome::Item(item)) => parse_item(item, parse_mode(), &mut json, batcher),
             Err(error) => {
                 // The rows before the error are valid, so store them.
                 batcher.flush()?;
@@ -149,6 +144,22 @@ fn read_rows(
         };
         batcher.push(SourceRecord::from_entry(parsed, data_loss))?;
     }
+}
+
+/// Parses the item of a row. If the item is valid, this also reports the warnings about the row.
+fn parse_item<'a>(
+    item: RowItem,
+    parse_mode: Lines,
+    json: &'a mut Vec<u8>,
+    batcher: &mut Batcher,
+) -> (ParsedLine<'a>, Option<&'static str>) {
+    let (parsed, data_loss) = parse_line(item.json.as_bytes(), parse_mode, json);
+    if let ParsedLine::Item { key, .. } = &parsed {
+        for warning in item.warnings {
+            batcher.report_data_loss(warning, key);
+        }
+    }
+    (parsed, data_loss)
 }
 
 fn convert_row(

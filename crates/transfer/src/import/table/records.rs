@@ -108,36 +108,57 @@ impl PartialRow {
         delimiter: u8,
         whitespace: WhitespaceMode,
     ) -> Option<usize> {
+        for (at, &byte) in chunk.iter().enumerate() {
+            if self.state == CsvParserState::InQuotes {
+                self.push_quoted_byte(byte);
+            } else if self.state == CsvParserState::AfterQuote && byte == b'"' {
+                // Two quotes inside a quoted cell stand for one quote.
+                self.cell.push(byte);
+                self.state = CsvParserState::InQuotes;
+            } else if matches!(byte, b'\r' | b'\n') {
+                return Some(at);
+            } else if byte == delimiter {
+                self.end_cell(whitespace);
+            } else {
+                self.push_unquoted_byte(byte, whitespace);
+            }
+        }
+
+        None
+    }
+
+    fn push_quoted_byte(&mut self, byte: u8) {
+        if byte == b'"' {
+            self.state = CsvParserState::AfterQuote;
+        } else {
+            self.cell.push(byte);
+        }
+    }
+
+    /// Processes a byte outside quotes that is neither a delimiter nor a line break.
+    fn push_unquoted_byte(&mut self, byte: u8, whitespace: WhitespaceMode) {
         use CsvParserState::{AfterQuote, BeforeCell, InBareCell, InPaddingAfterQuote, InQuotes};
 
-        for (at, &byte) in chunk.iter().enumerate() {
-            let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
-
-            match (self.state, byte) {
-                (InQuotes, b'"') => self.state = AfterQuote,
-                (InQuotes, _) | (AfterQuote, b'"') => {
-                    self.cell.push(byte);
+        let is_padding = whitespace == WhitespaceMode::Padding && matches!(byte, b' ' | b'\t');
+        match self.state {
+            BeforeCell => {
+                if byte == b'"' {
                     self.state = InQuotes;
-                }
-                (_, b'\r' | b'\n') => return Some(at),
-                _ if byte == delimiter => self.end_cell(whitespace),
-                (BeforeCell, b'"') => self.state = InQuotes,
-                (BeforeCell, _) if is_padding => {}
-                (BeforeCell | InBareCell, _) => {
+                } else if !is_padding {
                     self.cell.push(byte);
                     self.state = InBareCell;
                 }
-                (AfterQuote | InPaddingAfterQuote, _) if is_padding => {
+            }
+            InBareCell | InQuotes => self.cell.push(byte),
+            AfterQuote | InPaddingAfterQuote => {
+                if is_padding {
                     self.state = InPaddingAfterQuote;
-                }
-                (AfterQuote | InPaddingAfterQuote, _) => {
+                } else {
                     self.error = Some(TEXT_AFTER_QUOTE);
                     self.state = InBareCell;
                 }
             }
         }
-
-        None
     }
 
     fn end_cell(&mut self, whitespace: WhitespaceMode) {

@@ -46,8 +46,10 @@ impl<'a> SkippedRows<'a> {
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
             let cells = self.preamble_cells(line)?;
-            if self.looks_like_data(&cells, cells_min) && !line.starts_with("# ") {
-                batcher.count_as_rows(row - 1 - invalid);
+            let is_comment = line.starts_with("# ");
+            if self.looks_like_data(&cells, cells_min) && !is_comment {
+                let rows_above = row - 1;
+                batcher.count_as_rows(rows_above - invalid);
                 invalid += 1;
                 let reason =
                     format!("it looks like data, but it is above the header in row {header_row}");

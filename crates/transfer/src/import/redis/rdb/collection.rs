@@ -88,6 +88,7 @@ impl RdbLayout {
             20 => (Set, Self::Packed(Listpack)),
             21 => (Stream, Self::StreamNodes(3)),
             22 if is_valkey => (Hash, Self::ExpiringFields),
+            // The remaining codes have these meanings only in Redis.
             _ if is_valkey => return None,
             24 => (Hash, Self::ExpiringHash),
             25 => (Hash, Self::ExpiringListpack),
@@ -132,16 +133,22 @@ impl RdbElementFormat {
             Self::Member => return Ok(RedisElement::Member(name)),
             Self::Field => return Ok(RedisElement::Field(name, reader.string()?)),
             Self::BinaryScore => Some(f64::from_le_bytes(reader.array()?)),
-            Self::TextScore => match reader.byte()? {
-                SCORE_NAN => Some(f64::NAN),
-                SCORE_INFINITY => Some(f64::INFINITY),
-                SCORE_NEGATIVE_INFINITY => Some(f64::NEG_INFINITY),
-                size => parse_score(&reader.bytes(size.into())?),
-            },
+            Self::TextScore => read_text_score(reader)?,
         };
 
         scored(name, score).ok_or_else(|| corrupt(offset, "a score is not a number"))
     }
+}
+
+/// Reads a score that is stored as decimal text after a length byte. Returns `None` if the text is
+/// not a number.
+fn read_text_score(reader: &mut RdbReader<'_>) -> Result<Option<f64>> {
+    Ok(match reader.byte()? {
+        SCORE_NAN => Some(f64::NAN),
+        SCORE_INFINITY => Some(f64::INFINITY),
+        SCORE_NEGATIVE_INFINITY => Some(f64::NEG_INFINITY),
+        size => parse_score(&reader.bytes(size.into())?),
+    })
 }
 
 fn read_list_node(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
@@ -157,7 +164,7 @@ fn read_expiring_hash(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor
     let earliest = i64::from_le_bytes(reader.array()?);
 
     reader.repeat(|reader| {
-        // 0 means no expiry, and 1 means the earliest time.
+        // The file stores the delay after the earliest time plus 1, so that 0 can mean no expiry.
         let delay = reader.number()?.checked_sub(1);
         let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
 

@@ -22,29 +22,54 @@ pub(super) fn decompress(mut input: &[u8], size: usize) -> Option<Vec<u8>> {
         let room = size - output.len();
 
         if length_code == LITERAL {
-            let literal = input.split_off(..=low_bits)?;
-            if literal.len() > room {
-                return None;
-            }
-            output.extend_from_slice(literal);
-            continue;
-        }
-
-        let extra = if length_code == LONG_REFERENCE { *input.split_off_first()? } else { 0 };
-        let length = usize::from(length_code) + usize::from(extra) + REFERENCE_LENGTH_BIAS;
-        if length > room {
-            return None;
-        }
-
-        let distance_low_byte = usize::from(*input.split_off_first()?);
-        let distance = (low_bits << u8::BITS) + distance_low_byte + 1;
-        let start = output.len().checked_sub(distance)?;
-
-        // The range may include bytes that this loop appends.
-        for at in start..start + length {
-            output.push(*output.get(at)?);
+            copy_literal(&mut input, low_bits, room, &mut output)?;
+        } else {
+            copy_reference(&mut input, length_code, low_bits, room, &mut output)?;
         }
     }
 
     (output.len() == size).then_some(output)
+}
+
+/// Appends a run of literal bytes. Returns `None` if it is truncated or longer than `room`.
+fn copy_literal(
+    input: &mut &[u8],
+    encoded_length: usize,
+    room: usize,
+    output: &mut Vec<u8>,
+) -> Option<()> {
+    // A length cannot be 0, so it is stored with 1 subtracted.
+    let length = encoded_length + 1;
+    if length > room {
+        return None;
+    }
+
+    output.extend_from_slice(input.split_off(..length)?);
+    Some(())
+}
+
+/// Repeats earlier output. Returns `None` if the back-reference is invalid or longer than `room`.
+fn copy_reference(
+    input: &mut &[u8],
+    length_code: u8,
+    distance_high_bits: usize,
+    room: usize,
+    output: &mut Vec<u8>,
+) -> Option<()> {
+    let extra = if length_code == LONG_REFERENCE { *input.split_off_first()? } else { 0 };
+    let length = usize::from(length_code) + usize::from(extra) + REFERENCE_LENGTH_BIAS;
+    if length > room {
+        return None;
+    }
+
+    // A distance cannot be 0, so it is stored with 1 subtracted.
+    let distance_low_byte = usize::from(*input.split_off_first()?);
+    let distance = (distance_high_bits << u8::BITS) + distance_low_byte + 1;
+    let start = output.len().checked_sub(distance)?;
+
+    // The range may include bytes that this loop appends.
+    for at in start..start + length {
+        output.push(*output.get(at)?);
+    }
+    Some(())
 }

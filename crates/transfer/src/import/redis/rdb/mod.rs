@@ -78,12 +78,15 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
                 next_key.expires_at_millis = Some(i64::from(seconds) * 1000);
             }
             EXPIRY_MILLIS => next_key.expires_at_millis = Some(i64::from_le_bytes(reader.array()?)),
+            // The number of keys, and the number of keys with a TTL.
             RESIZE_DATABASE => reader.skip_numbers(2)?,
             AUX => read_auxiliary_field(reader, visitor)?,
+            // The eviction statistics of the next key.
             FREQUENCY => reader.skip(1)?,
             IDLE => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
             FUNCTION => reader.skip_string()?,
+            // A cluster slot, its number of keys, and its number of keys with a TTL.
             SLOT_INFO => reader.skip_numbers(3)?,
             KEY_METADATA if dialect == RdbDialect::Redis => unsupported::skip_key_metadata(reader)?,
             STRING => {
@@ -179,6 +182,7 @@ fn verify_checksum(reader: &mut RdbReader<'_>) -> Result<()> {
 /// Fails if anything other than the marker of `redis-cli` follows the checksum.
 fn reject_trailing_data(reader: &mut RdbReader<'_>) -> Result<()> {
     let offset = reader.offset();
+    // Read one byte more than the marker has, to find out whether anything follows the marker.
     let mut rest = Vec::new();
     while rest.len() <= END_MARKER_BYTES && !reader.is_at_end()? {
         rest.push(reader.byte()?);

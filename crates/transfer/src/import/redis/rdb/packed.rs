@@ -181,9 +181,10 @@ fn listpack_entry<'a>(rest: &mut &'a [u8]) -> Option<PackedEntry<'a>> {
 
     // The entry ends with its own size in groups of seven bits. For a few sizes, such as 16,383,
     // some server versions add a leading group of zero.
-    let groups = entry_size.ilog2() as usize / 7 + 1;
-    let leading_zeros = if rest.first() == Some(&0) { 1 } else { 0 };
-    rest.split_off(..leading_zeros + groups)?;
+    let significant_bits = entry_size.ilog2() as usize + 1;
+    let groups = significant_bits.div_ceil(7);
+    let zero_groups = if rest.first() == Some(&0) { 1 } else { 0 };
+    rest.split_off(..zero_groups + groups)?;
 
     Some(entry)
 }

@@ -66,8 +66,14 @@ pub(super) enum LimitedString {
 /// The way in which a string is stored, as given by its first bytes.
 enum RdbStringHeader {
     Integer(i32),
-    Plain { size: u64 },
-    Compressed { stored: u64, size: u64 },
+    Plain {
+        size: u64,
+    },
+    /// `stored` is the compressed size, and `size` is the size after decompression.
+    Compressed {
+        stored: u64,
+        size: u64,
+    },
 }
 
 impl<'a> RdbReader<'a> {
@@ -214,7 +220,10 @@ impl<'a> RdbReader<'a> {
             NUMBER_14..NUMBER_32 => u16::from_be_bytes([first - NUMBER_14, self.byte()?]).into(),
             NUMBER_32 => u32::from_be_bytes(self.array()?).into(),
             NUMBER_64 => u64::from_be_bytes(self.array()?),
-            _ => return Err(corrupt(self.offset - 1, "a length is invalid")),
+            _ => {
+                let first_byte_offset = self.offset - 1;
+                return Err(corrupt(first_byte_offset, "a length is invalid"));
+            }
         })
     }
 

@@ -1,7 +1,7 @@
 //! Reads a stream from an RDB file. Each revision of the stream format adds data: counters (2),
 //! consumer activity (3), idempotent producers (4) and released entries (5). Producers are skipped.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{borrow::Cow, collections::BTreeMap, rc::Rc};
 
 use anyhow::{Result, ensure};
 use kvstore_types::{GroupRecord, escape};
@@ -23,6 +23,9 @@ const REVISION_RELEASED_ENTRIES: u8 = 5;
 const FLAG_DELETED: i64 = 1;
 const FLAG_SHARED_FIELDS: i64 = 2;
 const ID_BYTES: u64 = 16;
+/// The least that a field's name or value counts toward the size limit of an entry. Even an empty
+/// string must count, because it occupies far more bytes in memory than in the listpack.
+const STRING_BYTES_MIN: usize = 2 * size_of::<Cow<'static, [u8]>>();
 
 /// A cursor over the entries in one node of a stream.
 struct StreamNode<'a> {
@@ -33,6 +36,7 @@ struct StreamNode<'a> {
     /// The field names of the entries that have [`FLAG_SHARED_FIELDS`].
     shared_names: PackedEntries<'a>,
     shared_count: i64,
+    /// The part of the listpack that has not been read.
     rest: PackedEntries<'a>,
 }
 
@@ -90,7 +94,9 @@ fn read_node(
         let id = node.read_entry_id()?;
         let fields = node.read_fields(flags)?;
         let _listpack_entry_count = node.rest.integer()?;
-        if flags & FLAG_DELETED != 0 {
+
+        let is_deleted = flags & FLAG_DELETED != 0;
+        if is_deleted {
             continue;
         }
 
@@ -111,10 +117,14 @@ impl<'a> StreamNode<'a> {
         let _deleted_count = rest.integer()?;
         let shared_count = rest.integer()?;
 
-        // A zero follows the field names that the entries can share.
+        // Skip the field names that the entries can share, and the zero that terminates them.
         let shared_names = rest.clone();
-        for _ in 0..=shared_count {
+        for _ in 0..shared_count {
             rest.bytes()?;
+        }
+        // Only a corrupt file has a negative count.
+        if shared_count >= 0 {
+            let _terminator = rest.bytes()?;
         }
 
         Ok(Self { offset, base_id, shared_names, shared_count, rest })
@@ -142,10 +152,7 @@ impl<'a> StreamNode<'a> {
                 continue;
             }
 
-            // Even an empty string counts toward the size limit, because it occupies far more
-            // bytes in memory than in the listpack.
-            let size_min = size_of_val(&name) + size_of_val(&value);
-            size += name.len().max(size_min) + value.len().max(size_min);
+            size += name.len().max(STRING_BYTES_MIN) + value.len().max(STRING_BYTES_MIN);
             ensure!(
                 size <= IMPORT_LINE_BYTES_MAX,
                 "the RDB file has a stream entry with too many fields after byte {}. \
