@@ -35,6 +35,7 @@ impl<E: Engine> EngineReader<E> {
             self.warm_cache(&self.scans, uncached).await?;
             result = self.read_many_inline(keys, now, ReadTier::Cache);
         }
+
         if !matches!(result, Err(EngineError::WouldBlock)) {
             return result.map_err(StoreError::from);
         }
