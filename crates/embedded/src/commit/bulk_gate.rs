@@ -36,7 +36,7 @@ pub(crate) struct BulkGate {
 struct BulkLane {
     permits: BulkSemaphore,
     last_progress: Mutex<Instant>,
-    /// While the write rate is limited, the time at which the earlier writes have been paid for.
+    /// While the write rate is limited, the earliest time at which the next write may start.
     next_start: Mutex<Instant>,
     throttled: metrics::Counter,
 }
@@ -57,7 +57,9 @@ pub(crate) struct BulkPermit {
     lane: Arc<BulkLane>,
     _share: BulkShare,
     pub(super) size: WriteSize,
+    /// The estimated work of the commit, in bytes. It includes an overhead for each item.
     cost: u64,
+    /// The size of the batch, which counts toward a limited write rate.
     bytes: u64,
     /// Throttling ends at this time, so that it cannot make the writes behind this one time out.
     throttled_until: Instant,
@@ -109,10 +111,13 @@ impl BulkGate {
         let cost = WriteSize::cost(batch, bytes);
         let mut acquiring = lane.permits.request(BulkRank::new(batch, bytes), cost);
         let share = loop {
-            match timeout_at(deadline(), &mut acquiring).await {
-                Ok(Ok(share)) => break share,
-                Err(_) if Instant::now() < deadline() => {}
-                _ => return Err(RejectionReason::WriteQueueTimeout.into()),
+            if let Ok(granted) = timeout_at(deadline(), &mut acquiring).await {
+                break granted.map_err(|_| RejectionReason::WriteQueueTimeout)?;
+            }
+
+            // Progress in the lane may have extended the deadline during the wait.
+            if Instant::now() >= deadline() {
+                return Err(RejectionReason::WriteQueueTimeout.into());
             }
         };
 
@@ -129,7 +134,8 @@ impl BulkGate {
 }
 
 impl BulkPermit {
-    /// Waits until the engine can absorb the write. `pressure` gets the memory that it needs.
+    /// Waits until the engine can absorb the write. `pressure` receives the cost of the write, and
+    /// returns whether the engine has capacity for that many bytes.
     pub(crate) async fn throttle(&self, pressure: impl Fn(u64) -> WritePressure) {
         let mut is_throttled = false;
         let mut current = pressure(self.cost);
@@ -150,7 +156,8 @@ impl BulkPermit {
         self.lane.throttled.increment(is_throttled.into());
     }
 
-    /// Waits for the write's prefetch. Slow reads count as progress, because they have their own limit.
+    /// Waits for the write's prefetch. A slow prefetch counts as progress, so that the writes
+    /// behind this one do not time out. The reads have a separate time limit.
     pub(crate) async fn during<T>(&self, prefetch: impl Future<Output = T>) -> T {
         let mut prefetch = pin!(prefetch);
         loop {
@@ -171,11 +178,12 @@ impl BulkPermit {
         Duration::from_micros(self.bytes * 1_000_000 / bytes_per_second.max(1))
     }
 
-    /// Returns when this write may start, and makes the next one wait for `time` after that.
-    fn reserve(&self, time: Duration) -> Instant {
+    /// Returns when this write may start, and delays the next write until `duration` after that.
+    fn reserve(&self, duration: Duration) -> Instant {
         let mut next_start = self.lane.next_start.lock();
-        let start = (*next_start).min(self.throttled_until).max(Instant::now());
-        *next_start = start + time;
+        let turn = (*next_start).min(self.throttled_until);
+        let start = turn.max(Instant::now());
+        *next_start = start + duration;
         start
     }
 }

@@ -1,4 +1,5 @@
-//! A semaphore for the cost of one commit group, whose waiters are ordered by their [`BulkRank`].
+//! A semaphore that admits bulk writes until their total cost would fill one commit group. Its
+//! waiters are ordered by their [`BulkRank`].
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -31,6 +32,8 @@ impl BulkSemaphore {
     /// Asks for a share. Dropping the receiver withdraws the request.
     pub(super) fn request(&self, rank: BulkRank, cost: usize) -> oneshot::Receiver<BulkShare> {
         let (reply, share) = oneshot::channel();
+
+        // A write that costs more than the whole semaphore would otherwise wait forever.
         let cost = cost.min(GROUP_BYTES_MAX);
         self.0.lock().waiting.push_back(BulkWaiter { rank, cost, reply });
 
@@ -40,11 +43,13 @@ impl BulkSemaphore {
 
     fn grant_shares(&self) {
         while let Some(BulkWaiter { cost, reply, .. }) = self.admit_next() {
-            // If the waiter has just left, this drops the share, so the lock must be free.
+            // If the waiter has just left, the share is dropped here. Dropping a share locks the
+            // state, so this loop must not hold the lock.
             let _ = reply.send(BulkShare { semaphore: self.clone(), cost });
         }
     }
 
+    /// Dequeues the next waiter and adds its cost to `used`, unless that cost does not fit yet.
     fn admit_next(&self) -> Option<BulkWaiter> {
         let mut state = self.0.lock();
         state.waiting.retain(|waiter| !waiter.reply.is_closed());

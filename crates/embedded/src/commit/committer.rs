@@ -6,8 +6,10 @@
 //! is withdrawn after a timeout or cancellation. The committer must not depend on engine internals,
 //! and it never reads from disk for a batch whose headers were prefetched.
 //!
-//! After a batch that has a successor, the committer briefly waits for it ([`CommitHold`]). A busy key
-//! would otherwise take part in only every second sync.
+//! A batch can announce a *successor*, which is a batch that will be submitted as soon as the first
+//! batch has its outcome. The committer then briefly delays the next group until the successor is
+//! queued. This delay is a *hold* ([`CommitHold`]). Without it, a busy key would take part in only
+//! every second sync.
 
 use std::{
     sync::{
@@ -147,6 +149,8 @@ impl Committer {
         self.enqueue_and_wait(job, None, response, self.queue_wait).await?
     }
 
+    /// Queues a job and waits for its reply. The job is withdrawn if it is still queued after
+    /// `queue_wait`. `hold` is the hold that keeps the committer waiting for this job, if any.
     async fn enqueue_and_wait<A>(
         &self,
         job: CommitterJob,
@@ -160,6 +164,7 @@ impl Committer {
             EnqueueError::Full => StoreError::from(RejectionReason::WriteQueueFull),
             EnqueueError::Closed => self.rejection(),
         })?;
+        // The job is queued, so the committer need not wait for it any longer.
         drop(hold);
         let _waiting = self.metrics.track_queued();
 
@@ -201,7 +206,8 @@ impl Committer {
     /// Queues a task to run on the committer thread, in order with the writes.
     pub fn submit_task(&self, task: CommitterTask) -> Result<(), EnqueueError> {
         self.queue.push(CommitterJob::Task(task))?.detach();
-        // The successor may be waiting for this task, as a cluster's read barrier does.
+        // End any hold. The successor that the hold waits for may itself be waiting for this task,
+        // for example if the task is a cluster's read barrier.
         self.queue.release();
         Ok(())
     }
@@ -250,7 +256,7 @@ impl Committer {
         }
     }
 
-    /// Waits until the committer is closed, and returns the error for a write that it has not received.
+    /// Waits until the committer is closed, and returns the error for a write that was not queued.
     pub(crate) async fn closed(&self) -> StoreError {
         self.closed.cancelled().await;
         self.rejection()
@@ -265,12 +271,16 @@ impl Committer {
 
         let timeout_ms = if self.progress.is_stalled() { 0 } else { CLOSE_MS_MAX };
         let mut failure = self.failure.clone();
-        // The thread holds the sender until it exits.
-        let exited = timeout(Duration::from_millis(timeout_ms), failure.wait_for(|_| false)).await;
-        if exited.is_ok() {
+        // The predicate never matches, so the wait ends only when the exiting thread drops the
+        // sender.
+        let thread_exit = failure.wait_for(|_| false);
+        let has_exited = timeout(Duration::from_millis(timeout_ms), thread_exit).await.is_ok();
+        if has_exited {
             return Ok(());
         }
 
+        // Dropping the handle detaches the thread, so that `join` does not block on the stalled
+        // job.
         drop(self.thread.lock().take());
         Err(RejectionReason::WriteStalled
             .outcome_unknown("a write that is in progress did not finish"))
@@ -311,8 +321,10 @@ impl<E: Engine> CommitWorker<E> {
     fn run(self) {
         // After a panic in the engine, the outcome of the group is unknown, so the store must stop.
         let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.serve()));
-        let Err(reason) = result.unwrap_or_else(|_| Err("the committer panicked".into())) else {
-            return;
+        let reason = match result {
+            Ok(Ok(())) => return,
+            Ok(Err(reason)) => reason,
+            Err(_panic) => "the committer panicked".to_owned(),
         };
 
         self.failure_sender.send_replace(Some(reason.clone()));
@@ -322,6 +334,8 @@ impl<E: Engine> CommitWorker<E> {
         }
     }
 
+    /// Runs jobs until the queue is closed and empty. An error is the reason why the store must
+    /// stop.
     fn serve(&self) -> Result<(), String> {
         while let Some(job) = self.queue.next() {
             let _job_guard = self.progress.begin();
@@ -344,8 +358,9 @@ impl<E: Engine> CommitWorker<E> {
 
         while group.len() < GROUP_BATCHES_MAX {
             let next = self.queue.next_if(|job| {
-                let CommitterJob::Write(next) = job else { return false };
-                bytes + next.weight <= GROUP_BYTES_MAX && (admits_large || !next.is_large())
+                let CommitterJob::Write(write) = job else { return false };
+                let fits = bytes + write.weight <= GROUP_BYTES_MAX;
+                fits && (admits_large || !write.is_large())
             });
             let Some(CommitterJob::Write(next)) = next else { break };
 
@@ -365,7 +380,7 @@ impl<E: Engine> CommitWorker<E> {
 
         // Only a hold needs the duration of the commit, so other groups do not read the clock.
         let needs_hold = waiters.proposals.iter().any(|proposal| proposal.batch.has_successor());
-        let started = needs_hold.then(Instant::now);
+        let hold_timer = needs_hold.then(Instant::now);
 
         let proposed_stamp = self.time.begin_group();
         let applied = self.engine.apply(&waiters.proposals, proposed_stamp);
@@ -387,7 +402,7 @@ impl<E: Engine> CommitWorker<E> {
             }
         };
 
-        if let Some(started) = started {
+        if let Some(started) = hold_timer {
             self.hold_for_successors(&waiters.proposals, started);
         }
         waiters

@@ -96,7 +96,8 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             position.stamp,
         )?;
 
-        if matches!(outcome, Outcome::Unchanged | Outcome::Applied(_)) {
+        let has_succeeded = matches!(outcome, Outcome::Unchanged | Outcome::Applied(_));
+        if has_succeeded {
             self.reclaim_deleted(proposal, &current_headers, position.stamp);
         }
         if changes.is_empty() && new_record.is_none() {
@@ -155,8 +156,8 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         self.idempotency_records.insert(key, record);
     }
 
-    /// Reclaims the expired entries that a batch deletes. They could otherwise return if the clock
-    /// moves back.
+    /// Removes the expired entries whose keys a batch deletes. Evaluation treats these keys as
+    /// missing and changes nothing, so the entries would reappear if the clock moved back.
     fn reclaim_deleted(
         &mut self,
         proposal: &'a WriteProposal,
@@ -168,7 +169,8 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
                 && let Some(expires_at) = header.and_then(|header| header.expires_at)
                 && expires_at <= now
             {
-                // A restore to a time before the expiry must not include this record.
+                // A point-in-time restore selects records by their timestamps. A restore to a time
+                // before the expiry must keep the entry, so the record must not be dated earlier.
                 self.record.position.stamp = self.record.position.stamp.max(expires_at);
                 self.add_key_change(&item.key, *header, NewState::Expired);
             }

@@ -61,13 +61,15 @@ impl<J> JobQueue<J> {
         let is_held = state.held_until.is_some();
         drop(state);
 
+        // During a hold, the committer takes no job. It wakes up when the hold ends.
         if !is_held {
             self.not_empty.notify_one();
         }
         Ok(QueuedJobHandle { queue: self, number: Some(number) })
     }
 
-    /// Waits for the next job. Returns `None` once the queue is closed and empty.
+    /// Waits until any hold has ended, and then for the next job. Returns `None` once the queue is
+    /// closed and empty.
     pub(crate) fn next(&self) -> Option<J> {
         let mut state = self.state.lock();
         while let Some(until) = state.held_until {
@@ -104,8 +106,9 @@ impl<J> JobQueue<J> {
         self.release_if(|_| true);
     }
 
-    fn release_if(&self, matches: impl FnOnce(&mut Instant) -> bool) {
-        let released = self.state.lock().held_until.take_if(matches);
+    /// Ends the current hold if `is_selected` accepts its deadline.
+    fn release_if(&self, is_selected: impl FnOnce(&mut Instant) -> bool) {
+        let released = self.state.lock().held_until.take_if(is_selected);
         if released.is_some() {
             self.not_empty.notify_one();
         }
@@ -120,7 +123,7 @@ impl<J> JobQueue<J> {
 
 struct QueueHold<J> {
     queue: Weak<JobQueue<J>>,
-    /// Identifies the hold, so that one that has expired does not end a later one.
+    /// Identifies the hold, so that dropping an expired hold does not end a later hold.
     until: Instant,
 }
 

@@ -10,8 +10,10 @@ use crate::{
 const NO_HARD_LINKS_MESSAGE: &str = "backups require hard links, which the file system of the \
     data directory does not support; use `kvstore export` to write all entries to a file instead";
 
-/// Creates a checkpoint. Blocks while the engine flushes its in-memory data. That flush needs disk
-/// space, and the files that the checkpoint links to cannot be freed.
+/// Creates a checkpoint. Blocks while the engine flushes its in-memory data.
+///
+/// A checkpoint is rejected if disk space is low, because the flush needs space and the files that
+/// the checkpoint links to cannot be freed.
 pub(crate) fn create(engine: &impl Engine) -> Result<Checkpoint, StoreError> {
     match engine.write_availability() {
         WriteAvailability::Available => {}

@@ -50,6 +50,7 @@ pub(super) struct DirtyIndex<L = Mutex<Stripe>> {
 pub(super) struct Stripe {
     dirty: HashMap<Key, Arc<CachedKeyState>>,
     writes: u64,
+    /// The number of the last log record that changed any key of the stripe.
     last_record: u64,
 }
 
@@ -70,7 +71,14 @@ impl<L: StripeLock> DirtyIndex<L> {
         Self { stripes, hasher: RandomState::default() }
     }
 
-    /// Calls `update_cache` if the key is dirty.
+    /// Like [`Self::find`], but leaves the cache unchanged.
+    #[inline]
+    pub(super) fn peek(&self, key: &Key) -> EntryCacheLookup {
+        self.find(key, |_| ())
+    }
+
+    /// Returns the state of a dirty key, or a ticket if the key is not dirty. For a dirty key, it
+    /// also calls `update_cache` under the stripe's lock.
     pub(super) fn find(
         &self,
         key: &Key,
@@ -102,6 +110,8 @@ impl<L: StripeLock> DirtyIndex<L> {
         });
     }
 
+    /// Marks a key as dirty, invalidates the tickets of its stripe, and calls `update_cache` under
+    /// the stripe's lock.
     pub(super) fn write(
         &self,
         key: &Key,
@@ -119,11 +129,14 @@ impl<L: StripeLock> DirtyIndex<L> {
     /// Forgets a state that has been written back, unless the key has changed again.
     pub(super) fn mark_written(&self, key: &Key, written: &Arc<CachedKeyState>) {
         self.stripe(key).with(|stripe| {
-            if stripe.dirty.get(key).is_some_and(|state| Arc::ptr_eq(state, written)) {
-                stripe.dirty.remove(key);
-                if stripe.dirty.is_empty() {
-                    stripe.dirty.shrink_to(IDLE_STRIPE_CAPACITY);
-                }
+            let is_latest = stripe.dirty.get(key).is_some_and(|state| Arc::ptr_eq(state, written));
+            if !is_latest {
+                return;
+            }
+
+            stripe.dirty.remove(key);
+            if stripe.dirty.is_empty() {
+                stripe.dirty.shrink_to(IDLE_STRIPE_CAPACITY);
             }
         });
     }

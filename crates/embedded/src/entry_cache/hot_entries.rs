@@ -30,7 +30,8 @@ pub(super) struct HotEntries {
 }
 
 impl HotEntries {
-    /// Creates a cache whose own share of the budget is `own_bytes`.
+    /// Creates a cache whose own share of the memory budget is `own_bytes`. Dirty entries get 1/16
+    /// of that share, large values get 3/16, and small entries get the remainder.
     pub(super) fn new(own_bytes: u64) -> Self {
         let dirty_bytes = own_bytes / 16;
         let large_bytes = own_bytes / 16 * 3;
@@ -74,7 +75,7 @@ impl HotEntries {
         })
     }
 
-    /// Returns what the small entries know about a key's header. This does not count as a use.
+    /// Looks up a key's header among the small entries. This does not count as a use.
     pub(super) fn peek_small_header(&self, key: &Key) -> CachedHeader {
         let cached = self.small.peek(key.as_bytes(), |packed| {
             Some(CachedHeader::known(PackedState::parse(packed)?.header()))
@@ -86,7 +87,7 @@ impl HotEntries {
         self.large.contains_key(key)
     }
 
-    /// Offers a state that a reader did not find here.
+    /// Offers a state that a reader did not find here. A large value is cached at its second offer.
     pub(super) fn offer(&self, key: &Key, state: &CachedKeyState) {
         if state.value_len() <= SMALL_VALUE_BYTES_MAX {
             self.put_small(key, state, CacheAdmission::FirstUse);
@@ -105,6 +106,9 @@ impl HotEntries {
     /// `admission` decides whether a small entry is added.
     pub(super) fn update(&self, key: &Key, state: &Arc<CachedKeyState>, admission: CacheAdmission) {
         let is_large = state.value_len() > SMALL_VALUE_BYTES_MAX;
+        let is_deleted = state.entry.is_none();
+
+        // A write never admits a large value, but it must not leave an outdated value behind.
         if self.has_large(key) {
             if is_large {
                 self.large.insert(key.clone(), Arc::clone(state));
@@ -113,14 +117,14 @@ impl HotEntries {
             }
         }
 
-        if is_large || state.entry.is_none() {
+        if is_large || is_deleted {
             self.small.remove(key.as_bytes());
         } else {
             self.put_small(key, state, admission);
         }
     }
 
-    /// Gives the small entries all of `capacity_bytes` that the others do not use.
+    /// Gives the small entries all of `capacity_bytes` that large values and dirty entries leave.
     pub(super) fn resize(&self, capacity_bytes: u64) {
         self.small.resize(capacity_bytes.saturating_sub(self.large.weight() + self.dirty_bytes));
     }

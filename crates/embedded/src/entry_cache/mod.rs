@@ -38,7 +38,7 @@ use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
 const STRIPES: usize = 1_024;
 /// A load may repeat a key, so a bulk write evicts only for keys with at least this version.
 const BULK_ADMISSION_VERSION_MIN: u64 = 4;
-/// It does so at one in this many updates, which soon admits every key that changes frequently.
+/// Such a key evicts at one in this many updates, which soon admits every key that changes often.
 const BULK_UPDATES_PER_ADMISSION: u64 = 8;
 
 pub(crate) struct EntryCache {
@@ -106,7 +106,7 @@ impl EntryCache {
             return hot;
         }
 
-        match self.dirty.find(key, |_| ()) {
+        match self.dirty.peek(key) {
             EntryCacheLookup::Hit(state) => CachedHeader::known(state.header()),
             EntryCacheLookup::Miss(_) => CachedHeader::Unknown,
         }
@@ -118,7 +118,7 @@ impl EntryCache {
             return None;
         }
 
-        match self.dirty.find(key, |_| ()) {
+        match self.dirty.peek(key) {
             EntryCacheLookup::Hit(_) => None,
             EntryCacheLookup::Miss(ticket) => Some(ticket),
         }
@@ -193,9 +193,12 @@ pub(crate) struct CacheWrite<'a> {
 }
 
 impl CacheWrite<'_> {
-    /// Stores the new state of a key.
+    /// Stores the new state of a key. An `entry` of `None` means that the key was deleted.
     pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<CachedKeyState> {
-        let admission = self.admission(key, entry.map_or(0, |(header, _)| header.version));
+        // A deleted key is never admitted to the hot entries, so its version does not matter.
+        let version = entry.map_or(0, |(header, _)| header.version);
+        let admission = self.admission(key, version);
+
         let entry = entry.map(|(header, value)| {
             // Copy the value, because a slice of the request would keep the entire body and its
             // memory reservation alive.
@@ -207,20 +210,26 @@ impl CacheWrite<'_> {
         state
     }
 
+    /// Decides how a written key that is not cached competes with the cached keys.
     fn admission(&self, key: &Key, version: u64) -> CacheAdmission {
         if !self.is_bulk {
             // The version shows a repeated use even if the key has been evicted in between.
             return if version > 1 { CacheAdmission::Reused } else { CacheAdmission::FirstUse };
         }
 
-        let turn = FixedState::default().hash_one(key).wrapping_add(version);
-        if version >= BULK_ADMISSION_VERSION_MIN && turn.is_multiple_of(BULK_UPDATES_PER_ADMISSION)
-        {
+        if version >= BULK_ADMISSION_VERSION_MIN && is_sampled_update(key, version) {
             CacheAdmission::Reused
         } else {
             CacheAdmission::IntoFreeSpace
         }
     }
+}
+
+/// Selects one in [`BULK_UPDATES_PER_ADMISSION`] consecutive versions of each key. The hash gives
+/// each key its own offset, so a load that rewrites all keys does not select them all at once.
+fn is_sampled_update(key: &Key, version: u64) -> bool {
+    let offset = FixedState::default().hash_one(key);
+    offset.wrapping_add(version).is_multiple_of(BULK_UPDATES_PER_ADMISSION)
 }
 
 impl Drop for CacheWrite<'_> {

@@ -45,18 +45,7 @@ impl<'a> PackedState<'a> {
             return prefix;
         };
 
-        match (&value.media_type, CollectionKind::of(value.media_type.as_ref())) {
-            (None, _) => prefix.push(UNTYPED),
-            (Some(media_type), _) if media_type.is_json() => prefix.push(JSON),
-            (_, Some(kind)) => {
-                prefix.push(COLLECTION);
-                prefix.put_bytes(kind.name().as_bytes());
-            }
-            (Some(media_type), None) => {
-                prefix.push(OTHER_MEDIA_TYPE);
-                prefix.put_bytes(media_type.as_str().as_bytes());
-            }
-        }
+        put_media_type(&mut prefix, value.media_type.as_ref());
         header.encode(&mut prefix);
         prefix
     }
@@ -101,6 +90,25 @@ impl<'a> PackedState<'a> {
 
         let value = Value::from_stored(bytes, media_type);
         Some(CachedKeyState::new(self.record, Some((entry.header, value))))
+    }
+}
+
+/// Appends the tag for a media type, followed by a name if the tag needs one.
+#[inline]
+fn put_media_type(prefix: &mut Vec<u8>, media_type: Option<&MediaType>) {
+    let Some(media_type) = media_type else {
+        prefix.push(UNTYPED);
+        return;
+    };
+
+    if media_type.is_json() {
+        prefix.push(JSON);
+    } else if let Some(kind) = CollectionKind::of(Some(media_type)) {
+        prefix.push(COLLECTION);
+        prefix.put_bytes(kind.name().as_bytes());
+    } else {
+        prefix.push(OTHER_MEDIA_TYPE);
+        prefix.put_bytes(media_type.as_str().as_bytes());
     }
 }
 

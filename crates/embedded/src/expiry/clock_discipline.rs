@@ -97,7 +97,7 @@ pub struct ClockDiscipline {
 struct ClockJump {
     /// How far the store clock is ahead of the system clock.
     ahead_micros: i64,
-    /// The store clock's time when the difference took this size.
+    /// The store clock's time when the difference last changed by more than [`DRIFT_MICROS_MAX`].
     since: Timestamp,
 }
 
@@ -133,19 +133,23 @@ impl ClockDiscipline {
     ) -> (Self, Timestamp) {
         let system_time = clock.wall();
         let confirmed = record.confirmed.unwrap_or(last.stamp);
-        let was_wrong = record.confirmed.is_some()
-            && micros_between(system_time, last.stamp) > JUMP_THRESHOLD_MICROS;
-        let time = system_time.max(if was_wrong { confirmed } else { last.stamp });
+        let was_on_probation = record.confirmed.is_some();
+        let is_set_back = micros_between(system_time, last.stamp) > JUMP_THRESHOLD_MICROS;
+        let was_wrong = was_on_probation && is_set_back;
+
+        // If the clock was wrong, so is the timestamp of the last write.
+        let earliest_time = if was_wrong { confirmed } else { last.stamp };
+        let time = system_time.max(earliest_time);
         clock.correct(micros_between(clock.now(), time));
 
         let unverified_micros = micros_between(confirmed, time);
-        let is_on_probation =
-            last.stamp != Timestamp::ZERO && unverified_micros > JUMP_THRESHOLD_MICROS;
+        let has_writes = last.stamp != Timestamp::ZERO;
+        let is_on_probation = has_writes && unverified_micros > JUMP_THRESHOLD_MICROS;
         let probation = is_on_probation.then_some(ClockProbation {
             confirmed,
             remaining_micros: PROBATION_MICROS,
             revision_before: last.revision,
-            is_continued: record.confirmed.is_some(),
+            is_continued: was_on_probation,
         });
 
         let behind_micros = micros_between(system_time, time);
@@ -172,9 +176,9 @@ impl ClockDiscipline {
         self.probation.is_some()
     }
 
-    /// Returns whether entries that [`Self::may_remove`] protects can have timestamps from a clock
-    /// that is on probation.
-    pub(crate) fn protects_doubtful_writes(&self) -> bool {
+    /// Returns whether the probation began before the latest jump or startup. In that case,
+    /// [`Self::may_remove`] also protects entries that were written during probation.
+    pub(crate) fn has_continued_probation(&self) -> bool {
         self.probation.is_some_and(|probation| probation.is_continued)
     }
 
@@ -203,23 +207,28 @@ impl ClockDiscipline {
     /// Returns the step to take when the store clock shows `now`, if any.
     fn due_step(&self, now: Timestamp, system_time: Timestamp) -> Option<ClockStep> {
         let ahead = micros_between(system_time, now);
+        if let Some(probation) = self.probation {
+            let is_set_back = ahead > JUMP_THRESHOLD_MICROS;
+            if is_set_back {
+                return Some(ClockStep::Rewind(system_time.max(probation.confirmed)));
+            }
+            if probation.remaining_micros <= 0 {
+                return Some(ClockStep::Trust);
+            }
+        }
+
+        let is_behind = ahead < 0;
         let is_steady =
             self.jump.is_some_and(|jump| micros_between(jump.since, now) >= STEADY_MICROS);
-
-        match self.probation {
-            Some(probation) if ahead > JUMP_THRESHOLD_MICROS => {
-                Some(ClockStep::Rewind(system_time.max(probation.confirmed)))
-            }
-            Some(probation) if probation.remaining_micros <= 0 => Some(ClockStep::Trust),
-            _ if ahead < 0 && is_steady => Some(ClockStep::Follow(system_time)),
-            _ => None,
-        }
+        (is_behind && is_steady).then_some(ClockStep::Follow(system_time))
     }
 
     /// Slows down a store clock that is ahead. A clock that is behind catches up at once, unless
     /// the difference is a jump.
     fn correct_drift(&self, ahead_micros: i64, elapsed_micros: i64) {
         if ahead_micros > 0 {
+            // Taking back half of the elapsed time makes the clock run at half speed. One check
+            // takes back at most half a second, even if the check is late.
             let slowdown = ahead_micros.min(elapsed_micros / 2).min(MICROS_PER_SECOND / 2);
             self.clock.correct(-slowdown);
         } else if self.jump.is_none() {
@@ -227,9 +236,15 @@ impl ClockDiscipline {
         }
     }
 
+    /// Records whether the two clocks are far apart, and since when their difference is steady.
     fn track_jump(&mut self, ahead_micros: i64, now: Timestamp) {
         let is_jump = ahead_micros.saturating_abs() > JUMP_THRESHOLD_MICROS;
-        if is_jump && self.jump.is_none() {
+        if !is_jump {
+            self.jump = None;
+            return;
+        }
+
+        if self.jump.is_none() {
             tracing::error!(
                 jump_seconds = -ahead_micros / MICROS_PER_SECOND,
                 "the system clock jumped. The store clock follows a forward jump after \
@@ -237,9 +252,12 @@ impl ClockDiscipline {
             );
         }
 
-        let steady =
-            self.jump.filter(|jump| jump.ahead_micros.abs_diff(ahead_micros) <= DRIFT_MICROS_MAX);
-        self.jump = is_jump.then(|| steady.unwrap_or(ClockJump { ahead_micros, since: now }));
+        let is_same_jump = self
+            .jump
+            .is_some_and(|jump| jump.ahead_micros.abs_diff(ahead_micros) <= DRIFT_MICROS_MAX);
+        if !is_same_jump {
+            self.jump = Some(ClockJump { ahead_micros, since: now });
+        }
     }
 
     /// Returns the state after `step`. `last` is the position of the last write.
@@ -257,6 +275,8 @@ impl ClockDiscipline {
             }
             ClockStep::Trust => next.probation = None,
             ClockStep::Rewind(to) => {
+                // Probation continues if the corrected time is still far ahead of the confirmed
+                // time.
                 next.probation = self.probation.filter(|probation| {
                     micros_between(probation.confirmed, to) > JUMP_THRESHOLD_MICROS
                 });
@@ -277,7 +297,9 @@ impl ClockDiscipline {
     /// depends on a clock that is still on probation.
     pub(crate) fn may_remove(&self, entry: &ExpiredEntry) -> bool {
         self.probation.as_ref().is_none_or(|probation| {
-            entry.revision > probation.revision_before || entry.expires_at <= probation.confirmed
+            let is_written_since_jump = entry.revision > probation.revision_before;
+            let has_really_expired = entry.expires_at <= probation.confirmed;
+            is_written_since_jump || has_really_expired
         })
     }
 }

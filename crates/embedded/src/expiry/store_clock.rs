@@ -30,8 +30,11 @@ pub struct StoreClock {
     may_rewind: AtomicBool,
 }
 
+/// The bit of `StoreClock::state` that is set while the clock is frozen.
 const FROZEN: i64 = 1;
 
+/// Returns the state of a running clock that shows `time`. Multiplying shifts the time left without
+/// overflowing. A saturated result is odd, so the mask clears its low bit.
 const fn packed(time: Timestamp) -> i64 {
     time.as_micros().saturating_mul(2) & !FROZEN
 }
@@ -52,6 +55,8 @@ impl StoreClock {
             None => ClockRecord::default(),
         };
         let (discipline, initial_time) = ClockDiscipline::start(Arc::clone(&clock), last, saved);
+        // This is the timestamp of the last write, unless the clock has moved back behind that
+        // write.
         let stamp = last.stamp.min(initial_time);
 
         let has_changed = discipline.record() != saved;
@@ -104,6 +109,7 @@ impl StoreClock {
         discipline: &ClockDiscipline,
         step: ClockStep,
     ) -> Result<ClockDiscipline, EngineError> {
+        // Freeze the clock while the step is saved, as for a commit group.
         let now = self.begin_group();
         let next = match save_step(engine, discipline, step, now) {
             Ok(next) => next,
@@ -113,6 +119,8 @@ impl StoreClock {
             }
         };
 
+        // Set the flag before the time changes, and clear it only afterward, so that `settled_time`
+        // never returns a time from which the clock could move back.
         self.may_rewind.fetch_or(next.is_on_probation(), Ordering::AcqRel);
         let time = match step {
             ClockStep::Follow(to) => to.max(now),
@@ -133,10 +141,12 @@ impl StoreClock {
     }
 
     /// Saves the time if an entry has expired since the last write. Otherwise, that entry would
-    /// return after a startup with a clock that is behind. The committer must have stopped.
+    /// reappear after a startup with a clock that is behind. The committer must have stopped.
     pub(crate) fn save_before_shutdown(&self, engine: &impl Engine) -> Result<(), EngineError> {
         let now = self.now();
-        if engine.expired_entries(None, now, 1)?.is_empty() {
+        let limit = 1;
+        let oldest_expired = engine.expired_entries(None, now, limit)?;
+        if oldest_expired.is_empty() {
             return Ok(());
         }
 
@@ -170,6 +180,7 @@ impl StoreClock {
     /// Freezes the clock until [`Self::end_group`] and returns the time at which to evaluate the
     /// group. Groups never overlap, because only one thread writes.
     pub(crate) fn begin_group(&self) -> Timestamp {
+        // Reading the time brings `state` up to date before it is frozen.
         self.now();
         unpacked(self.state.fetch_or(FROZEN, Ordering::AcqRel))
     }
@@ -219,8 +230,11 @@ fn save_step(
 ) -> Result<ClockDiscipline, EngineError> {
     if let ClockStep::Rewind(to) = step {
         delete_expired(engine, now, |entry| {
+            // `may_remove` selects the writes since the latest jump. If the probation began
+            // earlier, older entries can also come from the wrong clock, which their timestamps
+            // reveal.
             discipline.may_remove(entry)
-                || (discipline.protects_doubtful_writes() && is_written_after(engine, entry, to))
+                || (discipline.has_continued_probation() && is_written_after(engine, entry, to))
         })?;
     }
 
@@ -245,7 +259,7 @@ fn save(
 }
 
 /// Deletes the selected entries among those that have expired at `now`. This precedes a rewind,
-/// because a lock that was taken and expired under the wrong clock would otherwise return.
+/// because a lock that was taken and expired under the wrong clock would otherwise reappear.
 fn delete_expired(
     engine: &impl Engine,
     now: Timestamp,
@@ -260,12 +274,16 @@ fn delete_expired(
         }
 
         expired.retain(&is_selected);
-        engine.reclaim(&expired, Timestamp::ZERO, now)?;
+        // A confirmed time of zero makes no idempotency record count as expired.
+        let confirmed = Timestamp::ZERO;
+        engine.reclaim(&expired, confirmed, now)?;
     }
 }
 
-/// An unreadable entry counts as older, because it cannot become visible anyway.
+/// Returns whether an expired entry was last written after `time`. An unreadable entry counts as
+/// older, because it cannot become visible anyway.
 fn is_written_after(engine: &impl Engine, entry: &ExpiredEntry, time: Timestamp) -> bool {
+    // Reading at time zero finds the entry although it has expired.
     let stored = engine.get(&entry.key, Projection::Header, Timestamp::ZERO, ReadTier::Disk);
     matches!(stored, Ok(Some(stored)) if stored.header.updated_at > time)
 }

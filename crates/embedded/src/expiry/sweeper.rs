@@ -88,17 +88,21 @@ impl<E: Engine> SweeperThread<E> {
 
     fn run(mut self, interval: Duration) {
         while self.signal.wait(interval) {
-            let Some(()) = self.run_maintenance(interval) else { return };
+            let is_store_open = self.run_maintenance(interval).is_some();
+            if !is_store_open {
+                return;
+            }
         }
     }
 
     /// Runs maintenance until no expired entries are left. Returns `None` if the store has been
     /// dropped or is shutting down.
     fn run_maintenance(&mut self, interval: Duration) -> Option<()> {
-        let mut published = None::<Instant>;
+        let mut maintained_at = None::<Instant>;
         loop {
-            if published.is_none_or(|at| at.elapsed() >= interval) {
-                published = Some(Instant::now());
+            // A long backlog of expired entries must not delay the periodic work.
+            if maintained_at.is_none_or(|time| time.elapsed() >= interval) {
+                maintained_at = Some(Instant::now());
                 self.maintain_engine()?;
                 self.adjust_clock()?;
             }
@@ -110,9 +114,8 @@ impl<E: Engine> SweeperThread<E> {
                 return Some(());
             }
 
-            if !self.signal.wait(started.elapsed()) {
-                return None;
-            }
+            // Sleep for as long as the pass took, to leave the committer to client writes.
+            self.pause(started.elapsed())?;
         }
     }
 
@@ -148,11 +151,12 @@ impl<E: Engine> SweeperThread<E> {
             Ok(expired) => expired,
             Err(error) => return Some(Err(error)),
         };
-        let is_end = expired.is_empty();
+        let is_search_finished = expired.is_empty();
         if let Some(last) = expired.last() {
             self.last = Some(last.clone());
         }
 
+        // While the system clock may be wrong, keep the entries that may not have really expired.
         let mut confirmed = now;
         if let Some(discipline) = &self.discipline {
             expired.retain(|entry| discipline.may_remove(entry));
@@ -171,7 +175,8 @@ impl<E: Engine> SweeperThread<E> {
         };
 
         metrics::record_reclaimed(entries);
-        let is_finished = is_end && idempotency_records < RECLAIM_ITEMS_MAX;
+        let may_have_more_records = idempotency_records >= RECLAIM_ITEMS_MAX;
+        let is_finished = is_search_finished && !may_have_more_records;
         Some(Ok(if is_finished { SweepProgress::Finished } else { SweepProgress::More }))
     }
 
@@ -182,7 +187,8 @@ impl<E: Engine> SweeperThread<E> {
         }
     }
 
-    /// Corrects the store clock and persists the clock state for the next startup.
+    /// Corrects the store clock and persists the clock state for the next startup. Returns `None`
+    /// if the store has been dropped or is shutting down.
     fn adjust_clock(&mut self) -> Option<()> {
         let Some(discipline) = &mut self.discipline else { return Some(()) };
         let Some(step) = discipline.check() else { return Some(()) };
@@ -199,6 +205,7 @@ impl<E: Engine> SweeperThread<E> {
             Err(error) => tracing::debug!(%error, "could not persist the clock state"),
         }
 
+        // A step changes which entries may be deleted, so restart the search from the oldest entry.
         self.last = None;
         Some(())
     }
@@ -217,19 +224,26 @@ impl<E: Engine> SweeperThread<E> {
             let task = replying_task(Arc::clone(&action), reply.clone());
             match committer.submit_task(task) {
                 Ok(()) => break,
-                Err(EnqueueError::Full) if self.signal.wait(POLL_INTERVAL) => {}
-                Err(_) => return None,
+                Err(EnqueueError::Closed) => return None,
+                Err(EnqueueError::Full) => self.pause(POLL_INTERVAL)?,
             }
         }
+
+        // The task now has the only sender, so the channel disconnects if the task is discarded.
         drop(reply);
 
         loop {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(result) => return Some(result),
-                Err(RecvTimeoutError::Timeout) if self.signal.wait(Duration::ZERO) => {}
-                Err(_) => return None,
+                Err(RecvTimeoutError::Disconnected) => return None,
+                Err(RecvTimeoutError::Timeout) => self.pause(Duration::ZERO)?,
             }
         }
+    }
+
+    /// Sleeps for `duration`. Returns `None` as soon as the sweeper must stop.
+    fn pause(&self, duration: Duration) -> Option<()> {
+        self.signal.wait(duration).then_some(())
     }
 }
 

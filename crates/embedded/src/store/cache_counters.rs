@@ -24,10 +24,12 @@ impl CacheCounters {
         }
     }
 
-    /// Like [`Self::record`], for a part of a pipeline. It may have loaded more keys than it has
-    /// read. Those count as misses in a later part, which finds them in the cache.
+    /// Like [`Self::record`], for a part of a pipeline that has read `keys` keys and loaded
+    /// `loaded` keys into the cache. A part can load more keys than it reads. The surplus counts as
+    /// misses in a later part, which would otherwise count those keys as hits.
     pub(super) fn record_pipeline(&self, keys: usize, loaded: usize) {
         let mut misses = loaded;
+        // The load avoids a write to the shared counter if nothing is deferred.
         if self.deferred_misses.load(Ordering::Relaxed) > 0 {
             misses += self.deferred_misses.swap(0, Ordering::Relaxed).min(DEFERRED_MISSES_MAX);
         }

@@ -44,7 +44,8 @@ impl MemoryHitRate {
         }
 
         let result = read();
-        self.record(!matches!(result, Err(EngineError::WouldBlock)));
+        let is_hit = !matches!(result, Err(EngineError::WouldBlock));
+        self.record(is_hit);
         result
     }
 
@@ -54,6 +55,7 @@ impl MemoryHitRate {
             return true;
         }
 
+        // The last read of each interval is the sample.
         let skipped = self.skipped.fetch_add(1, Ordering::Relaxed);
         skipped % SAMPLE_INTERVAL == SAMPLE_INTERVAL - 1
     }

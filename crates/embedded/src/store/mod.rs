@@ -145,6 +145,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         key: &Key,
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
+        // While the clock could still move back, read at time zero, at which no entry has expired.
         let time = self.writer.time.settled_time().unwrap_or(Timestamp::ZERO);
         self.reads.read(key, projection, time).await
     }
@@ -164,6 +165,8 @@ impl<E: Engine> Store for EmbeddedStore<E> {
     fn status(&self) -> StoreStatus {
         let WriteState { state, problem } = write_state(&*self.engine, &self.writer.committer);
         let disk = self.engine.disk_usage();
+
+        // `damage` is for corruption that does not stop writes. A corrupt store reports `problem`.
         let mut damage = self.engine.damage();
         if state == StoreState::Corrupt {
             damage = None;
@@ -195,6 +198,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
     }
 
     async fn shutdown(&self) -> Result<(), StoreError> {
+        // A write that is waiting for disk space would keep the committer from stopping.
         self.engine.stop_waiting();
         self.writer.stop().await?;
         if let Some(changes) = self.engine.change_feed() {
@@ -205,8 +209,11 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         let time = Arc::clone(&self.writer.time);
         let has_failed = self.writer.committer.failure().is_some();
         let flush = tokio::task::spawn_blocking(move || {
-            if !has_failed && let Err(error) = time.save_before_shutdown(&*engine) {
-                tracing::debug!(%error, "could not persist the clock state");
+            if !has_failed {
+                let saved = time.save_before_shutdown(&*engine);
+                if let Err(error) = saved {
+                    tracing::debug!(%error, "could not persist the clock state");
+                }
             }
             engine.flush()
         });

@@ -59,6 +59,7 @@ struct ReaderThreadQueue {
     waking: bool,
     /// How many more reads to serve newest first.
     lifo_reads: usize,
+    /// Counts the dequeue attempts modulo [`FIFO_INTERVAL`].
     dequeue_count: usize,
     stopped: bool,
 }
@@ -85,6 +86,7 @@ impl ReaderThreads {
 
         let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
         if received.is_ok() {
+            // The read has left the queue, so dropping the handle must not count it as abandoned.
             slot.number = None;
         }
 
@@ -111,16 +113,14 @@ impl ReaderThreads {
         let parts = (0..threads).map(|part| {
             let range = count * part / threads..count * (part + 1) / threads;
             let shared = Arc::clone(&shared);
-            self.run(
-                |_| 0,
-                move || {
-                    let (keys, look_up) = &*shared;
-                    let part = keys.get(range).ok_or_else(|| {
-                        EngineError::Read("a part of a lookup is out of range".into())
-                    })?;
-                    look_up(part)
-                },
-            )
+            let unmeasured_size = |_: &T| 0;
+            self.run(unmeasured_size, move || {
+                let (keys, look_up) = &*shared;
+                let part_keys = keys.get(range).ok_or_else(|| {
+                    EngineError::Read("a part of a lookup is out of range".into())
+                })?;
+                look_up(part_keys)
+            })
         });
         try_join_all(parts).await
     }
@@ -176,7 +176,8 @@ impl Drop for ReaderThreads {
 }
 
 impl ReaderThreadQueue {
-    /// Removes a read whose caller has stopped waiting, unless it has already started.
+    /// Removes a read whose caller has stopped waiting, unless it has already started. An abandoned
+    /// read is a sign of overload, so the next few reads are served newest first.
     fn abandon(&mut self, number: u64) -> Option<ReadJob> {
         let job = self.jobs.remove(number);
         self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
@@ -188,9 +189,12 @@ impl ReaderThreadQueue {
         (self.asleep.len() + usize::from(self.waking)).saturating_sub(self.jobs.len())
     }
 
+    /// Dequeues the oldest read, or the newest read in LIFO mode.
     fn next(&mut self) -> Option<ReadJob> {
         self.dequeue_count = (self.dequeue_count + 1) % FIFO_INTERVAL;
-        let is_lifo = self.lifo_reads > 0 && self.dequeue_count > 0;
+        let is_turn_of_oldest = self.dequeue_count == 0;
+        let is_lifo = self.lifo_reads > 0 && !is_turn_of_oldest;
+
         self.lifo_reads = self.lifo_reads.saturating_sub(1);
         if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
     }
@@ -215,14 +219,14 @@ impl PoolState {
             return Err(RejectionReason::ReadQueueFull.into());
         }
 
-        let ticket = state.jobs.push(job);
+        let number = state.jobs.push(job);
         let sleeper = state.wake();
         drop(state);
 
         if let Some(sleeper) = sleeper {
             sleeper.notify_one();
         }
-        Ok(ticket)
+        Ok(number)
     }
 
     fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
@@ -245,6 +249,7 @@ impl PoolState {
                 continue;
             };
 
+            // If more reads are queued, wake one more thread before starting this read.
             let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
             drop(state);
             if let Some(sleeper) = sleeper {
@@ -253,6 +258,8 @@ impl PoolState {
 
             // A panic fails only this read, and the thread keeps running.
             let bytes = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
+
+            // Exiting releases the memory that the allocator keeps for this thread.
             if bytes > LARGE_READ_BYTES {
                 let replacement = self.start_thread(name.clone());
                 if replacement.is_ok() {

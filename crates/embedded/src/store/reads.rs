@@ -97,6 +97,8 @@ impl<E: Engine> EngineReader<E> {
         readers.run(size, move || read(&engine)).await
     }
 
+    /// Reads one key. If the key is in memory, the returned future is ready and needs no
+    /// allocation.
     #[inline(always)]
     pub fn read<'a>(
         &'a self,
@@ -184,6 +186,7 @@ impl<E: Engine> EngineReader<E> {
             .map_err(|error| StoreError::Checkpoint(error.to_string()))?
     }
 
+    /// Returns the next page of changes that match `query`. If there are none, waits up to `wait`.
     pub async fn changes(
         &self,
         mut query: FeedQuery,
@@ -214,6 +217,8 @@ impl<E: Engine> EngineReader<E> {
                 return Ok(page);
             }
 
+            // Nothing has matched. Keep reading if more records follow, and otherwise wait for a
+            // match.
             query.after = page.value.next;
             let Some(mut waiting) = changes.register_watcher(&query) else { continue };
             match waiting.wait_until(deadline).await {
@@ -224,8 +229,9 @@ impl<E: Engine> EngineReader<E> {
                     }
                     matches = waiting.matches();
                 }
-                Err(end) => {
-                    page.value.next = end;
+                // The wait has timed out or the feed has closed, so return the empty page.
+                Err(searched_until) => {
+                    page.value.next = searched_until;
                     return Ok(page);
                 }
             }

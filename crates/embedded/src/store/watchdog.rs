@@ -34,18 +34,18 @@ impl WriteStateLogger {
     fn check(&mut self, WriteState { state, problem }: WriteState) {
         self.healthy_checks = if state == StoreState::Ready { self.healthy_checks + 1 } else { 0 };
 
-        match problem {
-            Some(problem) if state != self.logged => {
+        if let Some(problem) = problem {
+            if state != self.logged {
                 tracing::error!(state = state.as_str(), problem, "the store is rejecting writes");
                 self.logged = state;
             }
-            None if self.logged != StoreState::Ready
-                && self.healthy_checks == HEALTHY_CHECKS_MIN =>
-            {
-                tracing::info!("the store is accepting writes again");
-                self.logged = StoreState::Ready;
-            }
-            _ => {}
+            return;
+        }
+
+        let has_logged_problem = self.logged != StoreState::Ready;
+        if has_logged_problem && self.healthy_checks == HEALTHY_CHECKS_MIN {
+            tracing::info!("the store is accepting writes again");
+            self.logged = StoreState::Ready;
         }
     }
 }
@@ -72,7 +72,12 @@ fn watch<E: Engine>(engine: &Weak<E>, committer: &Weak<Committer>, stop_signal: 
 
     loop {
         let is_open = check(engine, committer, &mut detector, &mut logger);
-        if !is_open || !stop_signal.wait(CHECK_INTERVAL) {
+        if !is_open {
+            return;
+        }
+
+        let is_running = stop_signal.wait(CHECK_INTERVAL);
+        if !is_running {
             return;
         }
     }

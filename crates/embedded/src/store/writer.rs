@@ -61,7 +61,8 @@ impl<E: Engine> EngineWriter<E> {
     ) -> Result<Outcome, StoreError> {
         self.check_writable(class)?;
 
-        // A leader cannot start its next writer while a write still waits in this one.
+        // Give up as soon as the committer closes. A cluster node that becomes the leader again
+        // cannot start its next writer while a write is still waiting in this writer.
         let (proposal, permit) = tokio::select! {
             biased;
             prepared = self.prepare(batch, class, reads) => prepared?,
@@ -70,14 +71,16 @@ impl<E: Engine> EngineWriter<E> {
         self.committer.submit(proposal, permit).await
     }
 
-    /// Does everything for which the committer must not wait.
+    /// Does the slow steps that must not run on the committer: waits for a permit if the write is
+    /// large, prefetches the headers, and waits while the engine is behind.
     async fn prepare(
         &self,
         batch: Arc<WriteBatch>,
         class: SpaceClass,
         reads: &EngineReader<E>,
     ) -> Result<(WriteProposal, Option<Box<BulkPermit>>), StoreError> {
-        // The size of a patch is unknown until the stored value has been read.
+        // The size of a patch is unknown until the stored value has been read, so a batch with
+        // patches passes the gate after the prefetch. Any other batch passes it first.
         let has_patches = batch.patches().next().is_some();
         let mut permit = None;
         if !has_patches {
@@ -111,6 +114,7 @@ impl<E: Engine> EngineWriter<E> {
 
         match self.engine.write_availability() {
             WriteAvailability::Available => Ok(()),
+            // The other classes may use some of the remaining space, for example to delete data.
             WriteAvailability::Low(_) if class != SpaceClass::Ordinary => Ok(()),
             WriteAvailability::Low(shortage) | WriteAvailability::Full(shortage) => {
                 Err(shortage.into())
@@ -133,7 +137,10 @@ impl<E: Engine> EngineWriter<E> {
 
 impl<E: Engine> Drop for EngineWriter<E> {
     fn drop(&mut self) {
-        if self.committer.join() {
+        // If `stop` has detached a stalled committer, waiting for the other threads could block
+        // too.
+        let was_joined = self.committer.join();
+        if was_joined {
             self.expiry_sweeper.stop();
             self.watchdog.stop();
         }

@@ -13,7 +13,7 @@ const STEP_BYTES: u64 = 1 << 20;
 pub(crate) struct ReplayWindow {
     /// The total of logged bytes up to which the records are flushed or being flushed.
     start_bytes: u64,
-    /// Later records, oldest first.
+    /// Samples of the later records, oldest first and at least [`STEP_BYTES`] apart.
     marks: VecDeque<LogMark>,
 }
 
@@ -33,11 +33,14 @@ impl ReplayWindow {
         bytes_max: u64,
         last_flushed_record: impl FnOnce() -> u64,
     ) -> bool {
-        if self.marks.back().is_some_and(|last| logged_bytes < last.logged_bytes + STEP_BYTES) {
+        let is_near_last_mark =
+            self.marks.back().is_some_and(|last| logged_bytes < last.logged_bytes + STEP_BYTES);
+        if is_near_last_mark {
             return false;
         }
         self.marks.push_back(LogMark { record, logged_bytes });
 
+        // The storage engine also flushes on its own, which moves the start of the window.
         let flushed = last_flushed_record();
         while let Some(mark) = self.marks.pop_front_if(|mark| mark.record <= flushed) {
             self.start_bytes = mark.logged_bytes;

@@ -42,9 +42,14 @@ impl WriteSet {
         let mut expiries = Vec::new();
 
         // Write in key order, so that the engine can start each search at the previous key.
-        for (first, last) in self.by_key() {
-            let key = &last.key;
-            if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) = first.before {
+        for (first_change, last_change) in self.by_key() {
+            let key = &last_change.key;
+
+            // Delete the value and the expiry row of the entry that the storage engine has now. The
+            // states between the first and the last change were never stored.
+            if let Some(PreviousEntry { revision, expires_at, is_out_of_line }) =
+                first_change.before
+            {
                 if is_out_of_line {
                     row(Table::Values, &value_key(key, revision), None);
                 }
@@ -53,7 +58,7 @@ impl WriteSet {
                 }
             }
 
-            let Some(CachedEntry { header, value }) = &last.state.entry else {
+            let Some(CachedEntry { header, value }) = &last_change.state.entry else {
                 row(Table::Entries, key.as_bytes(), None);
                 continue;
             };
@@ -87,7 +92,8 @@ fn expiry_rows(
     mut changes: Vec<ExpiryChange<'_>>,
     row: &mut impl FnMut(Table, &[u8], Option<&[u8]>),
 ) {
-    // The expiry index has a different order. The sort is stable, so its keys stay sorted.
+    // The expiry index is ordered by time, revision and key. The changes are already in key order,
+    // which the stable sort preserves.
     changes.sort_by_key(|change| (change.expires_at, change.revision));
 
     for ExpiryChange { expires_at, revision, key, value } in &changes {
@@ -96,7 +102,7 @@ fn expiry_rows(
     }
 }
 
-/// Emits the rows of an idempotency record and of its place in the eviction queue.
+/// Emits the rows of an idempotency record and of its entry in the eviction queue.
 fn idempotency_rows(change: &IdempotencyChange, row: &mut impl FnMut(Table, &[u8], Option<&[u8]>)) {
     match change {
         IdempotencyChange::Inserted { key, record, replaced } => {

@@ -36,12 +36,13 @@ impl WriteBackSignal {
         let is_urgent = urgency == Urgency::Immediate;
 
         let mut state = self.state.lock();
-        let should_wake = !state.is_due || (is_urgent && !state.is_urgent);
+        let becomes_due = !state.is_due;
+        let becomes_urgent = is_urgent && !state.is_urgent;
         state.is_due = true;
         state.is_urgent |= is_urgent;
         drop(state);
 
-        if should_wake {
+        if becomes_due || becomes_urgent {
             self.changed.notify_one();
         }
     }

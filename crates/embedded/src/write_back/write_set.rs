@@ -63,7 +63,10 @@ impl WriteSet {
             self.idempotency_changes.push(change.clone());
         }
 
+        // A cluster's receipts for forwarded requests are logged, but not stored.
         self.meta.extend(record.meta.iter().filter(|(name, _)| name != RECEIPTS_META_KEY).cloned());
+
+        // The record itself has the same overhead as a change.
         self.bytes += CHANGE_OVERHEAD_BYTES * (1 + record.idempotency_changes.len());
         self.tip = Some(tip);
     }
@@ -88,6 +91,7 @@ impl WriteSet {
             .map(|change| (sort_prefix(change.key.as_bytes(), common), change))
             .collect();
 
+        // The sort is stable, so the changes of each key stay in log order.
         changes.sort_by(|(one_number, one), (other_number, other)| {
             one_number.cmp(other_number).then_with(|| one.key.cmp(&other.key))
         });
@@ -96,7 +100,11 @@ impl WriteSet {
             .chunk_by(|(one_number, one), (other_number, other)| {
                 one_number == other_number && one.key == other.key
             })
-            .filter_map(|key_changes| Some((key_changes.first()?.1, key_changes.last()?.1)))
+            .filter_map(|key_changes| {
+                let (_, first) = key_changes.first()?;
+                let (_, last) = key_changes.last()?;
+                Some((*first, *last))
+            })
             .collect()
     }
 
@@ -113,12 +121,13 @@ impl WriteSet {
             .map(|change| &change.key)
     }
 
+    /// Returns the length of the longest prefix that all changed keys share.
     fn common_prefix_len(&self) -> usize {
         let mut keys = self.keys.iter().map(|change| change.key.as_bytes());
         let mut common = keys.next().unwrap_or_default();
         for key in keys {
             while !key.starts_with(common) {
-                common = common.split_last().map_or(&[], |(_, rest)| rest);
+                common = common.split_last().map_or(&[], |(_, shortened)| shortened);
             }
         }
         common.len()
@@ -158,7 +167,8 @@ impl DirtyQueue {
 
     /// Returns the next set to write. It stays in the queue until `mark_written` is called.
     pub(crate) fn next_to_write(&mut self) -> Option<Arc<WriteSet>> {
-        if self.in_flight.is_none() && self.next.tip.is_some() {
+        let has_records = self.next.tip.is_some();
+        if self.in_flight.is_none() && has_records {
             self.in_flight = Some(Arc::new(std::mem::take(&mut self.next)));
         }
         self.in_flight.clone()
@@ -187,9 +197,10 @@ impl DirtyQueue {
     }
 
     pub(crate) fn idempotency_change(&self, key: &IdempotencyKey) -> Option<&IdempotencyChange> {
-        self.sets()
-            .rev()
-            .find_map(|set| set.idempotency_changes.get(*set.latest_idempotency_changes.get(key)?))
+        self.sets().rev().find_map(|set| {
+            let index = set.latest_idempotency_changes.get(key)?;
+            set.idempotency_changes.get(*index)
+        })
     }
 
     pub(crate) fn bytes(&self) -> usize {

@@ -1,4 +1,5 @@
-//! The thread that writes back, and the waits for it.
+//! Write-back moves *dirty* data, which is logged and held in memory, into the storage engine. This
+//! module has the thread that does so, and the calls that write back on the caller's thread.
 //!
 //! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
 //! only if the dirty data still reaches its hard limit.
@@ -51,9 +52,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Like [`Self::write_back`], but does not wait on a full disk. Returns `false` if dirty data
     /// remains.
     pub(crate) fn try_write_back(&self) -> bool {
-        self.storage.corruption().is_none()
-            && self.full_disk.blocking_reason().is_none()
-            && self.write_back(WhenFull::Fail).is_ok()
+        if self.storage.corruption().is_some() || self.full_disk.blocking_reason().is_some() {
+            return false;
+        }
+        self.write_back(WhenFull::Fail).is_ok()
     }
 
     /// Wakes the write-back thread. If that thread has fallen behind, the caller first waits until
@@ -72,12 +74,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(())
     }
 
-    /// Returns whether there is room for a bulk write of `bytes`. It must leave a sixth of the hard
-    /// limit to small writes, unless there is too little dirty data to start a write-back.
+    /// Returns whether there is room for a bulk write of `bytes`.
     pub(crate) fn write_pressure(&self, bytes: u64) -> WritePressure {
         let dirty = self.dirty_bytes.load(Ordering::Relaxed);
         let limit = self.dirty_bytes_max as u64;
-        if dirty >= limit && dirty + bytes > limit * 5 / 2 {
+
+        // The committer waits at three times the limit. Bulk writes stop at two and a half times
+        // the limit, which leaves room for small writes.
+        let exceeds_bulk_limit = dirty + bytes > limit * 5 / 2;
+        // Below the limit, no immediate write-back starts, so waiting would not free memory soon.
+        let is_write_back_urgent = dirty >= limit;
+        if is_write_back_urgent && exceeds_bulk_limit {
             return WritePressure::Full;
         }
         self.storage.write_pressure(dirty + bytes)
@@ -141,16 +148,18 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
         let mut is_waiting = false;
         loop {
-            let reason = match self.storage.write(dirty) {
+            let written = self.storage.write(dirty);
+            let reason = match written {
                 Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
-                applied => {
+                final_result => {
                     if is_waiting {
                         self.full_disk.end_wait();
                     }
-                    return applied;
+                    return final_result;
                 }
             };
 
+            // After the first failure, release the reserved space and tell the operator.
             if !is_waiting {
                 is_waiting = true;
                 self.free_disk_space();

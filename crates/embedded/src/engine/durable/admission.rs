@@ -3,6 +3,11 @@
 //! A write uses disk space twice: at once in the log, and later when it is flushed. Whatever it
 //! replaces stays on the disk until a compaction, so its logical effect does not matter here. The
 //! check runs on the committer, so concurrent writes cannot count on the same free bytes.
+//!
+//! The *floor* is the configured minimum of free space, and zero disables it. The *threshold* is
+//! derived from the floor and from the storage engine's working space. Each [`SpaceClass`] has a
+//! *level* of free space below which its writes are rejected. For ordinary writes, the level is the
+//! threshold. The other classes have fixed levels.
 
 use std::sync::atomic::Ordering;
 
@@ -35,36 +40,42 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let floor_bytes = self.space.floor_bytes();
         let threshold_bytes = threshold_bytes(floor_bytes, self.storage.working_bytes());
         let replica_free_bytes = self.log.replica_free_bytes();
-        let estimate = self.space.free_bytes().min(replica_free_bytes);
+        let estimated_free_bytes = self.space.free_bytes().min(replica_free_bytes);
 
         let is_unguarded =
             floor_bytes == 0 && group.iter().all(|proposal| proposal.class == SpaceClass::Ordinary);
-        if is_unguarded || estimate.saturating_sub(threshold_bytes) > EXACT_SPACE_CHECK_BYTES {
+        let has_plenty =
+            estimated_free_bytes.saturating_sub(threshold_bytes) > EXACT_SPACE_CHECK_BYTES;
+        if is_unguarded || has_plenty {
             return None;
         }
 
         let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
-        let level =
-            group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes)).max();
-        let needed_bytes = needed_bytes(level.unwrap_or(0), bytes);
+        let levels = group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes));
+        let highest_level = levels.max().unwrap_or(0);
+        let needed_bytes = needed_bytes(highest_level, bytes);
         self.flush_unless_free(needed_bytes.max(RESERVE_FREE_BYTES_MIN));
 
-        // A concurrent flush must count twice rather than not at all, so this is read first.
+        // Read the unflushed size before the free space. Data that is flushed between the two reads
+        // then counts twice, which is safe. In the opposite order, it would not count at all.
         let unflushed_bytes = self.unflushed_bytes();
         let free_bytes = self.space.measure();
         Some(SpaceBudget { free_bytes, replica_free_bytes, unflushed_bytes, threshold_bytes })
     }
 
     /// Flushes now if a later flush could leave less than `bytes` free. The size of unflushed data
-    /// is only an upper bound, so it is no reason to reject a write.
+    /// is only an upper bound, so flushing avoids rejecting a write that would fit.
     pub(super) fn flush_unless_free(&self, bytes: u64) {
         let unflushed = self.unflushed_bytes();
         if unflushed <= EARLY_FLUSH_BYTES_MIN {
             return;
         }
 
-        let left_after_flush = self.space.measure().checked_sub(unflushed);
-        if left_after_flush.is_some_and(|left| left < bytes) {
+        let Some(left_after_flush) = self.space.measure().checked_sub(unflushed) else {
+            // The flush itself may not fit on the disk.
+            return;
+        };
+        if left_after_flush < bytes {
             // If this fails, the next write reports the error.
             let _ = self.flush();
         }
@@ -84,7 +95,8 @@ impl SpaceBudget {
             self.check(self.free_bytes, level, bytes).map_err(EngineError::LowSpace)?;
 
             // Each replica has its own threshold, which the cluster checks before this point. That
-            // check lags, so a burst of new data must still stop well above the level for workers.
+            // check uses delayed reports, so a burst of writes can pass it. Stop such a burst well
+            // above the level of `SpaceClass::Reserve`, so that writes of that class still fit.
             let replica_level = level.min(2 * RESERVE_FREE_BYTES_MIN);
             self.check(self.replica_free_bytes, replica_level, bytes)
                 .map_err(EngineError::LowSpace)?;
@@ -96,6 +108,7 @@ impl SpaceBudget {
         Ok(())
     }
 
+    /// Checks that a disk with `free_bytes` can take a write of `bytes` whose class has this level.
     fn check(&self, free_bytes: u64, level: u64, bytes: u64) -> Result<(), DiskShortage> {
         let needed_bytes = needed_bytes(level, bytes) + self.unflushed_bytes;
         if free_bytes < level {
@@ -108,10 +121,15 @@ impl SpaceBudget {
     }
 }
 
-/// Returns the free space that it takes to log and flush `bytes` of a class that stops at `level`.
-/// Half of that level remains for the classes that may go further.
+/// Returns the free space that is needed to log and flush `bytes` of a class with this level.
 fn needed_bytes(level: u64, bytes: u64) -> u64 {
-    2 * bytes + (level / 2).max(level.min(REMAINING_FREE_BYTES_MIN))
+    let logged_and_flushed_bytes = 2 * bytes;
+
+    // Half of the level must remain for the classes with lower levels. The remainder is at least
+    // `REMAINING_FREE_BYTES_MIN`, unless the level itself is lower.
+    let remaining_bytes_min = level.min(REMAINING_FREE_BYTES_MIN);
+    let remaining_bytes = (level / 2).max(remaining_bytes_min);
+    logged_and_flushed_bytes + remaining_bytes
 }
 
 #[cfg(test)]

@@ -33,6 +33,8 @@ use crate::{
 
 /// The approximate memory overhead of a record, excluding its headers and values.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
+/// The cluster number of a node whose cluster has not been bootstrapped yet.
+const NOT_BOOTSTRAPPED: u32 = 0;
 
 pub(super) struct EngineArchiveSource<E, T> {
     /// Must be dropped before `engine`, so that the data directory stays locked until the database
@@ -70,6 +72,7 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
         })
     }
 
+    /// Returns the number that identifies the cluster, or `None` on a standalone node.
     fn cluster_number(&self) -> Option<u32> {
         (self.owner == DirectoryOwner::Cluster).then(|| self.feed.end().store)
     }
@@ -77,17 +80,20 @@ impl<E: Engine, T: StorageEngine> EngineArchiveSource<E, T> {
     /// Returns a function that maps local record IDs to the IDs used in the archive.
     fn id_mapper(&self) -> impl Fn(RecordId) -> RecordId + use<E, T> {
         let cluster = self.cluster_number();
-        let continued = self.lineage.continued;
+        let last_restored = self.lineage.continued;
 
-        move |id| match (cluster, continued) {
-            (Some(cluster), _) => {
-                RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id }
+        move |id| {
+            if let Some(cluster) = cluster {
+                return RecordId { incarnation: (u64::from(cluster) << 32) ^ id.incarnation, ..id };
             }
-            // This is the last restored record. The database may know it by the original store's
-            // local ID, which differs from its ID in the archive if that store was a cluster.
-            // Return the ID from the archive, which the restore saved.
-            (None, Some(continued)) if continued.number == id.number => continued,
-            (None, _) => id,
+
+            // The database may know the last restored record by the original store's local ID,
+            // which differs from its ID in the archive if that store was a cluster. Use the ID from
+            // the archive, which the restore saved.
+            match last_restored {
+                Some(last_restored) if last_restored.number == id.number => last_restored,
+                _ => id,
+            }
         }
     }
 
@@ -102,7 +108,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     fn name(&self) -> Option<String> {
         match self.cluster_number() {
             None => self.engine.identity(),
-            Some(number) => (number != 0).then(|| cluster_name(number)),
+            Some(NOT_BOOTSTRAPPED) => None,
+            Some(number) => Some(cluster_name(number)),
         }
     }
 
@@ -111,6 +118,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn inherited_until(&self, origin: &str) -> Option<u64> {
+        // A restore from an archive records its origin first. Each bootstrap appends another
+        // origin.
         let origins = &self.lineage.origins;
         if origins.first().is_some_and(|first| first == origin)
             && let Some(last_restored) = self.lineage.continued
@@ -147,8 +156,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
     }
 
     fn resume_points(&self) -> Vec<RecordId> {
-        let opened_at =
-            self.cluster_number().is_none().then(|| self.id_mapper()(self.feed.opened_at()));
+        let is_standalone = self.cluster_number().is_none();
+        let opened_at = is_standalone.then(|| self.id_mapper()(self.feed.opened_at()));
         let saved = self.retention.progress().and_then(|progress| progress.archived);
         [saved, opened_at, self.lineage.continued].into_iter().flatten().collect()
     }
@@ -161,7 +170,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
         if after == end {
             return Ok(Vec::new());
         }
-        if after.number >= end.number || after.number < readable.after {
+        let has_readable_successor = (readable.after..end.number).contains(&after.number);
+        if !has_readable_successor {
             return Err(EngineError::Purged);
         }
 
@@ -175,7 +185,12 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
         let mut bytes = 0;
         let mut last = after;
         let mut offset = start_offset;
-        while last.number < end.number && (records.is_empty() || bytes < bytes_max) {
+        while last.number < end.number {
+            // At least one record is returned, however small the limit is.
+            if !records.is_empty() && bytes >= bytes_max {
+                break;
+            }
+
             let (record, next_offset) =
                 match read_successor(&mut *reader, last, offset, &to_archive_id) {
                     Ok(read) => read,
@@ -184,6 +199,7 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
                     Err(_) => break,
                 };
 
+            // All records of one result must belong to the same incarnation.
             let id = to_archive_id(record.id);
             if !records.is_empty() && id.incarnation != last.incarnation {
                 break;
@@ -241,11 +257,14 @@ fn read_successor(
         place: (offset.segment, offset.offset),
         ..FeedCursor::default()
     };
+    let mut wants_values = |_: &RawWalRecord| true;
     let (record, next_offset) =
-        reader.record_after(&cursor, &mut |_| true)?.ok_or(EngineError::Purged)?;
+        reader.record_after(&cursor, &mut wants_values)?.ok_or(EngineError::Purged)?;
 
+    // A different history can reuse a record number, so the incarnation must match too.
     let predecessor = RecordId { incarnation: record.predecessor_incarnation, ..last };
-    if record.id.number != last.number + 1 || to_archive_id(predecessor) != last {
+    let follows_last = record.id.number == last.number + 1 && to_archive_id(predecessor) == last;
+    if !follows_last {
         return Err(EngineError::Purged);
     }
     Ok((record, next_offset))

@@ -41,6 +41,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             });
 
         self.add_receipts(&mut record, group, &outcomes);
+
+        // A cluster also logs a group that changed nothing, because a rejection reveals the
+        // leader's time to the client. A later read on another node must not use an earlier time.
         let logs_rejections = self.log.logs_rejections();
         if logs_rejections {
             record.position.stamp = record.position.stamp.max(decided_at);
@@ -52,7 +55,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(outcomes)
     }
 
-    /// Adds the receipts of the batches that succeeded to the record of their group.
+    /// Adds the receipts of the batches that succeeded to the record of their group. A receipt
+    /// identifies a request that another cluster node has forwarded.
     fn add_receipts(
         &self,
         record: &mut CommitRecord,
@@ -67,6 +71,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             if batch.receipts().is_empty() {
                 continue;
             }
+            // A mutant is a deliberate bug that tests enable to prove that they would detect it.
             if mutant::is_enabled("omits-unchanged-receipts") && *outcome == Outcome::Unchanged {
                 continue;
             }
@@ -161,25 +166,27 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         self.record_recent_changes(record);
 
-        // Publish the new applied position before the keys become visible, which happens when `dirty`
-        // and `write` are dropped. A read that finds one of the keys therefore has their position.
+        // Publish the new position before the keys become visible, which happens when `dirty` and
+        // `write` are dropped. A reader that finds one of the keys then never sees an older
+        // position.
         self.publish(tip, record);
     }
 
+    /// Notes which keys `record` changes, so that their prefetched headers are no longer trusted.
     fn record_recent_changes(&self, record: &CommitRecord) {
-        let before = self.position().revision;
+        let revision_before = self.position().revision;
         let mut recent = self.recent.lock();
 
         for KeyChange { key, after, .. } in &record.keys {
             let revision = match after {
                 NewState::Put(header, _) => header.revision,
                 NewState::Deleted(revision) => *revision,
-                NewState::Expired => before,
+                NewState::Expired => revision_before,
             };
 
             // If the change did not advance the revision, record it under the next revision, so
             // that a header prefetched before the change is read again.
-            let changed_at = if revision > before {
+            let changed_at = if revision > revision_before {
                 revision
             } else {
                 Revision(record.position.revision.0.saturating_add(1))

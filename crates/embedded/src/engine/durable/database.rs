@@ -77,6 +77,7 @@ pub(crate) struct DatabaseGeneration<T> {
     pub(super) reservations: SharedReservations,
     /// The number of the last record that was written back to the storage engine.
     pub(crate) written_back: AtomicU64,
+    /// The changes that are logged, but have not been written back to the storage engine yet.
     pub(crate) dirty: Mutex<DirtyQueue>,
     /// The size of `dirty`, for readers that must not wait for its lock.
     pub(crate) dirty_bytes: AtomicU64,
@@ -86,6 +87,7 @@ pub(crate) struct DatabaseGeneration<T> {
     /// The amount of dirty data that triggers an immediate write-back.
     pub(crate) dirty_bytes_max: usize,
     pub(crate) recent: Mutex<RecentChanges>,
+    /// The last applied log record, and the store's counters after that record.
     tip: RwLock<AppliedLogTip>,
     /// The timestamp up to which idempotency records have been deleted since the database was
     /// opened.
@@ -191,12 +193,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Periodically deletes obsolete log files.
     pub(crate) fn maybe_purge_log(&self) {
         let logged_bytes = self.log.stats().written_bytes();
-        let unchecked =
+        let unchecked_bytes =
             logged_bytes.saturating_sub(self.last_purge_check_bytes.load(Ordering::Relaxed));
-        let is_check_due = unchecked >= SHORT_SEGMENT_BYTES
-            && (unchecked >= PURGE_CHECK_INTERVAL_BYTES
-                || self.space.free_bytes() < SHORT_SEGMENT_FREE_BYTES);
-        if !is_check_due {
+        if !self.is_purge_check_due(unchecked_bytes) {
             return;
         }
         self.last_purge_check_bytes.store(logged_bytes, Ordering::Relaxed);
@@ -208,9 +207,30 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         reserve::ensure(&self.root, reserve::RUNNING_BYTES);
     }
 
-    /// Starts a flush, so that more of the log can be deleted. If it fails, the next write says so.
+    /// Returns whether enough has been logged since the last check for obsolete log files.
+    fn is_purge_check_due(&self, unchecked_bytes: u64) -> bool {
+        if unchecked_bytes < SHORT_SEGMENT_BYTES {
+            return false;
+        }
+        if unchecked_bytes >= PURGE_CHECK_INTERVAL_BYTES {
+            return true;
+        }
+
+        // If disk space is low, log segments are short, so files become obsolete more often.
+        self.space.free_bytes() < SHORT_SEGMENT_FREE_BYTES
+    }
+
+    /// Starts a flush, so that more of the log can be deleted. If the flush fails, the next write
+    /// reports the error.
     pub(crate) fn start_flush(&self) {
-        let _ = self.storage.flush(false);
+        let wait = false;
+        let _ = self.storage.flush(wait);
+    }
+
+    /// Flushes the data that has been written back, and waits until the flush has finished.
+    pub(super) fn flush_and_wait(&self) -> Result<(), EngineError> {
+        let wait = true;
+        self.storage.flush(wait)
     }
 
     /// Returns how much of the retained log must be deleted so that new writes fit.
@@ -275,12 +295,14 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    /// Restores a reserve that was released. This also grows the reserve of a cluster follower, which
-    /// never commits.
+    /// Recreates the reserve, which is disk space that is kept for recovery, if it was released.
+    /// The reserve normally grows during commits. A cluster follower never commits, so its reserve
+    /// grows here.
     pub(crate) fn replenish_reserve(&self) {
         if self.space.free_bytes() > RESERVE_GROWTH_FREE_BYTES_MIN + reserve::STARTUP_BYTES {
-            let is_small = self.log.stats().written_bytes() < PURGE_CHECK_INTERVAL_BYTES;
-            let bytes = if is_small { reserve::STARTUP_BYTES } else { reserve::RUNNING_BYTES };
+            let has_logged_little = self.log.stats().written_bytes() < PURGE_CHECK_INTERVAL_BYTES;
+            let bytes =
+                if has_logged_little { reserve::STARTUP_BYTES } else { reserve::RUNNING_BYTES };
             reserve::ensure(&self.root, bytes);
         }
     }

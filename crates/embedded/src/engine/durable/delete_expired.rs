@@ -65,6 +65,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         })
     }
 
+    /// Deletes `expired_entries` unless they have been overwritten, and the idempotency records
+    /// that had expired by `confirmed`, which is the latest time that is known to have really
+    /// passed.
     pub(super) fn reclaim(
         &self,
         expired_entries: &[ExpiredEntry],

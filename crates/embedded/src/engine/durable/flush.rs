@@ -15,7 +15,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return Ok(());
         }
 
-        match self.write_back(WhenFull::Fail).and_then(|()| self.storage.flush(true)) {
+        match self.write_back(WhenFull::Fail).and_then(|()| self.flush_and_wait()) {
             Err(EngineError::NoSpace(_)) => Ok(()),
             flushed => flushed,
         }
@@ -34,7 +34,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     "the latest writes could not be flushed to SST files".into(),
                 ));
             }
-            self.storage.flush(true)?;
+            self.flush_and_wait()?;
             flushes += 1;
         }
 

@@ -57,21 +57,32 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         let mut evictions = Vec::new();
         let mut freed_bytes = 0;
-        self.storage.scan(Table::Idempotency, span, None, ReadMode::Cached, |queued, size| {
-            let (stamp, key) =
-                queued.get(1..).and_then(parse_queue_key).ok_or_else(corrupt_queue)?;
-            let should_keep = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
-                && total_bytes.saturating_sub(freed_bytes) <= IDEMPOTENCY_BYTES_MAX;
-            if should_keep || evictions.len() == RECLAIM_ITEMS_MAX {
-                return Ok(ControlFlow::Break(()));
-            }
+        self.storage.scan(
+            Table::Idempotency,
+            span,
+            None,
+            ReadMode::Cached,
+            |row_key, encoded_size| {
+                let (_prefix, unprefixed_key) = row_key.split_first().ok_or_else(corrupt_queue)?;
+                let (stamp, key) = parse_queue_key(unprefixed_key).ok_or_else(corrupt_queue)?;
 
-            let size = u32::from_le_bytes(size.try_into().map_err(|_| corrupt_queue())?);
-            let key = IdempotencyKey::new(key).map_err(|_| corrupt_queue())?;
-            freed_bytes += u64::from(size);
-            evictions.push(IdempotencyChange::Evicted { key, stamp });
-            Ok(ControlFlow::Continue(()))
-        })?;
+                // The queue is ordered by age, so the scan ends at the first record that may stay.
+                let is_live = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
+                let is_within_limit =
+                    total_bytes.saturating_sub(freed_bytes) <= IDEMPOTENCY_BYTES_MAX;
+                let may_stay = is_live && is_within_limit;
+                if may_stay || evictions.len() == RECLAIM_ITEMS_MAX {
+                    return Ok(ControlFlow::Break(()));
+                }
+
+                let size =
+                    u32::from_le_bytes(encoded_size.try_into().map_err(|_| corrupt_queue())?);
+                let key = IdempotencyKey::new(key).map_err(|_| corrupt_queue())?;
+                freed_bytes += u64::from(size);
+                evictions.push(IdempotencyChange::Evicted { key, stamp });
+                Ok(ControlFlow::Continue(()))
+            },
+        )?;
 
         Ok((evictions, freed_bytes))
     }

@@ -2,7 +2,8 @@
 //!
 //! Requests, subscriptions and write buffers take what they need, up to their limits. The storage
 //! engine keeps its indexes and filters cached. Entries may use all the rest, and the engine caches
-//! data blocks in whatever the entries leave.
+//! data blocks in whatever the entries leave. Memory that the entries use beyond their planned
+//! share is called *borrowed*.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -56,8 +57,9 @@ fn share_until_stopped<T: StorageEngine>(
     while stop.wait(interval) {
         let entry_bytes = database.load().share_memory(plan, budget);
 
-        let may_have_to_shrink =
-            entry_bytes > plan.entry_cache || budget.total_used() > plan.in_flight / 8;
+        let has_borrowed = entry_bytes > plan.entry_cache;
+        let has_much_in_flight = budget.total_used() > plan.in_flight / 8;
+        let may_have_to_shrink = has_borrowed || has_much_in_flight;
         interval = if may_have_to_shrink { SHORT_INTERVAL } else { INTERVAL };
     }
 }
@@ -78,7 +80,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let required_bytes = self.storage.required_memory().min(plan.block_cache);
         self.cache.resize(shared_bytes.saturating_sub(required_bytes));
 
-        // Borrowed memory counts twice here, because blocks need more memory than RocksDB counts.
+        // The block cache gets the memory that the entries leave. Cached blocks need more memory
+        // than RocksDB counts, so borrowed memory is subtracted twice: it is also part of
+        // `entry_bytes`.
         let entry_bytes = self.cache.bytes();
         let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
         let left_bytes = shared_bytes.saturating_sub(entry_bytes + borrowed_bytes);

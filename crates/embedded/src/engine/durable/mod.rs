@@ -53,7 +53,7 @@ use self::{
     archive_source::EngineArchiveSource,
     database::{DatabaseGeneration, EngineContext},
     memory_sharing::MemorySharing,
-    snapshot::SnapshotSource,
+    snapshot::{SnapshotSource, ViewScope},
 };
 use crate::{
     commit::restore::restore,
@@ -110,6 +110,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let database = self.database.load();
 
         match database.commit_group(group, proposed_stamp) {
+            // Removing data must work on a full disk, so release the reserved space and try again.
             Err(EngineError::NoSpace(_)) if has_removal(group) => {
                 database.free_disk_space();
                 database.commit_group(group, proposed_stamp)
@@ -238,7 +239,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
     ) -> Result<ReservedRead<Page>, EngineError> {
         let budget = &self.context.config.budget;
         let scan_time = self.time_limits().scan;
-        self.database.load().view(Some(scan), now, tier, budget, scan_time)?.read_range(scan)
+        let database = self.database.load();
+        let view = database.view(ViewScope::Scan(scan), now, tier, budget, scan_time)?;
+        view.read_range(scan)
     }
 
     fn change_feed(&self) -> Option<Arc<ChangeFeed>> {
@@ -307,8 +310,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
 
-        // The measured free space does not reflect quotas, so after a failed write, try to free a
-        // fixed amount.
+        // Delete old log files. After a failed write, try to free a fixed amount, because the
+        // measured free space does not reflect quotas and may show no shortfall.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let shortfall_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };

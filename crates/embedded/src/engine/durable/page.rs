@@ -1,4 +1,5 @@
-//! Reads one page of a range, by merging a storage snapshot with the keys that have changed since.
+//! Reads one page of a range, by merging a storage snapshot with the *dirty* keys, whose latest
+//! changes have not been written back to the storage engine yet.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +30,7 @@ type DirtyKeys<'a> = Peekable<Box<dyn Iterator<Item = (&'a Key, &'a Arc<CachedKe
 
 type ScanStep = Result<ControlFlow<ScanStop>, EngineError>;
 
-/// What the dirty keys mean for the stored record that the scan has reached.
+/// Whether the stored record that the scan has reached is still the latest state of its key.
 enum StoredRecord {
     Current,
     /// A dirty key has replaced or deleted the record.
@@ -52,7 +53,7 @@ pub(super) struct PageBuilder<'a> {
     reservation: ResponseReservation,
     examined: usize,
     /// The last key that was examined, which is empty at first.
-    last: Vec<u8>,
+    last_key: Vec<u8>,
 }
 
 impl<'a> PageBuilder<'a> {
@@ -69,7 +70,7 @@ impl<'a> PageBuilder<'a> {
             page: Page::default(),
             reservation: ResponseReservation::new(budget),
             examined: 0,
-            last: Vec::new(),
+            last_key: Vec::new(),
         }
     }
 
@@ -83,21 +84,22 @@ impl<'a> PageBuilder<'a> {
         let mut span = remaining_span(scan, scan.after.as_ref().map(Key::as_bytes));
         let mut mode = view.mode;
 
-        loop {
-            let stop = self.scan_span(view, &mut dirty, span, mode)?;
+        while let Some(stop) = self.scan_span(view, &mut dirty, span, mode)? {
             match stop {
-                Some(ScanStop::CacheLimit) if mode == ReadMode::MemoryOnly => {
-                    return Err(EngineError::WouldBlock);
-                }
-                Some(ScanStop::CacheLimit) => {
-                    span = remaining_span(scan, Some(&self.last));
+                ScanStop::CacheLimit => {
+                    // A page of this length would delay the other requests of an async worker.
+                    if mode == ReadMode::MemoryOnly {
+                        return Err(EngineError::WouldBlock);
+                    }
+                    span = remaining_span(scan, Some(&self.last_key));
                     mode = ReadMode::Uncached;
                 }
-                Some(ScanStop::PageFull) if !self.last.is_empty() => {
-                    self.page.next = Some(decode_stored_key(&self.last)?);
+                ScanStop::PageFull => {
+                    if !self.last_key.is_empty() {
+                        self.page.next = Some(decode_stored_key(&self.last_key)?);
+                    }
                     break;
                 }
-                Some(ScanStop::PageFull) | None => break,
             }
         }
 
@@ -119,6 +121,7 @@ impl<'a> PageBuilder<'a> {
         });
 
         match stop {
+            // The stored records are exhausted, but dirty keys may follow the last record.
             Ok(None) => Ok(self.add_dirty_keys(dirty, None)?.break_value()),
             // The scan looks at one more record than it returns. If that record is corrupt, only
             // the next page fails, so that every intact record can be listed.
@@ -159,7 +162,8 @@ impl<'a> PageBuilder<'a> {
             if stored_key == Some(key.as_bytes()) {
                 stored_record = StoredRecord::Superseded;
             }
-            if state.entry.is_none() {
+            let is_deleted = state.entry.is_none();
+            if is_deleted {
                 continue;
             }
 
@@ -229,6 +233,8 @@ impl<'a> PageBuilder<'a> {
 
     #[inline]
     fn is_out_of_time(&self) -> bool {
+        // Reading the clock is costly, so only the last record of each interval checks the
+        // deadline.
         let is_check_due =
             self.examined % RECORDS_PER_DEADLINE_CHECK == RECORDS_PER_DEADLINE_CHECK - 1;
         is_check_due && Instant::now() >= self.deadline
@@ -240,11 +246,12 @@ impl<'a> PageBuilder<'a> {
         self.reservation.reserve_for_page(key, bytes)
     }
 
+    /// Marks `key` as examined, and interrupts the scan when it reaches the limit for cached reads.
     #[inline]
     fn advance_to(&mut self, key: &[u8]) -> ControlFlow<ScanStop> {
         self.examined += 1;
-        self.last.clear();
-        self.last.extend_from_slice(key);
+        self.last_key.clear();
+        self.last_key.extend_from_slice(key);
 
         if self.examined == SCAN_CACHED_RECORDS_MAX {
             ControlFlow::Break(ScanStop::CacheLimit)
@@ -275,6 +282,7 @@ fn is_reached(key: &Key, stored_key: Option<&[u8]>, reverse: bool) -> bool {
     stored_key.is_none_or(|stored_key| !is_before(stored_key, key.as_bytes(), reverse))
 }
 
+/// Returns whether `one` comes before `other` in the direction of the scan.
 fn is_before(one: &[u8], other: &[u8], reverse: bool) -> bool {
     if reverse { one > other } else { one < other }
 }
@@ -284,12 +292,16 @@ fn remaining_span(scan: &RangeQuery, after: Option<&[u8]>) -> ScanRange {
     let mut lower = scan.range.lower().to_vec();
     let mut upper = scan.range.upper();
 
-    match (after, scan.reverse) {
-        (Some(after), false) => lower = lower.max(key_after(after)),
-        (Some(after), true) => {
-            upper = Some(upper.map_or_else(|| after.to_vec(), |upper| upper.min(after.to_vec())))
+    if let Some(after) = after {
+        if scan.reverse {
+            // The upper bound is exclusive, so `after` itself is left out.
+            upper = Some(match upper {
+                Some(range_end) => range_end.min(after.to_vec()),
+                None => after.to_vec(),
+            });
+        } else {
+            lower = lower.max(key_after(after));
         }
-        (None, _) => {}
     }
     ScanRange { lower, upper, reverse: scan.reverse }
 }

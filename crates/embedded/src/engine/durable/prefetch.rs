@@ -12,6 +12,8 @@ use crate::{
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Reads the values that the batch's patches need, and the headers that are cached. The result
+    /// lists the keys whose headers must still be read with [`Self::stored_headers`].
     pub(super) fn start_prefetch(
         &self,
         batch: &WriteBatch,
@@ -21,7 +23,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let generation = self.generation;
         let mut values = HashMap::default();
 
-        // A page that is not above this revision may come from an earlier generation.
+        // A batch that deletes a listed page carries the headers from that page, so it needs no
+        // reads. The headers are ignored if the page may have been read before a Raft snapshot
+        // replaced the database.
         if let Some((as_of, listed)) = batch.listed_headers()
             && as_of > self.inherited_revision
         {
@@ -34,7 +38,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // committer checks for those.
         let as_of = self.position().revision;
 
-        // Reading a value also caches its header.
+        // Read the values first, because reading a value also caches its header.
         for (key, patch) in batch.patches() {
             if let Some(value) = self.stored_value_if_present(key, tier, budget)? {
                 values.insert(key.clone(), reserve_for_patch(budget, patch, value)?);
@@ -43,14 +47,15 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         let mut headers = Vec::with_capacity(batch.items().len());
         let mut missing = Vec::new();
-        for Item { key, .. } in batch.items() {
+        for (index, Item { key, .. }) in batch.items().iter().enumerate() {
             let header = match self.cache.peek_header(key) {
                 CachedHeader::Present(header) => Some(header),
                 CachedHeader::Absent => None,
                 CachedHeader::Unknown => {
                     if !self.storage.lacks_entry(key.as_bytes()) {
-                        missing.push((key, headers.len()));
+                        missing.push((key, index));
                     }
+                    // For a key in `missing`, this is a placeholder until its header has been read.
                     None
                 }
             };

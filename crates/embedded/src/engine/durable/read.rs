@@ -21,6 +21,9 @@ use crate::{
     tables::{ReadMode, StorageEngine, Table, layout::EntryRecord},
 };
 
+/// The time at which to evaluate expiry if expired entries must be found too.
+const BEFORE_ANY_EXPIRY: Timestamp = Timestamp::ZERO;
+
 pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
 }
@@ -32,12 +35,14 @@ pub(super) fn read_stored_value<T: StorageEngine>(
 ) -> Result<Option<Bytes>, EngineError> {
     let view = ReadView { storage, snapshot: storage.snapshot(), mode: ReadMode::Uncached };
     let stored = view.stored(key)?;
-    decode_live_record(key, stored.as_deref(), Timestamp::ZERO)?
+    decode_live_record(key, stored.as_deref(), BEFORE_ANY_EXPIRY)?
         .map(|record| view.value(key, &record))
         .transpose()
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Passes small cached values to `visit`, up to the first key that requires [`Self::get`].
+    /// Returns the number of keys visited, or `None` if the visitor asked to stop.
     pub(super) fn visit_cached(
         &self,
         keys: &[&str],
@@ -50,7 +55,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             };
 
             let live = state.entry.as_ref().filter(|cached| cached.header.is_live(now));
-            if !visit(live.map(|cached| &*cached.value)) {
+            let wants_more = visit(live.map(|cached| &*cached.value));
+            if !wants_more {
                 return None;
             }
         }
@@ -78,24 +84,27 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 }
                 return Ok(Some(entry));
             }
-            // These must not count as hits of the next tier, or every cold read would try it in vain.
-            EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
-                return Ok(None);
-            }
-            EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => {
-                return Err(EngineError::WouldBlock);
-            }
             EntryCacheLookup::Miss(ticket) => ticket,
         };
 
+        // Report a key that is known to be missing even in the cache tier. Such reads would
+        // otherwise raise the hit rate of the memory tier, and cold reads would try that tier in
+        // vain.
+        if self.storage.lacks_entry(key.as_bytes()) {
+            return Ok(None);
+        }
+        if tier == ReadTier::Cache {
+            return Err(EngineError::WouldBlock);
+        }
+
         let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
         let record = decode_record(key, stored.as_deref())?;
-        let inline = self.fill_cache(&ticket, key, record.as_ref());
+        let inline_value = self.fill_cache(&ticket, key, record.as_ref());
 
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
-        match (projection, inline) {
+        match (projection, inline_value) {
             (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
             (Projection::Full, Some(value)) => {
                 Ok(Some(Entry::new(key.clone(), record.header, value)))
@@ -121,7 +130,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return None;
         };
 
-        let value = Value::from_stored(Bytes::copy_from_slice(record.inline?), record.media_type());
+        let inline_bytes = record.inline?;
+        let value = Value::from_stored(Bytes::copy_from_slice(inline_bytes), record.media_type());
         self.cache.fill(ticket, key, Some((record.header, value.clone())));
         Some(value)
     }
@@ -130,7 +140,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         keys.iter().filter(|key| self.ticket_for_lookup(key).is_some()).cloned().collect()
     }
 
-    /// Returns a ticket if only a lookup in the storage engine can find the state of a key.
+    /// Returns a ticket for filling the cache if only a lookup in the storage engine can find the
+    /// state of a key.
     fn ticket_for_lookup(&self, key: &Key) -> Option<FillTicket> {
         let ticket = self.cache.ticket_if_missing(key)?;
         (!self.storage.lacks_entry(key.as_bytes())).then_some(ticket)
@@ -156,9 +167,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             Ok(())
         })?;
 
-        // Only one of these values is in memory at a time, so they need no reservation.
+        // Reading an out-of-line value offers it to the cache. Each value is dropped before the
+        // next is read, so the reads use an unlimited budget.
         for key in &out_of_line {
-            self.get_out_of_line(key, Timestamp::ZERO, ReadTier::Disk, &Budget::default())?;
+            self.get_out_of_line(key, BEFORE_ANY_EXPIRY, ReadTier::Disk, &Budget::default())?;
         }
         Ok(())
     }
@@ -192,8 +204,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(Some(found))
     }
 
-    /// Offers an entry to the cache if it is still current. A ticket from before the read would
-    /// rarely be valid on a busy store, because reading a large value takes too long.
+    /// Offers an entry with an out-of-line value to the cache if the entry is still current.
+    ///
+    /// Reading a large value takes so long that a ticket from before the read would rarely be valid
+    /// on a busy store. This therefore takes a new ticket, and then checks the header again.
     pub(super) fn fill_cache_if_out_of_line(&self, entry: &Entry, tier: ReadTier) {
         let Entry { key, header, .. } = entry;
         if is_out_of_line(header.value_len)
@@ -242,8 +256,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         tier: ReadTier,
         budget: &Budget,
     ) -> Result<Option<Value>, EngineError> {
-        // No entry is expired at time zero.
-        let entry = self.get(key, Projection::Full, Timestamp::ZERO, tier, budget)?;
+        let entry = self.get(key, Projection::Full, BEFORE_ANY_EXPIRY, tier, budget)?;
         Ok(entry.and_then(|Entry { value, media_type, .. }| {
             Some(Value::from_stored(value?, media_type))
         }))

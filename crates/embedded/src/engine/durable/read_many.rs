@@ -23,9 +23,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         budget: &Budget,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let paused = self.cache.pause_writes();
+        // The last write may depend on an entry having expired, so the read must not be earlier.
         let now = now.max(self.position().stamp);
         let read = PartialRead::new(keys, now, budget, |key| paused.find(key))?;
-        // The snapshot must be taken after the misses, and before the next write.
+
+        // Take the snapshot after the cache lookups, because a key leaves the cache's dirty index
+        // once it is written back, and an earlier snapshot could lack that key. Writes are still
+        // paused, so the snapshot contains no newer change either.
         let snapshot = self.storage.snapshot();
         drop(paused);
 
@@ -53,14 +57,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                     let record = state.record;
                     (state.into_live_entry(key, Projection::Full, now), record)
                 }
-                EntryCacheLookup::Miss(_) if self.storage.lacks_entry(key.as_bytes()) => {
-                    (None, self.cache.last_change(key))
-                }
-                EntryCacheLookup::Miss(_) if tier == ReadTier::Cache => {
-                    return Err(EngineError::WouldBlock);
-                }
                 EntryCacheLookup::Miss(ticket) => {
-                    (self.get_inline(key, now, &ticket)?, self.cache.last_change(key))
+                    let entry = self.get_uncached_from_memory(key, now, tier, &ticket)?;
+                    (entry, self.cache.last_change(key))
                 }
             };
 
@@ -76,22 +75,31 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Ok(reservation.attach(entries))
     }
 
-    /// Reads an entry from the storage engine's memory, unless its value is stored out of line.
-    fn get_inline(
+    /// Reads an entry that the entry cache lacks from the storage engine's memory. Returns
+    /// `WouldBlock` if `tier` does not allow that, or if the value is stored out of line.
+    fn get_uncached_from_memory(
         &self,
         key: &Key,
         now: Timestamp,
+        tier: ReadTier,
         ticket: &FillTicket,
     ) -> Result<Option<Entry>, EngineError> {
+        if self.storage.lacks_entry(key.as_bytes()) {
+            return Ok(None);
+        }
+        if tier == ReadTier::Cache {
+            return Err(EngineError::WouldBlock);
+        }
+
         let stored =
             self.storage.get(Table::Entries, key.as_bytes(), None, ReadMode::MemoryOnly)?;
         let record = decode_record(key, stored.as_deref())?;
-        let value = self.fill_cache(ticket, key, record.as_ref());
+        let inline_value = self.fill_cache(ticket, key, record.as_ref());
 
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
-        let value = value.ok_or(EngineError::WouldBlock)?;
+        let value = inline_value.ok_or(EngineError::WouldBlock)?;
         Ok(Some(Entry::new(key.clone(), record.header, value)))
     }
 }

@@ -49,7 +49,9 @@ impl<T: StorageEngine> ReadOnlyDatabase<T> {
 pub(crate) fn applied_position<T: StorageEngine>(
     path: &Path,
 ) -> Result<AppliedPosition, OpenError> {
-    ReadOnlyDatabase::<T>::open(path, "", CHECK_MEMORY_MB)?
+    // The identity is only compared with the log, so no real identity is needed.
+    let identity = "";
+    ReadOnlyDatabase::<T>::open(path, identity, CHECK_MEMORY_MB)?
         .applied_position()
         .map_err(|error| OpenError::Corrupt(error.to_string()))
 }

@@ -73,7 +73,8 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         Ok(mapped::copy(&stored))
     }
 
-    /// Completes a read with the keys that were not in memory. `on_read` sees each of their entries.
+    /// Completes a read with the keys that were not in memory. Calls `on_read` for each entry that
+    /// it reads from the storage engine.
     pub(super) fn get_many(
         &self,
         read: PartialRead<'_>,
@@ -84,7 +85,8 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
 
         let mut indexes = indexes.into_iter();
         for_each_record(self.storage, &keys, Some(&self.snapshot), self.mode, |key, record| {
-            let Some(gap) = indexes.next().and_then(|index| entries.get_mut(index)) else {
+            // The keys are visited in order, so the next index belongs to this key.
+            let Some(slot) = indexes.next().and_then(|index| entries.get_mut(index)) else {
                 return Err(EngineError::Read(format!("the response has no place for key {key}")));
             };
             let Some(record) = record.filter(|record| record.header.is_live(now)) else {
@@ -93,7 +95,7 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
 
             reservation.reserve(key, record.header.value_len)?;
             let value = self.value(key, &record)?;
-            let found = gap.insert(entry(key, &record, Some(value)));
+            let found = slot.insert(entry(key, &record, Some(value)));
             on_read(found);
             Ok(())
         })?;
@@ -111,7 +113,8 @@ pub(super) struct PartialRead<'a> {
 }
 
 impl<'a> PartialRead<'a> {
-    /// `find` may copy a value, so each entry is reserved before the next key is looked up.
+    /// Looks up each key with `find`, which returns `None` if the key's state is not in memory.
+    /// `find` may copy a value, so memory for each entry is reserved before the next lookup.
     pub(super) fn new(
         keys: &'a [Key],
         now: Timestamp,
@@ -162,12 +165,12 @@ pub(super) fn for_each_record<T: StorageEngine>(
     mode: ReadMode,
     mut visit: impl FnMut(&Key, Option<EntryRecord<'_>>) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    for keys in keys.chunks(LOOKUP_KEYS_MAX) {
-        let keys = keys.iter().map(Borrow::borrow);
-        let bytes: Vec<&[u8]> = keys.clone().map(Key::as_bytes).collect();
+    for chunk in keys.chunks(LOOKUP_KEYS_MAX) {
+        let chunk_keys = chunk.iter().map(Borrow::borrow);
+        let key_bytes: Vec<&[u8]> = chunk_keys.clone().map(Key::as_bytes).collect();
 
-        let records = storage.get_many(Table::Entries, &bytes, snapshot, mode)?;
-        for (key, stored) in keys.zip(records) {
+        let records = storage.get_many(Table::Entries, &key_bytes, snapshot, mode)?;
+        for (key, stored) in chunk_keys.zip(records) {
             visit(key, decode_record(key, stored.as_deref())?)?;
         }
     }

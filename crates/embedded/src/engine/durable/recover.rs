@@ -31,9 +31,9 @@ pub(super) struct RecoveredDatabase<T> {
     pub(super) was_truncated: bool,
 }
 
-/// Replays the log into the storage engine. The result must reach the high-water mark, unless the
-/// operator has accepted data loss. The log is not truncated or appended to until that check has
-/// passed.
+/// Replays the log into the storage engine. The result must reach the high-water mark, which is a
+/// separate record of the last acknowledged write, unless the operator has accepted data loss. The
+/// log is not truncated or appended to until that check has passed.
 pub(super) fn recover<T: StorageEngine>(
     storage: T,
     context: &EngineContext,
@@ -45,26 +45,28 @@ pub(super) fn recover<T: StorageEngine>(
 
     let log = WalRecovery::read(&path.join(WAL_DIR), directory.identity(), tip.record)
         .map_err(|error| log_error(path, &error))?;
-    let position = position_after_replay(tip, &log).map_err(startup_error)?;
+    let recovered = position_after_replay(tip, &log).map_err(startup_error)?;
     if !mark::accepts_loss(directory.root()) {
-        check_no_loss(directory.root(), path, high_water_mark, position, &log)
+        check_no_loss(directory.root(), path, high_water_mark, recovered, &log)
             .map_err(|error| add_archive_hint(directory.root(), error))?;
     }
 
     let quarantined =
         log.truncate(&directory.quarantine_dir()).map_err(|error| log_error(path, &error))?;
     if let Some(quarantined) = quarantined {
-        log_truncation(&log, &quarantined, position.position);
+        log_truncation(&log, &quarantined, recovered.position);
     }
 
-    let local = open_for_appending(&log, path, context)?;
+    let local_log = open_for_appending(&log, path, context)?;
     let database =
-        DatabaseGeneration::new(storage, path.clone(), tip, Arc::clone(&local) as _, context);
+        DatabaseGeneration::new(storage, path.clone(), tip, Arc::clone(&local_log) as _, context);
     log.replay(|record| replay(&database, record)).map_err(startup_error)?;
     database.write_back(WhenFull::Fail).map_err(startup_error)?;
 
-    local.purge(tip.record.number, &config.change_retention, 0);
-    Ok(RecoveredDatabase { database, log: local, was_truncated: log.corruption().is_some() })
+    // Delete only the log files that are outside the retention limits.
+    let shortfall_bytes = 0;
+    local_log.purge(tip.record.number, &config.change_retention, shortfall_bytes);
+    Ok(RecoveredDatabase { database, log: local_log, was_truncated: log.corruption().is_some() })
 }
 
 /// Opens the recovered log of the database at `path`, together with its change feed.
@@ -86,6 +88,7 @@ fn log_error(database: &Path, error: &std::io::Error) -> OpenError {
     file_error(format_args!("the log in {}", database.join(WAL_DIR).display()), error)
 }
 
+/// Fails if `position` is below the high-water mark, or if records follow a corrupt log record.
 fn check_no_loss(
     root: &Path,
     database: &Path,
@@ -119,6 +122,7 @@ fn add_archive_hint(root: &Path, error: OpenError) -> OpenError {
     }
 }
 
+/// Applies one log record, and writes back the dirty data if it has reached its memory limit.
 fn replay<T: StorageEngine>(
     database: &DatabaseGeneration<T>,
     record: RawWalRecord,

@@ -35,7 +35,7 @@ impl<T: StorageEngine> DurableEngine<T> {
     pub fn bootstrap_cluster(&self, id: &str, origin: &str) -> Result<(), EngineError> {
         let database = self.database.load();
         database.write_back(WhenFull::Fail)?;
-        database.storage.flush(true)?;
+        database.flush_and_wait()?;
 
         self.context
             .directory
@@ -65,7 +65,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         let database = self.database.load();
         database.storage.wait_for_capacity();
 
-        // The leader judges this node by its free space, which unflushed data would overstate.
+        // The leader admits writes based on the free space that this node reports. Unflushed data
+        // will use some of that space, so flush early when space is low.
         if database.space.free_bytes() < EXACT_SPACE_CHECK_BYTES {
             database.flush_unless_free(RESERVE_FREE_BYTES_MIN);
         }
@@ -105,6 +106,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         cancel: &CancellationToken,
     ) -> Result<(), EngineError> {
         let verified = verify::<T>(snapshot, cancel);
+
+        // A snapshot from this node shares its files with the database, which is then corrupt too.
         if let (Err(EngineError::Corrupt(error)), SnapshotOrigin::ThisNode) = (&verified, origin) {
             self.database.load().storage.record_corruption(error);
         }
@@ -132,19 +135,20 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         let directory = &context.directory;
         let old = self.database.load_full();
 
-        let next = directory
+        let new_path = directory
             .adopt_snapshot(snapshot)
             .map_err(|error| EngineError::Write(error.to_string()))?;
-        let (tip, storage) = match self.open_snapshot(&next, &old.storage) {
+        let (tip, storage) = match self.open_snapshot(&new_path, &old.storage) {
             Ok(opened) => opened,
             Err(error) => {
-                directory.discard(&next);
+                directory.discard(&new_path);
                 return Err(error);
             }
         };
-        directory.switch_to(&next).map_err(|error| EngineError::Write(error.to_string()))?;
+        directory.switch_to(&new_path).map_err(|error| EngineError::Write(error.to_string()))?;
 
-        let mut new = DatabaseGeneration::new(storage, next, tip, Arc::clone(&old.log), context);
+        let mut new =
+            DatabaseGeneration::new(storage, new_path, tip, Arc::clone(&old.log), context);
         new.inherited_revision = new.inherited_revision.max(old.position().revision);
         self.database.store(Arc::new(new));
         old.remove_when_dropped();

@@ -27,8 +27,10 @@ impl SharedReservations {
         key: &Key,
         value: Bytes,
     ) -> Result<Bytes, EngineError> {
-        // A reservation from an unlimited budget would not cover the other readers.
-        if value.len() < SHARED_BYTES_MIN || budget.limit() == u64::MAX {
+        // A reservation from an unlimited budget is never shared, because later readers with a
+        // limited budget would then keep the value alive without being charged for it.
+        let is_unlimited = budget.limit() == u64::MAX;
+        if value.len() < SHARED_BYTES_MIN || is_unlimited {
             return reserve(budget, key, value);
         }
 
@@ -37,6 +39,7 @@ impl SharedReservations {
         Ok(reservation.attach(keep_alive(value, shared)))
     }
 
+    /// Returns the reservation that all readers of this buffer share. The first reader creates it.
     fn share(&self, budget: &Budget, key: &Key, value: &Bytes) -> Result<Arc<Bytes>, EngineError> {
         let mut all = self.0.lock();
         all.retain(|shared| shared.strong_count() > 0);

@@ -1,6 +1,7 @@
 //! Reads from a consistent view of all applied writes. A view combines a storage snapshot with the
-//! dirty keys that it needs, so a small read neither waits for the write-back of other keys nor makes
-//! the committer do it.
+//! *dirty* keys that it needs, whose changes have not been written back to the storage engine yet.
+//! A small read therefore neither waits for the write-back of other keys nor makes the committer do
+//! it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,6 +40,14 @@ pub(super) struct AppliedView<'a, T: StorageEngine> {
     scan_time: Duration,
 }
 
+/// The reads that a view must be able to serve.
+#[derive(Clone, Copy)]
+pub(super) enum ViewScope<'a> {
+    /// One page of this scan.
+    Scan(&'a RangeQuery),
+    AnyRead,
+}
+
 /// The data that a snapshot borrows from.
 pub(super) struct SnapshotSource<T> {
     pub(super) database: Arc<DatabaseGeneration<T>>,
@@ -57,10 +66,10 @@ pub(super) fn owned<T: StorageEngine>(
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Returns a view for one scan, or for any read if `scan` is `None`.
+    /// Returns a view of all applied writes for the reads in `scope`.
     pub(super) fn view<'a>(
         &'a self,
-        scan: Option<&RangeQuery>,
+        scope: ViewScope<'_>,
         now: Timestamp,
         tier: ReadTier,
         budget: &'a Budget,
@@ -70,17 +79,18 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             ReadTier::Disk => self.dirty.lock(),
             _ => self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?,
         };
-        let count = queue.change_count();
-        let has_many = count > SCAN_DIRTY_CHANGES_MAX;
-        if has_many && tier != ReadTier::Disk {
+        let change_count = queue.change_count();
+        let has_many_changes = change_count > SCAN_DIRTY_CHANGES_MAX;
+        if has_many_changes && tier != ReadTier::Disk {
             return Err(EngineError::WouldBlock);
         }
 
-        // A view for any read can live for seconds, so it should not keep dirty values in memory.
-        let needs_many = has_many
-            && scan.is_some()
-            && needed_changes(&queue, scan).nth(SCAN_DIRTY_CHANGES_MAX).is_some();
-        if scan.is_none() || needs_many {
+        let should_write_back = match scope {
+            // Such a view can live for seconds, so it should not keep dirty values in memory.
+            ViewScope::AnyRead => true,
+            ViewScope::Scan(_) => has_many_changes && needs_too_many_changes(&queue, scope),
+        };
+        if should_write_back {
             // If the storage engine rejects writes, the overlay has to hold all of these keys.
             MutexGuard::unlocked(&mut queue, || self.try_write_back());
         }
@@ -88,15 +98,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // While the lock is held, no record is applied and none leaves the queue.
         let snapshot = self.storage.snapshot();
         let position = self.position();
-        let changes: Vec<_> = needed_changes(&queue, scan)
+        let changes: Vec<_> = needed_changes(&queue, scope)
             .map(|change| (change.key.clone(), Arc::clone(&change.state)))
             .collect();
         drop(queue);
 
-        if count >= SCAN_WRITE_BACK_CHANGES_MIN {
+        // Start a write-back, so that later scans have fewer changes to search.
+        if change_count >= SCAN_WRITE_BACK_CHANGES_MIN {
             self.signal.notify(Urgency::Immediate);
         }
 
+        // The changes are in log order, so the latest change of each key wins.
         let mut dirty = DirtyKeyOverlay::new();
         dirty.extend(changes);
         Ok(AppliedView {
@@ -110,12 +122,21 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     }
 }
 
-/// Returns the changes that could affect the page of `scan`, or all changes if there is no scan.
+/// Returns the changes that could affect the reads in `scope`.
 fn needed_changes<'a>(
     queue: &'a DirtyQueue,
-    scan: Option<&'a RangeQuery>,
+    scope: ViewScope<'a>,
 ) -> impl Iterator<Item = &'a DirtyKey> {
-    queue.changes().filter(move |change| scan.is_none_or(|scan| covers(scan, &change.key)))
+    queue.changes().filter(move |change| match scope {
+        ViewScope::Scan(scan) => covers(scan, &change.key),
+        ViewScope::AnyRead => true,
+    })
+}
+
+/// Returns whether `scope` needs more than [`SCAN_DIRTY_CHANGES_MAX`] changes. Such a number of
+/// changes is written back instead of being sorted into an overlay.
+fn needs_too_many_changes(queue: &DirtyQueue, scope: ViewScope<'_>) -> bool {
+    needed_changes(queue, scope).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
 }
 
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
@@ -143,7 +164,13 @@ trait SnapshotOwner: Send + Sync {
 
 impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        let view = self.database.view(None, now, ReadTier::Disk, &self.budget, self.scan_time)?;
+        let view = self.database.view(
+            ViewScope::AnyRead,
+            now,
+            ReadTier::Disk,
+            &self.budget,
+            self.scan_time,
+        )?;
         Ok(Box::new(view))
     }
 }

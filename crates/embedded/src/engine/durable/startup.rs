@@ -1,5 +1,6 @@
 //! Startup of a standalone node. Recovers the current database, fails if acknowledged writes are
-//! missing, and starts maintaining the high-water mark.
+//! missing, and starts maintaining the high-water mark, which records the last acknowledged write
+//! outside the log.
 
 use std::path::Path;
 
@@ -34,11 +35,14 @@ pub(super) fn start_standalone<T: StorageEngine>(
 
     let RecoveredDatabase { database, log, was_truncated } =
         recover(storage, context, high_water_mark.as_ref())?;
+
+    // A corrupt store is read-only, so skip the remaining steps, which modify the data directory.
     if database.storage.corruption().is_some() {
         return Ok(database);
     }
 
-    // Delete leftovers from crashes only after the data is known to be intact.
+    // `mark_opened` deletes leftovers from crashes, so it runs only once the data is known to be
+    // intact.
     directory.mark_opened().map_err(|error| unusable(root, &error))?;
     allow_feature(root, directory.owner(), DataFeature::FieldTtls)
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
@@ -84,6 +88,7 @@ struct PossibleLosses {
 fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
     let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
 
+    // A new directory has no mark yet, and a directory in format 1 has a mark in an older format.
     if let Err(reason) = &high_water_mark
         && !directory.is_new()
         && format_1_mark::acknowledged_sequence(path, directory.identity()).is_none()
@@ -114,12 +119,15 @@ fn report_lost_writes(
 
 /// Returns whether the data was restored and its revision has not advanced since.
 fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
+    let Some(restored_revision) = directory.restored_at() else { return false };
+
+    // The revision floor is the highest revision that other stores may have issued.
     let has_floor = directory.lineage().revision_floor.is_some();
-    directory
-        .restored_at()
-        .is_some_and(|at| (at.0 > 0 || has_floor) && at == applied.position.revision)
+    let has_earlier_revisions = restored_revision.0 > 0 || has_floor;
+    has_earlier_revisions && restored_revision == applied.position.revision
 }
 
+/// Skips the revisions that lost writes may have used, because clients may have seen them.
 fn skip_lost_revisions<T: StorageEngine>(
     database: &DatabaseGeneration<T>,
     directory: &DataDirectory,

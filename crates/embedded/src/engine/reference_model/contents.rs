@@ -33,16 +33,16 @@ impl MemoryContents {
         let stamp = next_stamp(self.position.stamp, proposed_stamp);
 
         let current = self.headers(batch);
-        let record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
-        let Ok(Evaluation { outcome, changes, record }) = evaluate(
+        let current_record = batch.idempotency().and_then(|(key, _)| self.records.get(key));
+        let Ok(Evaluation { outcome, changes, record: new_record }) = evaluate(
             batch,
             &current,
             |key| Ok::<_, Infallible>(self.value(key)),
-            record,
+            current_record,
             revision,
             stamp,
         );
-        if changes.is_empty() && record.is_none() {
+        if changes.is_empty() && new_record.is_none() {
             return outcome;
         }
 
@@ -50,8 +50,10 @@ impl MemoryContents {
         for change in changes {
             self.apply_change(change);
         }
-        if let (Some((key, _)), Some(record)) = (batch.idempotency(), record) {
-            self.records.insert(key.clone(), record);
+        if let Some((key, _)) = batch.idempotency()
+            && let Some(new_record) = new_record
+        {
+            self.records.insert(key.clone(), new_record);
         }
         outcome
     }
@@ -84,10 +86,10 @@ impl MemoryContents {
         now: Timestamp,
         reservation: &mut ResponseReservation,
     ) -> Result<Page, EngineError> {
-        let (low, high) = match (&scan.after, scan.reverse) {
-            (None, _) => (Bound::Unbounded, Bound::Unbounded),
-            (Some(after), false) => (Bound::Excluded(after), Bound::Unbounded),
-            (Some(after), true) => (Bound::Unbounded, Bound::Excluded(after)),
+        let (low, high) = match &scan.after {
+            None => (Bound::Unbounded, Bound::Unbounded),
+            Some(after) if scan.reverse => (Bound::Unbounded, Bound::Excluded(after)),
+            Some(after) => (Bound::Excluded(after), Bound::Unbounded),
         };
         let span =
             self.entries.range::<Key, _>((low, high)).filter(|(key, _)| scan.range.contains(key));

@@ -105,11 +105,12 @@ impl Engine for MemoryEngine {
     ) -> Result<Vec<ExpiredEntry>, EngineError> {
         let contents = self.contents.read();
         let expired = contents.entries.iter().filter_map(|(key, (header, _))| {
-            let expires_at = header.expires_at.filter(|at| *at <= now)?;
+            let expires_at = header.expires_at.filter(|expires_at| *expires_at <= now)?;
             Some(ExpiredEntry { expires_at, revision: header.revision, key: key.clone() })
         });
 
-        let mut due: Vec<_> = expired.filter(|due| after.is_none_or(|after| due > after)).collect();
+        let mut due: Vec<_> =
+            expired.filter(|entry| after.is_none_or(|after| entry > after)).collect();
         due.sort();
         due.truncate(limit);
         Ok(due)
@@ -171,6 +172,8 @@ impl Engine for MemoryEngine {
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let contents = self.contents.read();
         let mut reservation = ResponseReservation::new(&self.budget);
+
+        // The last write may depend on an entry having expired, so the read must not be earlier.
         let now = now.max(contents.position.stamp);
 
         let mut entries = Vec::with_capacity(keys.len());

@@ -45,11 +45,10 @@ impl IdempotencyRecords {
         self.by_key.insert(key, record);
         self.bytes += bytes;
 
-        while self.bytes > self.bytes_max
-            && let Some((_, (oldest, bytes))) = self.by_age.pop_first()
-        {
-            self.by_key.remove(&oldest);
-            self.bytes -= bytes;
+        while self.bytes > self.bytes_max {
+            let Some((_, (oldest_key, oldest_bytes))) = self.by_age.pop_first() else { break };
+            self.by_key.remove(&oldest_key);
+            self.bytes -= oldest_bytes;
         }
     }
 

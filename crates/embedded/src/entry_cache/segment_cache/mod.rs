@@ -33,7 +33,8 @@ use crate::limits::{CACHE_SHARD_BYTES_MAX, CACHE_SHARD_BYTES_MIN, CACHE_SHARDS_M
 pub(super) struct SegmentCache {
     shards: Box<[RwLock<Shard>]>,
     hasher: RandomState,
-    /// The part of each shard's capacity that is not borrowed.
+    /// Each shard's part of the cache's own share of the memory budget. Any capacity beyond it is
+    /// borrowed, and [`Self::resize`] can take it back.
     own_shard_bytes: u64,
     shard_capacity: AtomicU64,
 }
@@ -93,13 +94,15 @@ impl SegmentCache {
         }
 
         let unborrowed_bytes = capacity.min(self.own_shard_bytes);
-        match admission {
-            CacheAdmission::IntoFreeSpace if !shard.fits(record, unborrowed_bytes) => {}
-            CacheAdmission::IntoFreeSpace | CacheAdmission::FirstUse => {
-                shard.insert(hash, record, 0, capacity);
-            }
-            CacheAdmission::Reused => shard.insert(hash, record, CHANCES_PER_USE, capacity),
+        if admission == CacheAdmission::IntoFreeSpace && !shard.fits(record, unborrowed_bytes) {
+            return;
         }
+
+        let chances = match admission {
+            CacheAdmission::IntoFreeSpace | CacheAdmission::FirstUse => 0,
+            CacheAdmission::Reused => CHANCES_PER_USE,
+        };
+        shard.insert(hash, record, chances, capacity);
     }
 
     pub(super) fn remove(&self, key: &[u8]) {
@@ -128,12 +131,15 @@ impl SegmentCache {
 
     #[expect(clippy::indexing_slicing, reason = "a fraction of the length is a valid index")]
     fn shard(&self, hash: u64) -> &RwLock<Shard> {
-        // A shard's table uses the lowest bits of the hash and its highest seven.
+        // A shard's table uses the lowest bits of the hash and its highest seven. The shard is
+        // chosen by bits 40 to 55, so that the keys of one shard still spread over its table. These
+        // 16 bits are read as a fraction of the shard count.
         let fraction = usize::from((hash >> 40) as u16);
         &self.shards[(fraction * self.shards.len()) >> u16::BITS]
     }
 }
 
+/// Evicts records until the shard fits into `capacity`. The lock is released after each segment.
 fn shrink(shard: &RwLock<Shard>, capacity: u64) {
     shard.write().age_until_half_is_unused();
 

@@ -76,7 +76,8 @@ impl SegmentRing {
         if !self.has_room_for(record) {
             self.segments.push_back(Vec::with_capacity(USABLE_BYTES));
         }
-        let newest_start = self.start.plus((self.segments.len() - 1) * SEGMENT_BYTES as usize);
+        let newest_index = self.segments.len() - 1;
+        let newest_start = self.start.plus(newest_index * SEGMENT_BYTES as usize);
         let newest = self.segments.back_mut()?;
         let address = newest_start.plus(newest.len());
 
@@ -92,19 +93,24 @@ impl SegmentRing {
 
     /// Overwrites the payload of the record at `address`, which must have the same key. Returns
     /// `None` and changes nothing unless the sizes are equal.
-    pub(super) fn overwrite(&mut self, address: RecordAddress, with: NewRecord<'_>) -> Option<()> {
-        if self.get(address)?.size() != with.size() {
+    pub(super) fn overwrite(
+        &mut self,
+        address: RecordAddress,
+        record: NewRecord<'_>,
+    ) -> Option<()> {
+        if self.get(address)?.size() != record.size() {
             return None;
         }
 
         let (index, offset) = self.locate(address);
-        let payload_start = offset + LENGTH_BYTES + with.key.len();
-        let payload = self.segments.get_mut(index)?.get_mut(payload_start..offset + with.size())?;
+        let payload_start = offset + LENGTH_BYTES + record.key.len();
+        let payload_end = offset + record.size();
+        let payload = self.segments.get_mut(index)?.get_mut(payload_start..payload_end)?;
 
-        let [first, second] = with.payload;
-        let (start, end) = payload.split_at_mut(first.len());
-        start.copy_from_slice(first);
-        end.copy_from_slice(second);
+        let [first, second] = record.payload;
+        let (first_target, second_target) = payload.split_at_mut(first.len());
+        first_target.copy_from_slice(first);
+        second_target.copy_from_slice(second);
         Some(())
     }
 

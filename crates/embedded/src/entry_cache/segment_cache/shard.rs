@@ -1,4 +1,5 @@
-//! The index and the eviction policy of one shard.
+//! The index and the eviction policy of one shard. To free space, the shard *cleans* its oldest
+//! segment: the surviving records move to the newest segment, and the others are evicted.
 
 use std::{
     hash::BuildHasher,
@@ -97,8 +98,9 @@ impl Shard {
         self.clean_oldest_segment(Survivors::RecentlyUsed);
     }
 
-    /// Makes sure that cleaning frees memory at once. If all records were in use, it would otherwise
-    /// copy each of them several times before it evicted the first one.
+    /// Ages all records until half of them can be evicted, so that cleaning frees memory at once.
+    /// If all records were in use, cleaning would copy each several times before the first
+    /// eviction.
     pub(super) fn age_until_half_is_unused(&mut self) {
         while self.index.iter().filter(|slot| slot.is_unused()).count() < self.index.len() / 2 {
             for slot in &mut self.index {
@@ -115,6 +117,8 @@ impl Shard {
         self.allocated_bytes() + u64::from(segment_bytes) + index_bytes as u64 <= capacity
     }
 
+    /// Returns whether the shard must shrink to fit into `capacity`. It may always keep one
+    /// segment.
     pub(super) fn exceeds(&self, capacity: u64) -> bool {
         self.segment_count() > 1 && self.allocated_bytes() > capacity
     }
@@ -144,13 +148,16 @@ impl Shard {
         })
     }
 
-    /// Returns whether the record may be appended. The work is limited, because an async worker may
-    /// be doing it or waiting for it.
+    /// Cleans segments until the record may be appended, and returns whether that has succeeded.
+    /// The work is limited, because an async worker may be running this or waiting for the lock.
     fn make_room(&mut self, record: NewRecord<'_>, capacity: u64) -> bool {
         for _ in 0..CLEANED_SEGMENTS_MAX {
             if self.ring.has_room_for(record) {
                 return true;
-            } else if self.has_much_garbage() {
+            }
+
+            // Prefer collecting garbage to growing, and growing to evicting.
+            if self.has_much_garbage() {
                 self.clean_oldest_segment(Survivors::All);
             } else if self.can_grow(capacity) {
                 return true;
@@ -161,7 +168,8 @@ impl Shard {
         self.ring.has_room_for(record) || self.can_grow(capacity)
     }
 
-    /// From this share on, collecting the garbage copies at most three bytes for each that it frees.
+    /// Returns whether more than a quarter of the ring is garbage. Collecting the garbage then
+    /// copies at most three bytes for each byte that it frees.
     const fn has_much_garbage(&self) -> bool {
         self.live_bytes < self.ring.bytes() / 4 * 3
     }
@@ -177,13 +185,18 @@ impl Shard {
             };
 
             let slot = entry.get_mut();
-            let survives = survivors == Survivors::All || !slot.is_unused();
-            if survivors == Survivors::RecentlyUsed {
-                slot.age();
-            }
+            let survives = match survivors {
+                Survivors::All => true,
+                Survivors::RecentlyUsed => {
+                    let was_used = !slot.is_unused();
+                    slot.age();
+                    was_used
+                }
+            };
 
-            if survives && let Some(moved) = self.ring.append(record.to_new()) {
-                slot.address = moved;
+            let new_address = if survives { self.ring.append(record.to_new()) } else { None };
+            if let Some(new_address) = new_address {
+                slot.address = new_address;
             } else {
                 entry.remove();
                 self.live_bytes -= record.size();
@@ -195,11 +208,13 @@ impl Shard {
         }
     }
 
-    /// Sizes the table for its records. On its own, it would never shrink, and the markers that
+    /// Sizes the table for its records. The table never shrinks on its own, and the tombstones that
     /// evictions leave behind would make it grow until it is less than half full.
     fn rebuild_index(&mut self) {
         let slot_hash = |slot: &IndexSlot| slot.hash(&self.ring, &self.hasher);
-        let mut rebuilt = HashTable::with_capacity(self.index.len() + self.index.len() / 4 + 1);
+        // At least one slot must be free, because `insert` may be about to add a record.
+        let spare_slots = self.index.len() / 4 + 1;
+        let mut rebuilt = HashTable::with_capacity(self.index.len() + spare_slots);
         for slot in self.index.drain() {
             rebuilt.insert_unique(slot_hash(&slot), slot, slot_hash);
         }

@@ -40,6 +40,7 @@ impl<E: Engine> EngineReader<E> {
         .await
     }
 
+    /// Takes the cached headers of a large batch, and divides the other lookups among idle threads.
     async fn prefetch_on_several_threads(
         &self,
         batch: &Arc<WriteBatch>,
@@ -57,6 +58,8 @@ impl<E: Engine> EngineReader<E> {
         Ok(partial.complete(parts.into_iter().flatten()))
     }
 
+    /// Runs the first part of a prefetch, on the async worker if the batch is short and needs no
+    /// disk.
     async fn start_prefetch(&self, batch: &Arc<WriteBatch>) -> Result<PartialPrefetch, StoreError> {
         if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
             match self.engine.start_prefetch(batch, ReadTier::Cache) {

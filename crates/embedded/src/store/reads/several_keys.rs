@@ -28,12 +28,19 @@ impl<E: Engine> EngineReader<E> {
         };
         self.counters.record(keys.len(), uncached.len());
 
-        if !uncached.is_empty() && keys.len() <= INLINE_READ_ENTRIES_MAX {
-            result = self.many_hits.attempt(|| self.read_many_inline(keys, now, ReadTier::Memory));
-        }
-        if !uncached.is_empty() && matches!(result, Err(EngineError::WouldBlock)) {
-            self.warm_cache(&self.scans, uncached).await?;
-            result = self.read_many_inline(keys, now, ReadTier::Cache);
+        if !uncached.is_empty() {
+            // Try the storage engine's memory. The length check keeps a read that is too long for
+            // the async worker from lowering the hit rate.
+            if keys.len() <= INLINE_READ_ENTRIES_MAX {
+                result =
+                    self.many_hits.attempt(|| self.read_many_inline(keys, now, ReadTier::Memory));
+            }
+
+            // Load the keys from disk into the entry cache, and try the cache again.
+            if matches!(result, Err(EngineError::WouldBlock)) {
+                self.warm_cache(&self.scans, uncached).await?;
+                result = self.read_many_inline(keys, now, ReadTier::Cache);
+            }
         }
 
         if !matches!(result, Err(EngineError::WouldBlock)) {
@@ -79,6 +86,9 @@ impl<E: Engine> EngineReader<E> {
         result
     }
 
+    /// Visits the keys in order, and adds the number of cache misses to `misses`. The first key
+    /// that needs the disk starts a *read-ahead*, which loads that key and the next keys into the
+    /// cache.
     async fn visit_values(
         &self,
         mut keys: &[&str],
@@ -89,29 +99,37 @@ impl<E: Engine> EngineReader<E> {
         // The number of keys at the end of `keys` that no read-ahead has covered yet.
         let mut uncovered_count = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
-            let Some(unvisited @ [key, rest @ ..]) = keys.get(visited..) else { break };
-            let Ok(key) = Key::new(key) else {
+            // `visit_cached` stops at the first key that needs a full read.
+            let Some(unvisited @ [name, later_keys @ ..]) = keys.get(visited..) else { break };
+            let Ok(key) = Key::new(name) else {
+                // An invalid key has no value. The caller must handle an early return in any case.
                 visit(None);
                 break;
             };
 
             let read = |tier| self.engine.get(&key, Projection::Full, now(), tier);
             let mut result = read(ReadTier::Cache);
-            let is_covered = unvisited.len() > uncovered_count;
-            if matches!(result, Err(EngineError::WouldBlock)) && !is_covered {
+
+            // A read-ahead has already loaded and counted the keys that it covers. If such a key is
+            // still not cached, it is read from disk separately, because another read-ahead could
+            // loop.
+            let was_read_ahead = unvisited.len() > uncovered_count;
+            if matches!(result, Err(EngineError::WouldBlock)) && !was_read_ahead {
                 *misses += 1;
                 result = self.read_hits.attempt(|| read(ReadTier::Memory));
             }
 
+            let should_read_ahead = !was_read_ahead && !later_keys.is_empty();
+            if matches!(result, Err(EngineError::WouldBlock)) && should_read_ahead {
+                let loaded = self.read_ahead(unvisited).await?;
+                // The current key has already been counted as a miss.
+                *misses += loaded.saturating_sub(1);
+                uncovered_count = unvisited.len().saturating_sub(READ_AHEAD_KEYS_MAX);
+                keys = unvisited;
+                continue;
+            }
+
             let entry = match result {
-                Err(EngineError::WouldBlock) if !is_covered && !rest.is_empty() => {
-                    // The first of these keys has already been counted as a miss.
-                    let loaded = self.read_ahead(unvisited).await?;
-                    *misses += loaded.saturating_sub(1);
-                    uncovered_count = unvisited.len().saturating_sub(READ_AHEAD_KEYS_MAX);
-                    keys = unvisited;
-                    continue;
-                }
                 Err(EngineError::WouldBlock) => {
                     self.read_key_from_disk(&key, Projection::Full, now()).await?
                 }
@@ -119,10 +137,10 @@ impl<E: Engine> EngineReader<E> {
             };
 
             let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
-            if !wants_more || rest.is_empty() {
+            if !wants_more || later_keys.is_empty() {
                 break;
             }
-            keys = rest;
+            keys = later_keys;
         }
         Ok(())
     }
