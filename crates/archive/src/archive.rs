@@ -53,7 +53,8 @@ pub struct ArchiveHandle {
 #[derive(Debug, Default)]
 pub(crate) struct StoredFiles {
     pub(crate) by_hash: HashMap<String, StoredFile>,
-    /// The path and upload time of each claim. A claim lists files that kvstore uploaded.
+    /// The path and upload time of each claim. A claim is an object that lists files that kvstore
+    /// uploaded (see `claim.rs`).
     pub(crate) claims: Vec<(String, Timestamp)>,
 }
 
@@ -87,7 +88,7 @@ impl StoredFiles {
 #[must_use]
 pub fn is_archive(dir: &std::path::Path) -> bool {
     let has_store = file_names(dir).any(|name| {
-        is_store(&name) && STORE_SUBDIRS.iter().any(|prefix| dir.join(&name).join(prefix).is_dir())
+        is_store(&name) && STORE_SUBDIRS.iter().any(|subdir| dir.join(&name).join(subdir).is_dir())
     });
     has_store || file_names(&dir.join(FILES)).any(|name| is_hash(&name))
 }
@@ -134,8 +135,9 @@ impl ArchiveHandle {
     pub(crate) async fn exists(&self, path: &str) -> Result<bool, ArchiveError> {
         count_request("get");
         match self.objects.head(&path.into()).await {
+            Ok(_) => Ok(true),
             Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => Ok(found.map(|_| true)?),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -202,6 +204,7 @@ impl ArchiveHandle {
         self.read_with_retries("list", || self.list_files_once()).await
     }
 
+    /// Lists the objects of every store without retrying. `push` appends an object to the result.
     async fn list_once(
         &self,
         push: fn(&mut Vec<ArchiveObject>, ArchiveObject),
@@ -283,7 +286,7 @@ impl ArchiveHandle {
     ) -> Result<(), ArchiveError> {
         let mut paths = Vec::new();
         for object in objects {
-            if object.count == 1 {
+            if !object.is_merged() {
                 paths.push(object.to_string());
                 continue;
             }
@@ -291,6 +294,8 @@ impl ArchiveHandle {
             let listed = self.list_log_from(&object.store, object.first()).await?;
             let covered = listed.iter().filter(|part| object.covers(part.last));
             paths.extend(covered.map(ArchiveObject::to_string));
+
+            // Delete after each expansion, so that the paths of a long log are never all in memory.
             self.delete(std::mem::take(&mut paths)).await?;
         }
 
@@ -376,12 +381,11 @@ impl ArchiveHandle {
         let mut first_failure = None;
         loop {
             count_request(operation);
-            let error = match request().await {
-                Err(ArchiveError::Storage(error)) => error,
-                result => {
-                    self.has_responded.store(true, Ordering::Relaxed);
-                    return result;
-                }
+            let result = request().await;
+            let Err(ArchiveError::Storage(error)) = result else {
+                // A missing or invalid object also proves that the object store responds.
+                self.has_responded.store(true, Ordering::Relaxed);
+                return result;
             };
 
             let failing_since = first_failure.get_or_insert_with(Instant::now);
@@ -450,7 +454,8 @@ fn map_not_found(error: object_store::Error, label: String) -> ArchiveError {
 /// Returns the part of an object's path after `prefix`. An object whose path is the prefix itself
 /// has an empty name, so it is ignored like any other object that kvstore did not write.
 fn relative_name<'a>(prefix: &Path, meta: &'a ObjectMeta) -> &'a str {
-    meta.location.as_ref().get(prefix.as_ref().len() + 1..).unwrap_or_default()
+    let name_start = prefix.as_ref().len() + "/".len();
+    meta.location.as_ref().get(name_start..).unwrap_or_default()
 }
 
 fn last_modified(meta: &ObjectMeta) -> Timestamp {

@@ -89,11 +89,13 @@ pub async fn check(
     let later_losses = losses(&histories(&later));
     let histories = histories(&objects);
     errors.retain(|failure| failure.affected.iter().any(|path| later_paths.contains(path)));
-    let losses = losses(&histories).into_iter().filter(|loss| later_losses.contains(loss));
+    let confirmed_losses =
+        losses(&histories).into_iter().filter(|loss| later_losses.contains(loss));
 
     let ranges = intact_ranges(&histories, &later_paths, &errors);
     let advice = advice(&histories, &ranges);
-    for description in errors.iter().map(|failure| failure.error.to_string()).chain(losses) {
+    let error_messages = errors.iter().map(|failure| failure.error.to_string());
+    for description in error_messages.chain(confirmed_losses) {
         observer.finding(finding(description, advice));
     }
     for note in notes(&histories) {
@@ -151,6 +153,7 @@ impl ArchiveChecker<'_> {
         let mut downloads = pin!(self.archive.read_files(requested));
 
         for ListedFile { file, manifests } in files {
+            // Only the hash is checked, so the content is discarded.
             let received = receive_and_verify_file(&file, downloads.as_mut(), |_| Ok(())).await;
             self.record_error(received.map_err(with_file_remedy), manifests)?;
             self.advance(file.bytes);
@@ -259,9 +262,10 @@ fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     losses
 }
 
+/// Describes the marked gaps and the conflicting histories, which are not corruption.
 fn notes(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut notes = Vec::new();
-    for (at, history) in histories.iter().enumerate() {
+    for (index, history) in histories.iter().enumerate() {
         let id = history.id();
         for gap in history.holes().into_iter().filter(|hole| hole.is_marked) {
             let (first, last) = gap.records.into_inner();
@@ -271,7 +275,8 @@ fn notes(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
             ));
         }
 
-        let older = histories.iter().skip(at + 1);
+        // The histories are ordered newest first, so this compares each pair once.
+        let older = histories.iter().skip(index + 1);
         for other in older.filter(|other| history.conflicts_with(other)) {
             notes.push(format!(
                 "the histories {id} and {} were written side by side, or either may be the newer \

@@ -12,36 +12,52 @@ use crate::{
     selection::RestoreEndRecord,
 };
 
-/// Describes why the timestamps around `target` may not be the true times of their writes.
+/// Describes why the timestamps around `target` may not be the true times of their writes. `target`
+/// is the record that was selected for `requested_time`.
 pub(crate) async fn find(
     archive: &ArchiveHandle,
     target: &RestoreEndRecord<'_>,
-    at: Timestamp,
+    requested_time: Timestamp,
 ) -> Option<String> {
-    let last = target.position.stamp;
-    let next = next_stamp(archive, target).await.unwrap_or(at);
-    // A store that has never been written to has no timestamp.
-    let start = if last == Timestamp::ZERO { at } else { last };
-    if are_far_apart(start, next) {
-        return Some(format!(
-            "the archive has no write between {} and {}",
-            format_time(start),
-            format_time(next)
-        ));
-    }
+    find_jump(archive, target, requested_time)
+        .await
+        .or_else(|| find_setback(target))
+        .or_else(|| find_upload_mismatch(target))
+}
 
+/// Looks for a long period without writes around the requested time.
+async fn find_jump(
+    archive: &ArchiveHandle,
+    target: &RestoreEndRecord<'_>,
+    requested_time: Timestamp,
+) -> Option<String> {
+    let last_write = target.position.stamp;
+    // A store that has never been written to has no timestamp.
+    let start = if last_write == Timestamp::ZERO { requested_time } else { last_write };
+    let end = next_stamp(archive, target).await.unwrap_or(requested_time);
+
+    are_far_apart(start, end).then(|| {
+        format!("the archive has no write between {} and {}", format_time(start), format_time(end))
+    })
+}
+
+/// Looks for a clock that was set back in the snapshots directly before and after the target.
+fn find_setback(target: &RestoreEndRecord<'_>) -> Option<String> {
     let record = target.record.number;
     let previous_snapshot =
         target.history.snapshots().rfind(|snapshot| snapshot.last.number <= record);
     let next_snapshot = target.history.snapshots().find(|snapshot| snapshot.last.number > record);
-    let mut neighbors = previous_snapshot.into_iter().chain(next_snapshot);
-    if let Some(snapshot) = neighbors.find(|snapshot| shows_setback(snapshot)) {
-        return Some(format!(
-            "the server's system clock was far behind its store clock at {}",
-            format_time(snapshot.position.stamp)
-        ));
-    }
 
+    let mut neighbors = previous_snapshot.into_iter().chain(next_snapshot);
+    let snapshot = neighbors.find(|snapshot| shows_setback(snapshot))?;
+    Some(format!(
+        "the server's system clock was far behind its store clock at {}",
+        format_time(snapshot.position.stamp)
+    ))
+}
+
+/// Compares the server's time for the target's object with the object store's upload time.
+fn find_upload_mismatch(target: &RestoreEndRecord<'_>) -> Option<String> {
     let dated = target.object.taken().unwrap_or(target.object.position.stamp);
     are_far_apart(dated, target.object.written).then(|| {
         format!(
@@ -57,6 +73,7 @@ pub(crate) fn is_set_back(system_time: Timestamp, last_write: Timestamp) -> bool
     system_time < last_write && are_far_apart(system_time, last_write)
 }
 
+/// Returns whether a snapshot was taken long before the last write that it contains.
 pub(crate) fn shows_setback(snapshot: &ArchiveObject) -> bool {
     snapshot.taken().is_some_and(|taken| is_set_back(taken, snapshot.position.stamp))
 }

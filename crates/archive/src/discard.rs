@@ -72,7 +72,10 @@ impl DiscardPlan {
         let mut objects: Vec<_> =
             self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
-        scan.delete(archive, &objects, Timestamp::ZERO).await
+
+        // No claim is older than time zero, so the files of unfinished snapshots are left alone.
+        let claimed_before = Timestamp::ZERO;
+        scan.delete(archive, &objects, claimed_before).await
     }
 
     async fn from_scan(
@@ -103,10 +106,11 @@ impl DiscardPlan {
             others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
         let (shared, exclusive): (Vec<_>, Vec<_>) =
             target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
-        let shared = shared
+        // A shared object stays untouched if another history needs all of its records.
+        let partly_needed = shared
             .into_iter()
             .map(|object| (object, last_needed_record(object, &others)))
-            .filter(|(object, last)| *last < object.last.number);
+            .filter(|(object, last_needed)| *last_needed < object.last.number);
 
         let first = first_exclusive_revision(archive, target, &others).await?;
         Ok(Self {
@@ -115,7 +119,9 @@ impl DiscardPlan {
             is_newest: histories.first().is_some_and(|newest| newest.id() == id),
             last_upload: target.written,
             exclusive: exclusive.into_iter().cloned().collect(),
-            shared: shared.map(|(object, last)| (object.clone(), last)).collect(),
+            shared: partly_needed
+                .map(|(object, last_needed)| (object.clone(), last_needed))
+                .collect(),
         })
     }
 }
@@ -132,14 +138,15 @@ async fn first_exclusive_revision(
     target: &ArchivedHistory<'_>,
     others: &[&ArchivedHistory<'_>],
 ) -> Result<Option<Revision>, ArchiveError> {
+    // For each other history, the first revision of `target` that the history lacks.
     let mut first_missing = Vec::new();
     for other in others {
-        let ancestry = Ancestry { history: Some(other), record: u64::MAX, abandoned: &[] };
-        let missing = ancestry.missing_writes(archive, target).await?;
+        let missing = Ancestry::of_whole_history(other).missing_writes(archive, target).await?;
         first_missing.push(missing.map(|missing| missing.first));
     }
 
-    if first_missing.contains(&None) {
+    let is_contained_in_another = first_missing.contains(&None);
+    if is_contained_in_another {
         return Ok(None);
     }
     Ok(first_missing.into_iter().flatten().max())

@@ -13,7 +13,7 @@ use kvstore_types::Revision;
 use crate::{
     archive::ArchiveHandle,
     error::ArchiveError,
-    history::{ArchivedHistory, HistoryId, histories},
+    history::{ArchivedHistory, HistoryId, histories, history_containing},
     object::ArchiveObject,
 };
 
@@ -36,13 +36,18 @@ impl fmt::Display for MissingWrites {
 pub(crate) struct Ancestry<'a> {
     /// A history that contains the store's last archived record. It may continue past that record.
     pub(crate) history: Option<&'a ArchivedHistory<'a>>,
-    /// The number of the store's last archived record, or `u64::MAX` to include all of `history`.
+    /// The number of the store's last archived record.
     pub(crate) record: u64,
     /// The last records of the histories that point-in-time restores deliberately abandoned.
     pub(crate) abandoned: &'a [RecordId],
 }
 
-impl Ancestry<'_> {
+impl<'a> Ancestry<'a> {
+    /// Returns the ancestry of a store that contains all of `history` and has abandoned nothing.
+    pub(crate) const fn of_whole_history(history: &'a ArchivedHistory<'a>) -> Self {
+        Self { history: Some(history), record: u64::MAX, abandoned: &[] }
+    }
+
     /// Returns the writes of `other` that the store lacks, unless an operator deliberately
     /// abandoned them.
     pub(crate) async fn missing_writes(
@@ -53,9 +58,8 @@ impl Ancestry<'_> {
         // An abandoned history is not reported, because the operator chose to drop its writes. The
         // exception is a history that received uploads after this store branched off it, because
         // another server is then still writing to that history.
-        if self.abandoned.contains(&other.end.last)
-            && self.history.is_none_or(|own| other.written <= own.diverged_at(other))
-        {
+        let is_abandoned = self.abandoned.contains(&other.end.last);
+        if is_abandoned && !self.has_uploads_after_branching(other) {
             return Ok(None);
         }
 
@@ -68,6 +72,12 @@ impl Ancestry<'_> {
         }))
     }
 
+    /// Returns whether `other` received an upload after the store's history branched off it.
+    fn has_uploads_after_branching(&self, other: &ArchivedHistory<'_>) -> bool {
+        self.history.is_some_and(|history| other.written > history.diverged_at(other))
+    }
+
+    /// Returns the last revision that the store shares with `other`, or 0 if they share nothing.
     async fn last_shared_revision(
         &self,
         archive: &ArchiveHandle,
@@ -103,14 +113,17 @@ impl Ancestry<'_> {
         &self,
         other: &ArchivedHistory<'o>,
     ) -> Option<(u64, &'o ArchiveObject)> {
-        let own = self.history?;
+        let own_history = self.history?;
         let shared = other.objects().filter_map(|object| {
-            let own_last = own.last_record_in(object).number.min(self.record);
-            let last = own_last.min(other.last_record_in(object).number);
-            (last >= object.first()).then_some((last, object))
+            let own_last = own_history.last_record_in(object).number.min(self.record);
+            let shared_last = own_last.min(other.last_record_in(object).number);
+            (shared_last >= object.first()).then_some((shared_last, object))
         });
 
-        shared.max_by_key(|(number, object)| (*number, *number == object.last.number))
+        shared.max_by_key(|&(number, object)| {
+            let ends_with_record = number == object.last.number;
+            (number, ends_with_record)
+        })
     }
 }
 
@@ -142,9 +155,7 @@ pub async fn writes_after(
 
     // Retention may already have deleted the object that contained `record`. In that case, look for
     // a history of the same store that starts after `record`.
-    let successor = histories
-        .iter()
-        .find(|history| history.contains(record))
+    let successor = history_containing(&histories, record)
         .or_else(|| histories.iter().find(|history| starts_after(history, store, record)));
 
     let missing = successor.map(|history| MissingWrites {

@@ -63,8 +63,9 @@ pub(crate) async fn download(
     Ok(DownloadTotals { files: files.len(), bytes: bytes_expected })
 }
 
-/// Consumes all parts of the next file from a download stream, even after an error, and verifies
-/// the file's BLAKE3 hash.
+/// Passes the parts of the next file in a download stream to `consume`, and verifies the file's
+/// BLAKE3 hash. If a part is missing or corrupt, the remaining parts are still taken from the
+/// stream, so that the caller can continue with the next file.
 pub(crate) async fn receive_and_verify_file(
     file: &ManifestFile,
     mut downloads: Pin<&mut impl Stream<Item = Result<Bytes, ArchiveError>>>,
@@ -179,17 +180,19 @@ async fn replay_log(
     let objects = plan.log.iter().map(|(object, _)| (*object).clone()).collect();
     let mut downloads = pin!(archive.read_logs(objects));
 
-    let mut reached = plan.snapshot.last.number;
-    for &(object, last) in &plan.log {
+    let mut last_applied = plan.snapshot.last.number;
+    for &(object, last_wanted) in &plan.log {
         let records =
             next_download(downloads.as_mut()).await.map_err(|error| failed(error, object))?;
 
-        let wanted = reached + 1..=last;
+        // An object may begin with records that the snapshot or the previous object already
+        // contained.
+        let wanted = last_applied + 1..=last_wanted;
         for record in records.iter().filter(|record| wanted.contains(&record.id.number)) {
             sink.append(record).map_err(|error| failed(ArchiveError::unwritable(error), object))?;
         }
 
-        reached = last;
+        last_applied = last_wanted;
         progress.advance(object.bytes);
     }
     Ok(())

@@ -115,6 +115,14 @@ pub(crate) fn histories(objects: &[ArchiveObject]) -> Vec<ArchivedHistory<'_>> {
     histories
 }
 
+/// Returns the most recently written history that contains `record`.
+pub(crate) fn history_containing<'h, 'a>(
+    histories: &'h [ArchivedHistory<'a>],
+    record: RecordId,
+) -> Option<&'h ArchivedHistory<'a>> {
+    histories.iter().find(|history| history.contains(record))
+}
+
 fn group_by_incarnation(objects: &[ArchiveObject]) -> BTreeMap<u64, WriterIncarnation<'_>> {
     let mut incarnations = BTreeMap::new();
     for object in objects {
@@ -133,20 +141,23 @@ impl<'a> WriterIncarnation<'a> {
     /// Returns the record that this incarnation continues from. Returns `None` if the archive has
     /// no objects of the parent incarnation.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
-        let links = self.objects.iter().filter_map(|object| Some((*object, object.before()?)));
-        let links = links.filter(|(_, before)| {
-            before.incarnation != self.end.last.incarnation
-                && incarnations.contains_key(&before.incarnation)
+        // A link is an object together with its predecessor in another incarnation of the archive.
+        let links = self.objects.iter().filter_map(|object| {
+            let before = object.before()?;
+            let is_link = before.incarnation != self.end.last.incarnation
+                && incarnations.contains_key(&before.incarnation);
+            is_link.then_some((*object, before))
         });
 
         // Prefer a log object, which names its exact predecessor. The predecessor in a gap marker
         // may be just a guess.
         let best_link = links.max_by_key(|(object, before)| (object.is_log(), before.number));
-        let (object, guess) = match best_link {
-            Some((object, before)) if object.is_log() => return Some(before),
-            Some(link) => link,
-            None => self.guess_link(incarnations)?,
-        };
+        if let Some((object, before)) = best_link
+            && object.is_log()
+        {
+            return Some(before);
+        }
+        let (object, guess) = best_link.or_else(|| self.guess_link(incarnations))?;
 
         // Reject the guess if this incarnation starts with older data than the guessed predecessor
         // has, which means that the store was rolled back. For example, the predecessor was last
@@ -169,13 +180,13 @@ impl<'a> WriterIncarnation<'a> {
         incarnations: &BTreeMap<u64, Self>,
     ) -> Option<(&'a ArchiveObject, RecordId)> {
         let first = *self.objects.iter().min_by_key(|object| object.starts_after())?;
-        let written = self.objects.iter().map(|object| object.written).min()?;
+        let first_upload = self.objects.iter().map(|object| object.written).min()?;
 
         let ends = incarnations.values().map(|incarnation| incarnation.end);
         let earlier = ends.filter(|end| {
             end.store == self.end.store
                 && end.last.number < first.starts_after()
-                && end.written <= written
+                && end.written <= first_upload
         });
         let predecessor = earlier.map(|end| end.last).max_by_key(|last| last.number)?;
 
@@ -193,19 +204,22 @@ impl<'a> WriterIncarnation<'a> {
 }
 
 impl<'a> ArchivedHistory<'a> {
+    /// Builds the history that leads from a root to the last record of the incarnation `last`.
     fn ending_with(
         last: &WriterIncarnation<'a>,
         incarnations: &BTreeMap<u64, WriterIncarnation<'a>>,
         parents: &BTreeMap<u64, RecordId>,
     ) -> Self {
-        let ancestors = std::iter::successors(Some(last.end.last), |id| {
-            parents.get(&id.incarnation).copied().filter(|parent| parent.number < id.number)
+        // Record numbers must decrease along the path, so that a cycle of links cannot loop
+        // forever.
+        let ancestors = std::iter::successors(Some(last.end.last), |child| {
+            parents.get(&child.incarnation).copied().filter(|parent| parent.number < child.number)
         });
-        let taken = last.objects.iter().filter_map(|object| object.taken());
+        let snapshot_times = last.objects.iter().filter_map(|object| object.taken());
         let mut history = Self {
             end: last.end,
             written: last.objects.iter().map(|object| object.written).max().unwrap_or_default(),
-            last_activity: taken.fold(last.end.position.stamp, Timestamp::max),
+            last_activity: snapshot_times.fold(last.end.position.stamp, Timestamp::max),
             ranges: Vec::new(),
             last_records: ancestors.map(|id| (id.incarnation, id.number)).collect(),
         };
@@ -215,6 +229,7 @@ impl<'a> ArchivedHistory<'a> {
             .keys()
             .filter_map(|incarnation| incarnations.get(incarnation))
             .flat_map(|incarnation| incarnation.objects.iter().copied());
+        // Leave out the objects that an ancestor wrote after this history had branched off it.
         let mut objects: Vec<_> = candidates
             .filter(|object| history.last_record_in(object).number >= object.first())
             .collect();
@@ -305,11 +320,11 @@ impl<'a> ArchivedHistory<'a> {
 
     /// Returns the holes after the oldest snapshot.
     pub(crate) fn holes(&self) -> Vec<Hole> {
-        let oldest = self.snapshots().next().map_or(u64::MAX, |oldest| oldest.last.number);
+        let Some(oldest_snapshot) = self.snapshots().next() else { return Vec::new() };
         let neighbors = self.ranges.iter().zip(self.ranges.iter().skip(1));
 
         neighbors
-            .filter(|(earlier, _)| earlier.last >= oldest)
+            .filter(|(earlier, _)| earlier.last >= oldest_snapshot.last.number)
             .map(|(earlier, later)| Hole {
                 records: earlier.last + 1..=later.after,
                 is_marked: self.has_gap_marker(earlier.last, later.after),
@@ -337,8 +352,9 @@ impl<'a> ArchivedHistory<'a> {
     /// is the earliest upload time among the objects that belong to this history but not to
     /// `other`.
     pub(crate) fn diverged_at(&self, other: &Self) -> Timestamp {
-        let own = self.objects().filter(|object| !other.contains(self.last_record_in(object)));
-        own.map(|object| object.written).min().unwrap_or(self.written)
+        let exclusive =
+            self.objects().filter(|object| !other.contains(self.last_record_in(object)));
+        exclusive.map(|object| object.written).min().unwrap_or(self.written)
     }
 
     /// Returns whether the histories were written concurrently, and their last uploads are less
@@ -346,7 +362,10 @@ impl<'a> ArchivedHistory<'a> {
     pub(crate) fn is_concurrent_with(&self, other: &Self) -> bool {
         let (earlier, later) =
             if self.written <= other.written { (self, other) } else { (other, self) };
-        earlier.written > later.diverged_at(earlier) && earlier.written > minus(later.written, DAY)
+
+        let have_overlapped = earlier.written > later.diverged_at(earlier);
+        let are_within_a_day = earlier.written > minus(later.written, DAY);
+        have_overlapped && are_within_a_day
     }
 
     /// Returns whether it is unclear which of the two histories is the current one. The last upload
@@ -363,16 +382,24 @@ impl<'a> ArchivedHistory<'a> {
     /// restored from it wrote `other`, and then the original server resumed uploading. This happens
     /// if a machine that was believed lost boots again.
     fn resumed_after(&self, other: &Self) -> bool {
-        let is_restored = other.end.store != self.end.store
+        let is_other_restored_from_self = other.end.store != self.end.store
             && other.objects().any(|object| object.store == self.end.store);
-        if !is_restored {
+        if !is_other_restored_from_self {
             return false;
         }
 
-        let started = other.diverged_at(self);
-        let ended = other.written;
-        !self.objects().any(|object| started < object.written && object.written < ended)
+        let other_started = other.diverged_at(self);
+        let other_ended = other.written;
+        let has_uploaded_meanwhile = self
+            .objects()
+            .any(|object| other_started < object.written && object.written < other_ended);
+        !has_uploaded_meanwhile
     }
+}
+
+/// Returns whether `now` is at least `duration` after `since`.
+pub(crate) fn has_elapsed(duration: Duration, since: Timestamp, now: Timestamp) -> bool {
+    minus(now, duration) >= since
 }
 
 /// Returns the time that is `duration` before `time`. The subtraction saturates.

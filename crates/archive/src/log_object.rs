@@ -31,8 +31,8 @@ const LEVEL: i32 = 1;
 /// header and checksum of the whole object.
 const FRAMING_BYTES: usize = 80;
 
-/// Encodes the records that follow `before` as a log object. Returns `None` if there are no
-/// records.
+/// Encodes the records that follow `before` as a log object. `position` is the store position after
+/// `before`. Returns `None` if there are no records.
 pub(crate) fn encode(
     store: &Arc<str>,
     (before, mut position): (RecordId, Position),
@@ -43,13 +43,16 @@ pub(crate) fn encode(
     let mut uncompressed = Vec::with_capacity(sizes.sum());
 
     let mut last = before;
-    let mut lowest = None;
+    let mut lowest: Option<Position> = None;
     for record in records {
         last = record.id;
         // A record without a position changed no data, so the previous position still applies.
         position = record.position.unwrap_or(position);
-        let lowest: &mut Position = lowest.get_or_insert(position);
-        lowest.stamp = lowest.stamp.min(position.stamp);
+
+        // The object's name holds the first revision and the earliest timestamp. A later record can
+        // have the earliest timestamp, because kvstore's clock can move backward.
+        let lowest_so_far = lowest.get_or_insert(position);
+        lowest_so_far.stamp = lowest_so_far.stamp.min(position.stamp);
 
         uncompressed.put_varint(position.revision.0);
         uncompressed.put_time(position.stamp);
@@ -113,13 +116,13 @@ fn decode_records(
     object: &ArchiveObject,
     uncompressed: &Bytes,
 ) -> Result<Vec<LogRecord>, DecodeError> {
-    let mut rest = &uncompressed[..];
+    let mut unread = &uncompressed[..];
     let mut records = Vec::new();
     for number in object.first()..=object.last.number {
-        let revision = Revision(rest.take_varint()?);
-        let stamp = rest.take_time()?;
-        let headers = uncompressed.slice_ref(rest.take_bytes()?);
-        let values = uncompressed.slice_ref(rest.take_bytes()?);
+        let revision = Revision(unread.take_varint()?);
+        let stamp = unread.take_time()?;
+        let headers = uncompressed.slice_ref(unread.take_bytes()?);
+        let values = uncompressed.slice_ref(unread.take_bytes()?);
 
         records.push(LogRecord {
             id: RecordId { number, ..object.last },
@@ -129,7 +132,7 @@ fn decode_records(
         });
     }
 
-    if rest.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
+    if unread.is_empty() { Ok(records) } else { Err(DecodeError::TrailingBytes) }
 }
 
 #[cfg(test)]

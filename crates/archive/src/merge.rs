@@ -39,6 +39,8 @@ fn absorb(merged: &mut ArchiveObject, later: &ArchiveObject) {
     merged.count += 1;
 }
 
+/// Returns whether both are log objects of one incarnation (one run of a log writer), with no
+/// records between them.
 fn follows(later: &ArchiveObject, earlier: &ArchiveObject) -> bool {
     later.is_log()
         && earlier.is_log()

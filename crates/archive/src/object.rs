@@ -7,9 +7,9 @@
 //! snapshots/<record>-<incarnation>-<revision>-<time>-<creation time>
 //! ```
 //!
-//! `<previous incarnation>` is the incarnation that wrote the record directly before
-//! `<first record>`. The first number in a name has 20 digits, incarnations have 16 hex digits, and
-//! times are microseconds since the Unix epoch.
+//! An incarnation is one run of a log writer. `<previous incarnation>` is the incarnation that
+//! wrote the record directly before `<first record>`. The first number in a name has 20 digits,
+//! incarnations have 16 hex digits, and times are microseconds since the Unix epoch.
 
 use std::{fmt, sync::Arc};
 
@@ -65,6 +65,7 @@ pub(crate) enum ParsedPath {
     /// The name starts like an object name but cannot be parsed. This is treated as an error,
     /// because skipping the object could hide the newest writes.
     Unparsable,
+    /// kvstore did not write the object, so it is ignored.
     Foreign,
 }
 
@@ -107,8 +108,10 @@ impl ArchiveObject {
     }
 
     fn is_valid(&self) -> bool {
-        self.last.number < u64::MAX
-            && self.before().is_none_or(|before| before.number < self.last.number)
+        // Callers compute the number of the next record, which must not overflow.
+        let has_next_number = self.last.number < u64::MAX;
+        let is_ordered = self.before().is_none_or(|before| before.number < self.last.number);
+        has_next_number && is_ordered
     }
 
     /// Returns the record that this object continues from.
@@ -152,6 +155,11 @@ impl ArchiveObject {
 
     pub(crate) const fn is_snapshot(&self) -> bool {
         matches!(self.kind, ObjectKind::Snapshot { .. })
+    }
+
+    /// Returns whether this value stands for several stored log objects (see `count`).
+    pub(crate) const fn is_merged(&self) -> bool {
+        self.count > 1
     }
 
     /// Returns the creation time, if this is a snapshot.

@@ -32,10 +32,18 @@ impl fmt::Display for RestorableRange {
 /// objects.
 pub(crate) fn restorable_ranges(history: &ArchivedHistory<'_>) -> Vec<RestorableRange> {
     let restorable_ranges = history.ranges.iter().filter_map(|range| {
-        let from = history.base_snapshots_for(range.last).next()?;
+        let oldest_snapshot = history.base_snapshots_for(range.last).next()?;
+
+        // If the history branches off in the middle of an object, the position in that object's
+        // name belongs to another history.
         let contained = range.objects.iter().filter(|object| history.contains(object.last));
-        let to = contained.max_by_key(|object| object.last.number)?;
-        Some(RestorableRange { history: history.id(), from: from.position, to: to.position })
+        let last_object = contained.max_by_key(|object| object.last.number)?;
+
+        Some(RestorableRange {
+            history: history.id(),
+            from: oldest_snapshot.position,
+            to: last_object.position,
+        })
     });
     restorable_ranges.collect()
 }

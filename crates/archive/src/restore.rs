@@ -70,8 +70,8 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             found => found?,
         };
 
-        if let Some(first) = request.replays_from {
-            obstacles.avoid_snapshots_from(first, &target, archive.location())?;
+        if let Some(first_replayed) = request.replays_from {
+            obstacles.avoid_snapshots_from(first_replayed, &target, archive.location())?;
         }
 
         // A later attempt must not restore less than the first one would have.
@@ -82,6 +82,8 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
         let Some(plan) = plan_restore(&target, &obstacles.avoided) else { break };
         let missing = missing_writes(archive, &objects, &histories, target.history).await?;
 
+        // Open the sink only once. After a failed download, the next attempt starts over in the
+        // same sink.
         let mut sink = match reusable_sink.take() {
             Some(sink) => sink,
             None => open()?,
@@ -139,7 +141,9 @@ impl Obstacles {
             target.history.snapshots().filter(|snapshot| snapshot.position.revision >= first);
         self.avoided.extend(later.map(ToString::to_string));
 
-        if self.errors.is_empty() && plan_restore(target, &self.avoided).is_none() {
+        // After a failed download, the caller reports that failure instead of this message.
+        let has_download_failed = !self.errors.is_empty();
+        if !has_download_failed && plan_restore(target, &self.avoided).is_none() {
             return Err(ArchiveError::Rejected(format!(
                 "{location} lacks the state before revision {first} or part of the log after it"
             )));
@@ -190,6 +194,7 @@ fn restore_point(target: &RestoreEndRecord<'_>, objects: &[ArchiveObject]) -> Re
     point.highest_revision =
         objects.iter().map(|object| object.position.revision).max().unwrap_or_default();
 
+    // A restore that stops before the end of its history deliberately abandons the later writes.
     let history_end = target.history.end.last;
     if history_end != target.record {
         point.abandoned = Some(history_end);
@@ -197,6 +202,7 @@ fn restore_point(target: &RestoreEndRecord<'_>, objects: &[ArchiveObject]) -> Re
     point
 }
 
+/// Returns the writes of the other histories that the `restored` history lacks.
 async fn missing_writes(
     archive: &ArchiveHandle,
     objects: &[ArchiveObject],
@@ -209,7 +215,7 @@ async fn missing_writes(
 
     let snapshots = objects.iter().filter(|object| object.is_snapshot()).cloned().collect();
     let abandoned: Vec<_> = ArchiveScan::read(archive, snapshots).await?.abandoned().collect();
-    let ancestry = Ancestry { history: Some(restored), record: u64::MAX, abandoned: &abandoned };
+    let ancestry = Ancestry { abandoned: &abandoned, ..Ancestry::of_whole_history(restored) };
 
     let mut missing = Vec::new();
     for other in histories.iter().filter(|other| other.id() != restored.id()) {

@@ -12,7 +12,7 @@ use kvstore_storage::RecordId;
 use kvstore_types::Timestamp;
 
 use crate::{
-    history::{ArchivedHistory, minus},
+    history::{ArchivedHistory, history_containing, minus},
     limits::{DAY, SNAPSHOTS_KEPT_MIN},
     object::ArchiveObject,
 };
@@ -43,15 +43,16 @@ pub(crate) fn expired<'a>(
     histories: &[ArchivedHistory<'a>],
     context: &RetentionContext<'_>,
 ) -> Vec<&'a ArchiveObject> {
-    let Some(own) = histories.iter().find(|history| history.contains(context.record)) else {
+    let Some(own_history) = history_containing(histories, context.record) else {
         return Vec::new();
     };
 
     let kept_from =
-        histories.iter().map(|history| first_kept_record(history, own, context)).collect();
+        histories.iter().map(|history| first_kept_record(history, own_history, context)).collect();
     let kept = kept_objects(histories, kept_from);
 
-    // Histories share objects, so remember each object to list it only once.
+    // Histories share objects, so remember each object to list it only once. The kept objects count
+    // as seen from the start, so they are never listed.
     let mut seen = kept;
     let mut expired = Vec::new();
     for object in histories.iter().flat_map(ArchivedHistory::objects) {
@@ -61,17 +62,18 @@ pub(crate) fn expired<'a>(
         }
     }
 
+    // `false` sorts before `true`, so the snapshots come first.
     expired.sort_by_key(|object| (!object.is_snapshot(), object.last.number));
     expired
 }
 
-/// Returns the first record that `history` itself needs. `own` is the server's history.
+/// Returns the first record that `history` itself needs. `own_history` is the server's history.
 fn first_kept_record(
     history: &ArchivedHistory<'_>,
-    own: &ArchivedHistory<'_>,
+    own_history: &ArchivedHistory<'_>,
     context: &RetentionContext<'_>,
 ) -> u64 {
-    let is_ours = history.is_related_to(own)
+    let is_ours = history.is_related_to(own_history)
         || context.stores.iter().any(|store| **store == *history.end.store);
     if !is_ours {
         return KEEP_ALL;
@@ -80,20 +82,24 @@ fn first_kept_record(
     // The last upload does not show when a history stopped being used, because an idle server
     // uploads nothing. Assume that the history was in use at least until this server's history
     // diverged from it.
-    let served_until = history.written.max(own.diverged_at(history));
-    let history_cutoff = Cutoff::new(own, context.now, context.keep.max(DAY));
-    if !history.contains(context.record)
-        && history_cutoff.is_after(served_until, history.last_activity)
-    {
+    let served_until = history.written.max(own_history.diverged_at(history));
+
+    // A whole history is kept for at least a day, even if the retention period is shorter.
+    let history_cutoff = Cutoff::new(own_history, context.now, context.keep.max(DAY));
+    let is_in_use = history.contains(context.record);
+    if !is_in_use && history_cutoff.is_after(served_until, history.last_activity) {
         return KEEP_NONE;
     }
 
-    let cutoff = Cutoff::new(own, context.now, context.keep);
-    let intact = history.snapshots().rev().filter(|snapshot| (context.is_intact)(snapshot));
-    intact
-        .skip(SNAPSHOTS_KEPT_MIN - 1)
-        .find(|base| cutoff.is_after(base.written, base.position.stamp))
-        .map_or(KEEP_ALL, |base| base.last.number)
+    // The base is the oldest snapshot to keep. It counts toward the minimum itself, so the other
+    // snapshots of that minimum must be newer.
+    let newer_snapshots_min = SNAPSHOTS_KEPT_MIN - 1;
+    let cutoff = Cutoff::new(own_history, context.now, context.keep);
+    let newest_first = history.snapshots().rev().filter(|snapshot| (context.is_intact)(snapshot));
+    let base = newest_first
+        .skip(newer_snapshots_min)
+        .find(|snapshot| cutoff.is_after(snapshot.written, snapshot.position.stamp));
+    base.map_or(KEEP_ALL, |base| base.last.number)
 }
 
 /// The time before which an object is old, on each of the two clocks.
@@ -103,9 +109,9 @@ struct Cutoff {
 }
 
 impl Cutoff {
-    /// On the object store's clock, the last upload to `own` stands for the present.
-    fn new(own: &ArchivedHistory<'_>, now: Timestamp, age: Duration) -> Self {
-        Self { object_store_time: minus(own.written, age), kvstore_time: minus(now, age) }
+    /// On the object store's clock, the last upload to `own_history` stands for the present.
+    fn new(own_history: &ArchivedHistory<'_>, now: Timestamp, age: Duration) -> Self {
+        Self { object_store_time: minus(own_history.written, age), kvstore_time: minus(now, age) }
     }
 
     fn is_after(&self, object_store_time: Timestamp, kvstore_time: Timestamp) -> bool {
@@ -150,6 +156,8 @@ fn kept_objects(
     }
 }
 
+/// Returns whether a restore that starts from the snapshot at record `from` needs an object. That
+/// snapshot already contains the record, so a log object that ends with the record is not needed.
 fn is_needed(history: &ArchivedHistory<'_>, object: &ArchiveObject, from: u64) -> bool {
     let last = history.last_record_in(object).number;
     if object.is_log() { last > from } else { last >= from }

@@ -33,9 +33,12 @@ impl ArchiveScan {
     ) -> Result<Self, ArchiveError> {
         let mut manifests = HashMap::new();
         for snapshot in objects.iter().filter(|object| object.is_snapshot()) {
+            // A missing or corrupt manifest affects only its snapshot, but an outage fails the
+            // scan.
             let manifest = match archive.read_manifest(snapshot).await {
+                Ok(manifest) => Ok(manifest),
                 Err(error @ ArchiveError::Storage(_)) => return Err(error),
-                read => read.map_err(|error| error.to_string()),
+                Err(error) => Err(error.to_string()),
             };
             manifests.insert(snapshot.to_string(), manifest);
         }
@@ -87,8 +90,9 @@ impl ArchiveScan {
     /// Deletes the given snapshots, then the other given objects, and then the files that only
     /// those snapshots used. Returns the number of deleted objects.
     ///
-    /// This also cleans up after interrupted operations. If a claim was written before
-    /// `claimed_before`, the files that it lists are deleted unless a manifest uses them.
+    /// This also cleans up after interrupted operations, which leave a claim: an object that lists
+    /// the files that they were uploading or deleting (see `claim.rs`). If a claim was written
+    /// before `claimed_before`, the files that it lists are deleted unless a manifest uses them.
     pub(crate) async fn delete(
         &self,
         archive: &ArchiveHandle,
@@ -98,20 +102,14 @@ impl ArchiveScan {
         let (snapshots, log): (Vec<&ArchiveObject>, Vec<&ArchiveObject>) =
             objects.iter().partition(|object| object.is_snapshot());
         let remaining = self.remaining_manifests(&snapshots);
-        let released = snapshots
-            .iter()
-            .filter_map(|snapshot| self.manifest(snapshot))
-            .flat_map(|manifest| &manifest.files)
-            .map(|file| file.blake3.clone());
-        let mut unused_files: BTreeSet<_> =
-            released.filter(|hash| self.is_unused(hash, &remaining)).collect();
+        let mut unused_files = self.files_used_only_by(&snapshots, &remaining);
 
         // List the unused files in a claim, so that they can still be found if this deletion is
         // interrupted. Continue even if the claim cannot be written, because a full object store
         // rejects writes until the deletions below have freed space.
-        let mut claims = Vec::new();
+        let mut finished_claims = Vec::new();
         if let Ok(Some(path)) = claim::write(archive, &unused_files).await {
-            claims.push(path);
+            finished_claims.push(path);
         }
 
         archive.delete_objects(&snapshots).await?;
@@ -123,17 +121,33 @@ impl ArchiveScan {
             return Ok(count);
         }
 
-        for (path, _) in self.files.claims.iter().filter(|(_, written)| *written < claimed_before) {
+        let old_claims = self.files.claims.iter().filter(|(_, written)| *written < claimed_before);
+        for (path, _) in old_claims {
             if let Some(hashes) = claim::read(archive, path).await? {
                 unused_files
                     .extend(hashes.into_iter().filter(|hash| self.is_unused(hash, &remaining)));
-                claims.push(path.clone());
+                finished_claims.push(path.clone());
             }
         }
 
         archive.delete(unused_files.iter().map(|hash| format!("{FILES}/{hash}")).collect()).await?;
-        archive.delete(claims).await?;
+        archive.delete(finished_claims).await?;
         Ok(count + unused_files.len())
+    }
+
+    /// Returns the hashes of the stored files that `snapshots` list and no remaining manifest does.
+    fn files_used_only_by(
+        &self,
+        snapshots: &[&ArchiveObject],
+        remaining: &RemainingManifests<'_>,
+    ) -> BTreeSet<String> {
+        snapshots
+            .iter()
+            .filter_map(|snapshot| self.manifest(snapshot))
+            .flat_map(|manifest| &manifest.files)
+            .map(|file| file.blake3.clone())
+            .filter(|hash| self.is_unused(hash, remaining))
+            .collect()
     }
 
     fn remaining_manifests(&self, deleted: &[&ArchiveObject]) -> RemainingManifests<'_> {

@@ -45,6 +45,15 @@ impl PointInTime {
         }
     }
 
+    /// Returns whether a position is at or before this point.
+    fn includes(self, position: Position) -> bool {
+        self.distance(position) >= 0
+    }
+
+    fn is_after(self, position: Position) -> bool {
+        self.distance(position) > 0
+    }
+
     /// Interprets a revision as Unix seconds, milliseconds or microseconds, if that gives a time
     /// within the last year.
     pub(crate) fn as_unix_time(self, now: Timestamp) -> Option<Timestamp> {
@@ -55,7 +64,7 @@ impl PointInTime {
             .into_iter()
             .filter_map(|unit| number.checked_mul(unit))
             .map(Timestamp::from_micros)
-            .find(|time| minus(now, 365 * DAY) < *time && minus(*time, DAY) < now)
+            .find(|time| is_recent(*time, now))
     }
 
     /// Returns whether this point is a revision that exceeds the revision of `position` by more
@@ -63,6 +72,11 @@ impl PointInTime {
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         self.is_revision() && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }
+}
+
+/// Returns whether a time is less than a year in the past and less than a day in the future.
+fn is_recent(time: Timestamp, now: Timestamp) -> bool {
+    minus(now, 365 * DAY) < time && minus(time, DAY) < now
 }
 
 impl FromStr for PointInTime {
@@ -174,7 +188,7 @@ fn select_at<'a>(
     at: PointInTime,
     positions: &LogObjectPositions,
 ) -> Result<RestoreEndRecord<'a>, SelectionError<'a>> {
-    if at.is_revision() && histories.iter().all(|history| at.distance(history.end.position) > 0) {
+    if at.is_revision() && histories.iter().all(|history| at.is_after(history.end.position)) {
         return Err(SelectionError::AfterLastRevision);
     }
 
@@ -213,9 +227,12 @@ fn require_unambiguous<'a>(
     other: &RestoreEndRecord<'a>,
     at: PointInTime,
 ) -> Result<(), SelectionError<'a>> {
-    let has_other_writes = !target.history.contains(other.record)
-        && other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number);
-    if !has_other_writes {
+    // `other` only competes if it has writes that the target's history lacks, and if its history
+    // has a snapshot from which a restore could start.
+    let has_other_writes = !target.history.contains(other.record);
+    let has_earlier_snapshot =
+        other.history.snapshots().any(|snapshot| snapshot.last.number <= other.record.number);
+    if !has_other_writes || !has_earlier_snapshot {
         return Ok(());
     }
 
@@ -244,11 +261,13 @@ fn last_at<'a>(
     at: PointInTime,
     positions: &LogObjectPositions,
 ) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
+    // Objects may overlap, so the search cannot stop at the first object with a match.
     let mut found: Option<RestoreEndRecord<'a>> = None;
     for object in history.objects().rev() {
-        let starts_too_late = at.distance(object.lowest()) < 0;
+        let starts_too_late = !at.includes(object.lowest());
         let last = history.last_record_in(object).number;
-        if starts_too_late || found.is_some_and(|found| found.record.number >= last) {
+        let cannot_improve = found.is_some_and(|found| found.record.number >= last);
+        if starts_too_late || cannot_improve {
             continue;
         }
 
@@ -268,14 +287,15 @@ fn last_in_object_at<'a>(
     at: PointInTime,
     positions: &LogObjectPositions,
 ) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
+    // If the object's last record qualifies, the name of the object is enough to select it.
     let last = history.last_record_in(object);
-    if last == object.last && at.distance(object.position) >= 0 {
+    if last == object.last && at.includes(object.position) {
         return Ok(Some(RestoreEndRecord::end_of(history, object)));
     }
 
     let positions = positions.get(&object.to_string()).ok_or(SelectionError::Unread(object))?;
     let records = (object.first()..=last.number).zip(positions.iter().copied());
-    let found = records.filter(|(_, position)| at.distance(*position) >= 0).last();
+    let found = records.filter(|(_, position)| at.includes(*position)).last();
 
     Ok(found.map(|(number, position)| RestoreEndRecord {
         history,
@@ -297,21 +317,25 @@ fn require_reachable<'a>(
 
     let has_base_snapshot = history.base_snapshots_for(number).next().is_some();
     if has_base_snapshot {
-        let is_point_after_target = at.is_some_and(|at| at.distance(target.position) > 0);
-        return match holes.iter().find(|hole| *hole.records.start() == number + 1) {
-            Some(hole) if is_point_after_target => Err(hole_error(hole)),
-            _ => Ok(target),
-        };
+        let is_point_after_target = at.is_some_and(|at| at.is_after(target.position));
+        let hole_after_target = holes.iter().find(|hole| *hole.records.start() == number + 1);
+        if is_point_after_target && let Some(hole) = hole_after_target {
+            return Err(hole_error(hole));
+        }
+        return Ok(target);
     }
 
     if let Some(object) = equivalent_before_gap(&target, at) {
         return Ok(RestoreEndRecord::end_of(history, object));
     }
 
-    match holes.iter().rfind(|hole| *hole.records.end() <= number) {
-        Some(hole) => Err(hole_error(hole)),
-        None if history.snapshots().next().is_some() => Err(SelectionError::BeforeFirstSnapshot),
-        None => Err(SelectionError::NoSnapshot),
+    let hole_before_target = holes.iter().rfind(|hole| *hole.records.end() <= number);
+    if let Some(hole) = hole_before_target {
+        Err(hole_error(hole))
+    } else if history.snapshots().next().is_some() {
+        Err(SelectionError::BeforeFirstSnapshot)
+    } else {
+        Err(SelectionError::NoSnapshot)
     }
 }
 
@@ -336,6 +360,8 @@ fn equivalent_before_gap<'a>(
     });
 
     let same = earlier.filter(|object| {
+        // A request for a time compares only the timestamps, and one for a revision only the
+        // revisions.
         let has_same_state = match at {
             Some(at) => at.distance(object.position) == at.distance(target.position),
             None => object.position == target.position,

@@ -91,9 +91,10 @@ impl fmt::Debug for AwsSettings {
 }
 
 fn is_http_url_without_credentials(url: &Url) -> bool {
-    matches!(url.scheme(), "http" | "https")
-        && !url.authority().contains('@')
-        && url.as_str().parse::<http::Uri>().is_ok()
+    let has_credentials = url.authority().contains('@');
+    // Requests are built with `http::Uri`, which rejects some text that `Url` accepts.
+    let is_valid_uri = url.as_str().parse::<http::Uri>().is_ok();
+    matches!(url.scheme(), "http" | "https") && !has_credentials && is_valid_uri
 }
 
 #[cfg(test)]

@@ -57,8 +57,8 @@ impl FromStr for ArchiveLocation {
             return Err(LocationError(format!("the archive location is empty; {SYNTAX_HINT}")));
         }
 
-        if let Some((scheme, rest)) = split_scheme(text) {
-            if let Some(address) = rest.strip_prefix("//") {
+        if let Some((scheme, after_colon)) = split_scheme(text) {
+            if let Some(address) = after_colon.strip_prefix("//") {
                 return parse_url(&scheme, address);
             }
             if scheme == "s3" {
@@ -66,7 +66,10 @@ impl FromStr for ArchiveLocation {
             }
         }
 
-        let has_credentials = text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
+        // A URL in quotes has no valid scheme, so it gets this far. It must not become a directory
+        // name if it contains credentials, because messages show that name.
+        let has_credentials =
+            text.split_once("://").is_some_and(|(_, address)| address.contains('@'));
         if has_credentials {
             return Err(LocationError(format!(
                 "remove the credentials and any quotes from the location; {SYNTAX_HINT}"
@@ -126,6 +129,7 @@ fn parse_bucket_location(address: &str) -> Result<ArchiveLocation, LocationError
         )));
     }
 
+    // `Path::parse` would silently drop a leading slash, as in `s3://bucket//path`.
     match object_store::path::Path::parse(path) {
         Ok(prefix) if !path.starts_with('/') => {
             Ok(ArchiveLocation(LocationTarget::Bucket { name: name.to_owned(), prefix }))

@@ -53,8 +53,9 @@ impl Budget {
         Self::with_parent(limit, Some(self.clone()))
     }
 
-    /// Creates a budget for state that outlives requests. It takes nothing from this budget, because
-    /// the caches shrink instead.
+    /// Creates a budget for state that outlives requests. Its reservations do not count against
+    /// this budget. Instead, the caches shrink by the amount that [`Self::separately_used`]
+    /// reports.
     #[must_use]
     pub fn separate_share(&self, limit: u64) -> Self {
         self.shares().sub_budget(limit)
@@ -106,6 +107,7 @@ impl Budget {
         }))
     }
 
+    /// Returns the unlimited budget that is the parent of all separate shares, and so sums them up.
     fn shares(&self) -> &Self {
         match &self.0.parent {
             Some(parent) => parent.shares(),
@@ -162,8 +164,11 @@ impl Reservation {
     /// not enough memory is available.
     #[must_use]
     pub fn resize(&mut self, bytes: u64) -> bool {
-        if let Some(missing) = bytes.checked_sub(self.bytes) {
-            return missing == 0 || self.grow(missing);
+        if bytes == self.bytes {
+            return true;
+        }
+        if bytes > self.bytes {
+            return self.grow(bytes - self.bytes);
         }
 
         self.budget.release(self.bytes - bytes);

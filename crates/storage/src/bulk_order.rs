@@ -1,8 +1,9 @@
 //! The order in which waiting bulk writes of one size class start, in every deployment.
 //!
 //! They start in arrival order, but a write may pass the others if it needs at most half as much
-//! work as the first one. A single large value therefore does not wait for the backlog of a bulk
-//! load. No write starves, because those that pass it together need no more work than it does.
+//! work as the first write in the queue. A single large value therefore does not wait for the
+//! backlog of a bulk load. No write starves, because the writes that pass the first write may
+//! together need no more work than the first write itself.
 
 use std::collections::VecDeque;
 
@@ -11,11 +12,12 @@ use kvstore_types::WriteBatch;
 /// Each key may need a block of this size from the disk.
 const LOOKUP_BYTES: usize = 4 << 10;
 
-/// What decides the position of a waiting bulk write.
+/// Determines the position of a waiting bulk write in the queue.
 #[derive(Debug)]
 pub struct BulkRank {
+    /// The estimated cost of the write, in bytes that are written or read.
     work: usize,
-    /// The work of the writes that have passed this one while it was the first.
+    /// The total work of the writes that have passed this write while it was first in the queue.
     passed_by: usize,
 }
 
@@ -34,17 +36,20 @@ impl BulkRank {
     ) {
         let writes = queue.iter_mut().enumerate();
         let mut ranks = writes.filter_map(|(index, write)| Some((index, rank_of(write)?)));
-        let Some((front, first)) = ranks.next() else { return };
-        let Some((index, cheapest)) = ranks.min_by_key(|(_, rank)| rank.work) else { return };
+        let Some((first_index, first)) = ranks.next() else { return };
+        let Some((cheapest_index, cheapest)) = ranks.min_by_key(|(_, rank)| rank.work) else {
+            return;
+        };
 
         let is_much_cheaper = cheapest.work <= first.work / 2;
-        if !is_much_cheaper || first.passed_by + cheapest.work > first.work {
+        let would_starve_first = first.passed_by + cheapest.work > first.work;
+        if !is_much_cheaper || would_starve_first {
             return;
         }
 
         first.passed_by += cheapest.work;
-        if let Some(write) = queue.remove(index) {
-            queue.insert(front, write);
+        if let Some(write) = queue.remove(cheapest_index) {
+            queue.insert(first_index, write);
         }
     }
 }

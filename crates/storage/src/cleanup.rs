@@ -41,12 +41,15 @@ impl Cleanup {
     }
 
     /// Runs all pending removals, starting with the newest. The process must exit afterward, because
-    /// their owners now block instead of reporting that the files are missing.
+    /// every later use of a `Cleanup` blocks forever.
     pub fn run_all_before_exit() {
         let mut pending = PENDING.lock();
         while let Some((_, remove)) = pending.pop_last() {
             remove();
         }
+
+        // Never release the lock. The owners of the removed files then block, instead of publishing
+        // the files or reporting that they are missing.
         std::mem::forget(pending);
     }
 }

@@ -60,7 +60,8 @@ impl ClusterStatus {
     /// Returns the number of nodes that form a quorum.
     #[must_use]
     pub fn quorum(&self) -> usize {
-        self.voter_sets.iter().map(BTreeSet::len).max().unwrap_or(0) / 2 + 1
+        let largest_set = self.voter_sets.iter().map(BTreeSet::len).max().unwrap_or(0);
+        majority_of(largest_set)
     }
 
     /// Returns how many more nodes can fail before the cluster stops accepting writes.
@@ -72,33 +73,39 @@ impl ClusterStatus {
     /// Describes the problem that affects the whole cluster, if there is one.
     #[must_use]
     pub fn problem(&self) -> Option<&'static str> {
-        match self.voter_sets.len() {
-            0 => Some("this node is not in a cluster yet"),
-            _ if !self.has_majority() => {
-                Some("no leader: a majority of the nodes is not responding")
-            }
-            _ if self.leader().is_none() => Some("no leader: an election is in progress"),
-            1 => None,
-            _ => Some(
-                "a membership change is in progress and requires a majority of both the old and \
-                 the new members",
-            ),
+        if self.voter_sets.is_empty() {
+            return Some("this node is not in a cluster yet");
         }
+        if !self.has_majority() {
+            return Some("no leader: a majority of the nodes is not responding");
+        }
+        if self.leader().is_none() {
+            return Some("no leader: an election is in progress");
+        }
+
+        let is_changing_membership = self.voter_sets.len() > 1;
+        is_changing_membership.then_some(
+            "a membership change is in progress and requires a majority of both the old and \
+             the new members",
+        )
     }
 
     /// Returns the margin by which the voters that match `predicate` exceed a majority, using the
     /// voter set with the smallest margin. Returns `None` if they are not a majority of every set.
     fn majority_margin(&self, predicate: impl Fn(&MemberStatus) -> bool) -> Option<usize> {
-        let margins = self.voter_sets.iter().map(|voters| {
-            let majority = voters.len() / 2 + 1;
+        let mut smallest_margin: Option<usize> = None;
+        for voters in &self.voter_sets {
             let matching =
                 self.nodes.iter().filter(|node| voters.contains(&node.id) && predicate(node));
-            matching.count().checked_sub(majority)
-        });
-
-        // `None` is the smallest margin, so one set without a majority decides the result.
-        margins.min().flatten()
+            let margin = matching.count().checked_sub(majority_of(voters.len()))?;
+            smallest_margin = Some(smallest_margin.map_or(margin, |smallest| smallest.min(margin)));
+        }
+        smallest_margin
     }
+}
+
+const fn majority_of(voters: usize) -> usize {
+    voters / 2 + 1
 }
 
 /// The status of a cluster node.

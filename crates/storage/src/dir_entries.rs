@@ -17,13 +17,22 @@ pub fn describe_entries(dir: &Path, ignored: &[&str]) -> io::Result<Option<Strin
     Ok(quote_names(names))
 }
 
+/// Lists the first few names in quotes, such as `"a", "b" and 3 more`. Returns `None` for an
+/// empty list.
 pub(crate) fn quote_names(mut names: Vec<OsString>) -> Option<String> {
-    names.sort_unstable();
-    let shown =
-        names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("{:?}", name.to_string_lossy()));
-    let shown = shown.reduce(|all, next| format!("{all}, {next}"))?;
+    if names.is_empty() {
+        return None;
+    }
 
-    Some(match names.len().saturating_sub(NAMES_SHOWN_MAX) {
+    names.sort_unstable();
+    let quoted: Vec<_> = names
+        .iter()
+        .take(NAMES_SHOWN_MAX)
+        .map(|name| format!("{:?}", name.to_string_lossy()))
+        .collect();
+    let shown = quoted.join(", ");
+
+    Some(match names.len() - quoted.len() {
         0 => shown,
         more => format!("{shown} and {more} more"),
     })

@@ -24,6 +24,13 @@ impl FailureStreak {
     }
 }
 
+/// When a failing job is reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reporting {
+    AfterRepeatedFailures,
+    AtFirstFailure,
+}
+
 /// The jobs whose last round failed.
 type JobFailures = BTreeMap<&'static str, FailureStreak>;
 
@@ -31,13 +38,13 @@ static FAILURES: Mutex<JobFailures> = Mutex::new(BTreeMap::new());
 
 /// Records the result of one round. `job` completes the sentence "The node cannot ...".
 pub fn record<T>(job: &'static str, result: &Result<T, impl Display>) {
-    update(job, result, 0);
+    update(job, result, Reporting::AfterRepeatedFailures);
 }
 
 /// Like [`record`], but reports the first failure. Use it for work that is not retried soon, such
 /// as the reload of a file.
 pub fn record_without_retry<T>(job: &'static str, result: &Result<T, impl Display>) {
-    update(job, result, JOB_FAILURES_REPORTED_MIN);
+    update(job, result, Reporting::AtFirstFailure);
 }
 
 /// Records a round that failed.
@@ -56,23 +63,35 @@ pub fn problem() -> Option<String> {
     failing(&FAILURES.lock()).reduce(|all, next| format!("{all}; {next}"))
 }
 
-fn update<T>(job: &'static str, result: &Result<T, impl Display>, count_min: u64) {
+fn update<T>(job: &'static str, result: &Result<T, impl Display>, reporting: Reporting) {
     let mut jobs = FAILURES.lock();
     match result {
         Ok(_) => end_streak(&mut jobs, job),
-        Err(error) => extend_streak(&mut jobs, job, error, count_min),
+        Err(error) => extend_streak(&mut jobs, job, error, reporting),
     }
 
     let failing_jobs = failing(&jobs).count() as u32;
     metrics::publish(vec![("failing_jobs", f64::from(failing_jobs))]);
 }
 
-fn extend_streak(jobs: &mut JobFailures, job: &'static str, error: &impl Display, count_min: u64) {
+fn extend_streak(
+    jobs: &mut JobFailures,
+    job: &'static str,
+    error: &impl Display,
+    reporting: Reporting,
+) {
     let streak = jobs.entry(job).or_default();
-    streak.count = count_min.max(streak.count + 1);
+    streak.count += 1;
     streak.last_error = error.to_string();
+    if reporting == Reporting::AtFirstFailure {
+        // Count the failure as a streak that is long enough to be reported.
+        streak.count = streak.count.max(JOB_FAILURES_REPORTED_MIN);
+    }
 
-    if streak.count % JOB_FAILURES_PER_WARNING == JOB_FAILURES_REPORTED_MIN {
+    // Warn when the job is first reported, and again after every `JOB_FAILURES_PER_WARNING`
+    // failures.
+    let is_warning_due = streak.count % JOB_FAILURES_PER_WARNING == JOB_FAILURES_REPORTED_MIN;
+    if is_warning_due {
         tracing::warn!(job, %error, "a background job keeps failing");
     } else {
         tracing::debug!(job, %error, "a background job failed");

@@ -1,9 +1,10 @@
-//! Keeps large inputs from stalling an async worker. Parsing, checking or encoding one of them takes
-//! many milliseconds, during which the worker's other connections would wait. The worker therefore
-//! hands its tasks to another thread first.
+//! Keeps large inputs from stalling an async worker. Parsing, checking or encoding a large input
+//! takes many milliseconds, during which the worker's other connections would wait. Such work
+//! therefore runs inside `block_in_place`, which hands the worker's other tasks to another thread.
 //!
-//! Only one step of long work runs for each core. More would not finish sooner, and every additional
-//! thread keeps memory in the allocator. A step gives up its turn whenever it waits for anything.
+//! A *step* is one poll of the work's future, so a step ends whenever the work waits for anything.
+//! Each step needs a *turn*, and there is one turn for each core. More concurrent steps would not
+//! finish sooner, and every additional thread keeps memory in the allocator.
 
 use std::{
     cell::Cell,
@@ -21,31 +22,36 @@ use tokio::{
 
 /// Processing a message of this size takes about a millisecond.
 pub const BYTES_MIN: usize = 256 << 10;
-/// So does processing this many items, rows or arguments.
+/// Processing this many items, rows or arguments takes about a millisecond.
 pub const ITEMS_MIN: usize = 2_000;
 
-/// Callers use only `try_acquire`, because a queued future that is no longer polled keeps a permit.
+/// Holds one permit for each turn. Waiters use `try_acquire` and `TURN_ENDED` instead of `acquire`.
+/// The semaphore would assign a permit to a queued `acquire` future even if its task has stopped
+/// polling it, and no other step could then use that permit.
 static TURNS: LazyLock<Semaphore> =
     LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
 static TURN_ENDED: Notify = Notify::const_new();
 
 thread_local! {
+    /// Whether this thread is running a step.
     static HAS_TURN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Awaits `work`. Each of its steps at which `is_long` returns `true` stalls no other task.
+/// Awaits `work`. `is_long` is called before each step. If it returns `true`, the step waits for a
+/// turn and then runs without stalling other tasks.
 pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
-    let mut waiting = None;
+    let mut pending_turn = None;
 
     poll_fn(|context| {
-        if !is_long() || HAS_TURN.get() || !has_workers() {
+        let needs_turn = is_long() && can_begin_step();
+        if !needs_turn {
             return work.as_mut().poll(context);
         }
 
-        let turn = waiting.get_or_insert_with(|| Box::pin(next_turn()));
+        let turn = pending_turn.get_or_insert_with(|| Box::pin(next_turn()));
         let Poll::Ready(permit) = turn.as_mut().poll(context) else { return Poll::Pending };
-        waiting = None;
+        pending_turn = None;
 
         tokio::task::block_in_place(|| {
             let _step = LongStep::begin(Turn(Some(permit)));
@@ -55,13 +61,23 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
     .await
 }
 
-fn has_workers() -> bool {
+/// Returns whether this thread can hand its tasks to another thread for a step.
+fn can_begin_step() -> bool {
+    // A nested call of `run` is part of the outer step. If it waited for a second turn, it could
+    // wait forever for the turn that the outer step holds.
+    if HAS_TURN.get() {
+        return false;
+    }
+
+    // `block_in_place` panics on a single-threaded runtime, and outside a runtime no task can
+    // stall.
     Handle::try_current()
         .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
 }
 
 async fn next_turn() -> SemaphorePermit<'static> {
     loop {
+        // Subscribe first, so that a turn that ends directly after `try_acquire` is not missed.
         let ended = TURN_ENDED.notified();
         match TURNS.try_acquire() {
             Ok(permit) => return permit,
@@ -70,11 +86,12 @@ async fn next_turn() -> SemaphorePermit<'static> {
     }
 }
 
-/// The right to run one step. Dropping it lets the next one start.
+/// The right to run one step. Dropping it lets the next step start.
 struct Turn(Option<SemaphorePermit<'static>>);
 
 impl Drop for Turn {
     fn drop(&mut self) {
+        // Release the permit before waking the waiters, or they would find no free turn.
         drop(self.0.take());
         TURN_ENDED.notify_waiters();
     }
@@ -86,14 +103,10 @@ struct LongStep {
 }
 
 impl LongStep {
-    /// Call this inside `block_in_place`, which has asked the blocking pool for a thread by then.
+    /// Must be called inside `block_in_place`.
     fn begin(turn: Turn) -> Self {
         let turn = Arc::new(turn);
-
-        // A short step can end before that thread runs, and each further step would then start
-        // another one. The pool works in order, so this task keeps the turn until it has caught up.
-        let shared_turn = Arc::clone(&turn);
-        tokio::task::spawn_blocking(move || drop(shared_turn));
+        hold_until_handoff_starts(Arc::clone(&turn));
 
         HAS_TURN.set(true);
         Self { _turn: turn }
@@ -104,6 +117,22 @@ impl Drop for LongStep {
     fn drop(&mut self) {
         HAS_TURN.set(false);
     }
+}
+
+/// Keeps a turn in use until the blocking pool has started the handoff of the current step.
+///
+/// On entry, `block_in_place` queues a handoff: a job that takes over the worker's other tasks. The
+/// blocking pool starts a new thread for that job unless a thread is idle. A short step can end
+/// before the new thread runs. If the turn were free by then, the next step would again find no
+/// idle thread and start yet another. A burst of uploads can start dozens of threads in this way,
+/// whose allocator pages exceed the memory budget.
+///
+/// This function therefore queues a second job, which only drops its share of the turn. By default,
+/// the pool starts jobs in the order in which they were queued, so the second job runs after the
+/// handoff has started. Tokio does not guarantee that order, but another order could only cause
+/// more threads, not a wrong result.
+fn hold_until_handoff_starts(turn: Arc<Turn>) {
+    tokio::task::spawn_blocking(move || drop(turn));
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Divides `--memory-mb` among its uses.
 //!
-//! Requests and write buffers can always get their shares. The caches also borrow what those do not
-//! need at the moment, so a store that mostly reads spends most of its budget on cached entries.
+//! Requests and write buffers can always get their shares. The caches may borrow the memory that
+//! requests and write buffers are not using, so a store that mostly reads spends most of its budget
+//! on cached entries.
 
 /// The memory for the program itself, its threads, compaction buffers and the allocator.
 const PROCESS_BYTES: u64 = 64 << 20;
@@ -16,9 +17,10 @@ pub struct MemoryPlan {
     pub block_cache: u64,
     /// The part of `block_cache` that write buffers may use.
     pub write_buffers: u64,
-    /// The entry cache's own share, most of which it gives up only in the largest bursts.
+    /// The entry cache's own share. The cache keeps most of it except during the largest bursts of
+    /// in-flight data.
     pub entry_cache: u64,
-    /// The checked pages of collections that reads share.
+    /// The cache of the inner pages of collections that one read has checked and others reuse.
     pub shared_pages: u64,
     /// In-flight request bodies, queued batches, commit groups and pages.
     pub in_flight: u64,
@@ -43,9 +45,13 @@ impl MemoryPlan {
         let shared_pages = total / 256;
         let in_flight = total / 4;
 
+        // The estimated process overhead may exceed the part that came out of RocksDB's half. The
+        // difference reduces `spare`.
         let process = (total / 4).clamp(PROCESS_BYTES_MIN, PROCESS_BYTES);
 
-        // This lets a burst start while the caches are still shrinking.
+        // The caches never borrow this memory, so a burst of requests can start while the caches
+        // are still shrinking. An eighth of a small budget is too little for that, so a minimum
+        // applies.
         let never_lent = (total / 8).max(process / 4 * 3);
         let assigned = block_cache + entry_cache + shared_pages + process + never_lent;
         Self {
@@ -66,10 +72,12 @@ impl MemoryPlan {
     pub fn shared_bytes(&self, in_flight_bytes: u64) -> u64 {
         let with_copies = in_flight_bytes.saturating_mul(2);
         let borrowed = self.spare.saturating_sub(with_copies);
+        let cache_shares = self.entry_cache + self.block_cache + borrowed;
 
-        // A large burst also takes the block cache's share, as far as write buffers do not need it.
-        let left = self.usable.saturating_sub(with_copies);
-        left.min(self.entry_cache + self.block_cache + borrowed)
+        // During a large burst, less than the caches' own shares may be left. The caches then
+        // shrink below those shares, except for the part that write buffers need.
+        let left_after_in_flight = self.usable.saturating_sub(with_copies);
+        cache_shares.min(left_after_in_flight)
     }
 }
 

@@ -15,6 +15,8 @@ use rustix::{
 
 use crate::error::OpenError;
 
+const ROOT_UID: u32 = 0;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AccessPurpose {
     Read,
@@ -68,7 +70,8 @@ fn is_denied(path: &Path, purpose: AccessPurpose) -> bool {
 /// its contents to that user, who could otherwise not use them.
 pub fn chown_to_dir_owner(root: &Path) -> io::Result<()> {
     let owner = fs::metadata(root)?;
-    if !geteuid().is_root() || owner.uid() == 0 { Ok(()) } else { chown_recursively(root, &owner) }
+    let needs_transfer = geteuid().is_root() && owner.uid() != ROOT_UID;
+    if needs_transfer { chown_recursively(root, &owner) } else { Ok(()) }
 }
 
 fn chown_recursively(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
@@ -84,7 +87,7 @@ fn chown_recursively(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
 
 /// Builds the error for a file or directory that this process is not permitted to access.
 pub fn permission_error(root: &Path, file: PathBuf) -> OpenError {
-    let owner = fs::metadata(&file).map_or(0, |metadata| metadata.uid());
+    let owner = fs::metadata(&file).map_or(ROOT_UID, |metadata| metadata.uid());
     let user = geteuid().as_raw();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
 
@@ -110,7 +113,7 @@ fn remedy(users: &str, root: &Path, owner: u32, user: u32) -> String {
     let new_owner =
         user_name(users, user).map_or_else(|| user.to_string(), |name| format!("{name}:"));
     let command = format!("run as root: chown -R {new_owner} '{dir}'");
-    if owner == 0 {
+    if owner == ROOT_UID {
         command
     } else {
         format!("run this as {}, or {command}", display_name(users, owner))
@@ -127,7 +130,9 @@ fn user_name(users: &str, id: u32) -> Option<&str> {
     users.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
-        (fields.nth(1)? == id).then_some(name)
+        let _password = fields.next()?;
+        let line_id = fields.next()?;
+        (line_id == id).then_some(name)
     })
 }
 

@@ -9,6 +9,8 @@ use std::{
 
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
+/// The bits of a mode that are permissions, as opposed to the file type.
+const PERMISSION_BITS: u32 = 0o7777;
 
 /// Creates a directory and any missing parents with access for the owner only. Existing directories
 /// are left unchanged.
@@ -20,7 +22,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 /// because they were probably set deliberately.
 pub fn remove_world_access(dir: &Path) {
     let Ok(found) = fs::metadata(dir) else { return };
-    let mode = found.permissions().mode() & 0o7777;
+    let mode = found.permissions().mode() & PERMISSION_BITS;
     if mode & OTHERS == 0 {
         return;
     }

@@ -28,8 +28,10 @@ struct ReasonRow {
     message: &'static str,
 }
 
+/// Defines `RejectionReason` from a table. Each row has the variant's documentation, followed by
+/// its name, its reason code, its class and its message.
 macro_rules! reasons {
-    ($($(#[doc = $doc:literal])+ $name:ident $word:literal $class:ident $text:literal)*) => {
+    ($($(#[doc = $doc:literal])+ $name:ident $code:literal $class:ident $text:literal)*) => {
         /// The reason why a request was rejected.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum RejectionReason { $($(#[doc = $doc])+ $name,)* }
@@ -49,7 +51,7 @@ macro_rules! reasons {
             const fn row(self) -> ReasonRow {
                 match self {
                     $(Self::$name => {
-                        ReasonRow { code: $word, class: RejectionClass::$class, message: $text }
+                        ReasonRow { code: $code, class: RejectionClass::$class, message: $text }
                     })*
                 }
             }
@@ -270,16 +272,20 @@ impl Rejection {
     /// Returns the message for the client, which explains what happened and what to do.
     #[must_use]
     pub fn detail(&self) -> String {
-        let public = Self { cause: None, ..self.clone() };
+        // The cause is internal, unless it tells the client which memory or disk resource is full.
+        let is_memory_full =
+            self.class == RejectionClass::Overloaded && self.reason == RejectionReason::MemoryFull;
+        let shows_cause = is_memory_full || self.class == RejectionClass::NoSpace;
+        let mut public = self.clone();
+        if !shows_cause {
+            public.cause = None;
+        }
+
         match self.class {
-            RejectionClass::Overloaded if self.reason == RejectionReason::MemoryFull => {
-                format!("{self}; try again later")
-            }
             RejectionClass::RateLimited | RejectionClass::Overloaded => {
                 format!("{public}; try again later")
             }
-            RejectionClass::Unavailable => public.to_string(),
-            RejectionClass::NoSpace => self.to_string(),
+            RejectionClass::Unavailable | RejectionClass::NoSpace => public.to_string(),
             RejectionClass::OutcomeUnknown => format!(
                 "{public}. The write may or may not have been applied; read the key before \
                  retrying, or retry with the same idempotency key"

@@ -70,7 +70,8 @@ impl ResponseReservation {
     /// response size limit, so that pagination always makes progress.
     pub fn reserve(&mut self, key: &Key, value_len: u64) -> Result<(), ReserveError> {
         let value_bytes = self.value_bytes + value_len;
-        if self.value_bytes > 0 && value_bytes > self.values_max {
+        let is_first_value = self.value_bytes == 0;
+        if !is_first_value && value_bytes > self.values_max {
             return Err(ReserveError::ResponseTooLarge { limit: self.values_max });
         }
 
@@ -99,9 +100,10 @@ impl ResponseReservation {
     /// # Errors
     /// Fails if there is not enough memory for even the first entry.
     pub fn reserve_for_page(&mut self, key: &Key, value_len: u64) -> Result<bool, EngineError> {
+        let is_first_entry = self.entry_bytes == 0;
         match self.reserve(key, value_len) {
             Ok(()) => Ok(true),
-            Err(error) if self.entry_bytes == 0 => Err(error.into()),
+            Err(error) if is_first_entry => Err(error.into()),
             Err(_) => Ok(false),
         }
     }
@@ -116,9 +118,12 @@ impl ResponseReservation {
 /// Shrinks a reservation to what a response needs until it is sent, which is its own size plus one
 /// output chunk.
 fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
+    let output_chunk = bytes.min(CHUNK_BYTES);
+    let needed = bytes + output_chunk;
+
     // Never grow the reservation here. If the response needs more than is reserved, the difference
     // is too small to justify another request to the budget.
-    let _ = reservation.resize((bytes + bytes.min(CHUNK_BYTES)).min(reservation.bytes()));
+    let _ = reservation.resize(needed.min(reservation.bytes()));
 }
 
 /// Returns the maximum size of one reservation. A value that needs more memory reserves only this
@@ -133,8 +138,8 @@ fn reservation_max(budget: &Budget) -> u64 {
 pub struct ValueReservation(Option<Reservation>);
 
 impl ValueReservation {
-    /// Reserves memory for a value. The access document is exempt, so that slow clients that
-    /// exhaust the budget cannot prevent a node from checking tokens.
+    /// Reserves memory for a value. The access document, which stores the tokens, is exempt, so
+    /// that slow clients that exhaust the budget cannot prevent a node from checking tokens.
     pub fn reserve(budget: &Budget, key: &Key, value_len: u64) -> Result<Self, EngineError> {
         if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
             return Ok(Self(None));

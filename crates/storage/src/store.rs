@@ -33,7 +33,7 @@ type ReadResult = Result<Option<Entry>, StoreError>;
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
     /// Reads one key. A value larger than 4 KiB carries its own memory reservation, unless it is
-    /// the access document.
+    /// the access document, which stores the tokens.
     async fn read(
         &self,
         key: &Key,
@@ -71,6 +71,8 @@ pub trait Store: Send + Sync + 'static {
         consistency: Consistency,
         visit: &mut ValueVisitor<'_>,
     ) -> Result<(), StoreError> {
+        // Stop before the first invalid key. If the very first key is invalid, it is visited as
+        // missing.
         let keys: Vec<Key> = keys.iter().map_while(|key| Key::new(key).ok()).collect();
         let Some(first) = keys.first() else {
             visit(None);
@@ -80,6 +82,7 @@ pub trait Store: Send + Sync + 'static {
         if keys.len() > 1
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {
+            // The binding keeps the memory reserved until all values have been visited.
             let ReservedRead { value: entries, reservation: _reservation } = entries;
             for entry in entries {
                 let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
@@ -88,6 +91,8 @@ pub trait Store: Send + Sync + 'static {
                 }
             }
         } else {
+            // If reading several keys failed, it is unknown which key caused the error. Reading
+            // only the first key makes progress, or returns an error that belongs to that key.
             let entry = self.read(first, Projection::Full, consistency).await?;
             visit(entry.and_then(Entry::into_value).as_ref());
         }
@@ -155,8 +160,8 @@ pub trait Store: Send + Sync + 'static {
         Err(NO_CHANGE_FEED)
     }
 
-    /// Reads the changes after a cursor in commit order (C30). If there are none yet, waits for up
-    /// to the given duration.
+    /// Reads the changes after a cursor in commit order (contract clause C30). If there are none
+    /// yet, waits for up to the given duration.
     ///
     /// # Errors
     /// Returns [`StoreError::Purged`] if the changes are no longer retained or the cursor belongs
@@ -188,8 +193,8 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the revision up to which a stale read on this node reflects all changes.
     fn applied_revision(&self) -> Revision;
 
-    /// Returns a revision that separates the writes that this node could already read from those
-    /// that begin after this call has returned, whose revisions are higher (C36).
+    /// Returns a revision that is at least that of every write that this node could already read.
+    /// Writes that begin after this call has returned get higher revisions (contract clause C36).
     async fn latest_revision(&self) -> Result<Revision, StoreError> {
         Ok(self.applied_revision())
     }
@@ -268,10 +273,10 @@ pub struct StoreCapabilities {
     /// revision then identifies everything that a reader has seen, and the timestamp of a write
     /// advances the store clock for all keys.
     pub store_wide_order: bool,
-    /// Multi-key reads and pages come from one snapshot (C1, C4, C5, C9). Without this guarantee,
-    /// each entry is still complete and as recent as C4 requires. However, a read may see part of a
-    /// batch that is being committed. A write that changes nothing, such as one whose condition
-    /// fails, may also be evaluated against such a partial state.
+    /// Multi-key reads and pages come from one snapshot (contract clauses C1, C4, C5 and C9).
+    /// Without this guarantee, each entry is still complete and as recent as C4 requires. However,
+    /// a read may see part of a batch that is being committed. A write that changes nothing, such
+    /// as one whose condition fails, may also be evaluated against such a partial state.
     pub common_snapshot: bool,
 }
 
@@ -279,12 +284,13 @@ pub struct StoreCapabilities {
 pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
 
 /// For a page or an element of a collection, returns the hidden key whose value is the key of that
-/// collection. The service's `part_keys.rs` defines these names.
+/// collection. The service's `part_keys.rs` defines these names. After the prefix, a page is named
+/// `tID.N` and its owner record `oID`, where `ID` identifies the collection's tree.
 #[must_use]
 pub fn owner_record_of(part: &str) -> Option<String> {
-    let tree_and_rest = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?;
-    let (tree, _) = tree_and_rest.split_once('.')?;
-    Some(format!("{PART_PREFIX}o{tree}"))
+    let id_and_number = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?;
+    let (tree_id, _) = id_and_number.split_once('.')?;
+    Some(format!("{PART_PREFIX}o{tree_id}"))
 }
 
 #[derive(Debug, Clone)]

@@ -1,4 +1,7 @@
 //! Scans the entire archive to update the health status, and optionally deletes expired objects.
+//!
+//! A *history* is one timeline of revisions (see `history.rs`). An archive has several histories if
+//! a store was cloned, rolled back or restored to an earlier point in time.
 
 use std::{collections::HashSet, ptr, sync::Arc, time::Duration};
 
@@ -14,7 +17,7 @@ use super::{
 use crate::{
     divergence::{Ancestry, MissingWrites},
     error::ArchiveError,
-    history::{ArchivedHistory, histories, minus},
+    history::{ArchivedHistory, histories, history_containing, minus},
     limits::{CLOCK_TRUST_DELAY, DAY},
     object::ArchiveObject,
     retention::{RetentionContext, expired},
@@ -39,7 +42,7 @@ pub(super) async fn rescan(
 
     // Read the status before listing, so that the listing is guaranteed to contain the last
     // archived record.
-    let (archived, gaps) = {
+    let (archived, gaps_at_start) = {
         let status = context.status.lock();
         (status.archived, status.gaps)
     };
@@ -51,6 +54,8 @@ pub(super) async fn rescan(
     job_health::clear(jobs::SCAN);
 
     if retention == RetentionMode::Run {
+        // Delete nothing while the archive has writes that this store lacks, because an operator
+        // may still want to recover those writes.
         let deleted = if comparison.missing.is_empty() {
             delete_expired(context, store, record, &mut scan).await
         } else {
@@ -59,8 +64,10 @@ pub(super) async fn rescan(
         report_retention(context, deleted);
     }
 
+    // After a new gap in the archived log, the scanned snapshots no longer lead to the latest
+    // state.
     let mut status = context.status.lock();
-    if !status.has_gap_since(gaps) {
+    if !status.has_gap_since(gaps_at_start) {
         *expected = comparison.update_status(context, store, &scan, record, &mut status);
     }
     Ok(())
@@ -71,7 +78,8 @@ pub(super) struct HistoryComparison {
     /// One entry for each history that has writes that this store lacks. The entry holds those
     /// writes and the history's last object.
     missing: Vec<(MissingWrites, ArchiveObject)>,
-    /// The last record of each abandoned history that is still in the archive.
+    /// The last record of each history that a point-in-time restore deliberately abandoned, and
+    /// that is still in the archive.
     abandoned: Vec<RecordId>,
 }
 
@@ -83,15 +91,18 @@ impl HistoryComparison {
         record: RecordId,
     ) -> Result<Self, ArchiveError> {
         let histories = histories(&scan.objects);
-        let known: Vec<_> = scan.abandoned().chain(context.source.abandoned()).collect();
+        let ever_abandoned: Vec<_> = scan.abandoned().chain(context.source.abandoned()).collect();
         let abandoned: Vec<_> = histories
             .iter()
             .map(|history| history.end.last)
-            .filter(|end| known.contains(end))
+            .filter(|end| ever_abandoned.contains(end))
             .collect();
 
-        let own = histories.iter().find(|history| history.contains(record));
-        let ancestry = Ancestry { history: own, record: record.number, abandoned: &abandoned };
+        let ancestry = Ancestry {
+            history: history_containing(&histories, record),
+            record: record.number,
+            abandoned: &abandoned,
+        };
 
         let mut missing = Vec::new();
         for other in &histories {
@@ -117,31 +128,35 @@ impl HistoryComparison {
         status: &mut ArchiverStatus,
     ) -> ExpectedObjects {
         let histories = histories(&scan.objects);
-        let own = histories.iter().find(|history| history.contains(record));
-        let bases: Vec<_> = own
+        let own_history = history_containing(&histories, record);
+        let usable_bases: Vec<_> = own_history
             .iter()
-            .flat_map(|own| own.base_snapshots_for(record.number))
+            .flat_map(|history| history.base_snapshots_for(record.number))
             .filter(|base| scan.defect(base).is_none())
             .collect();
 
-        let base = summarize_bases(scan, &bases);
-        if base.is_none() && status.base.is_some() {
+        let base = summarize_bases(scan, &usable_bases);
+        let has_lost_base = status.base.is_some() && base.is_none();
+        if has_lost_base {
             status.report_deletion();
         }
-        if let (Some(own), Some(base)) = (own, &base) {
-            let log_bytes = log_bytes_between(own, &base.newest, record);
+        if let (Some(history), Some(base)) = (own_history, &base) {
+            // The scan underestimates the size, so it must not lower the uploader's exact count.
+            let log_bytes = log_bytes_between(history, &base.newest, record);
             status.log_bytes = status.log_bytes.max(log_bytes);
         }
         status.set_base(base);
 
-        if let Some(period) = own.and_then(|own| recorded_retention_period(scan, own)) {
+        if let Some(period) =
+            own_history.and_then(|history| recorded_retention_period(scan, history))
+        {
             status.recorded_retention_period = Some(period);
         }
         status.abandoned = self.abandoned;
-        update_loss(status, own.and_then(|own| scan.loss(own)));
+        update_loss(status, own_history.and_then(|history| scan.loss(history)));
         update_missing_writes(context, status, &self.missing);
 
-        let restore_base = match (own, bases.last()) {
+        let restore_base = match (own_history, usable_bases.last()) {
             (Some(history), Some(snapshot)) => Some(RestoreBase { history, snapshot }),
             _ => None,
         };
@@ -262,10 +277,8 @@ async fn delete_expired(
     scan: &mut ArchiveScan,
 ) -> Result<(), ArchiveError> {
     let histories = histories(&scan.objects);
-    let Some(own) = histories.iter().find(|history| history.contains(record)) else {
-        return Ok(());
-    };
-    let Some(now) = trusted_now(context, own) else { return Ok(()) };
+    let Some(own_history) = history_containing(&histories, record) else { return Ok(()) };
+    let Some(now) = trusted_now(context, own_history) else { return Ok(()) };
 
     let stores = own_stores(context, store, scan);
     let retention = RetentionContext {
@@ -277,7 +290,9 @@ async fn delete_expired(
     };
     let expired = expired(&histories, &retention);
 
-    let claimed_before = minus(own.written.min(now), DAY);
+    // A claim lists the files of an unfinished snapshot (see `claim.rs`). The snapshot counts as
+    // interrupted once its claim is a day old on both the object store's and kvstore's clock.
+    let claimed_before = minus(own_history.written.min(now), DAY);
     let deleted = scan.delete(&context.archive, &expired, claimed_before).await;
     scan.objects = without(&scan.objects, &expired);
 
@@ -288,7 +303,8 @@ async fn delete_expired(
     Ok(())
 }
 
-/// Returns the name of this store and of its origins, including those that only its manifests name.
+/// Returns the name of this store and of the stores that it was restored from (its origins),
+/// including the origins that only its manifests name.
 fn own_stores(context: &ArchiverContext, store: &str, scan: &ArchiveScan) -> Vec<String> {
     let own_manifests = scan
         .objects
@@ -312,20 +328,22 @@ fn without(objects: &[ArchiveObject], removed: &[&ArchiveObject]) -> Vec<Archive
 /// This function therefore only returns the current time once the archiver has run for
 /// `CLOCK_TRUST_DELAY`.
 ///
-/// Before then, it takes an upload time from this store's history, `own`. The uploads of the last
+/// Before then, it takes an upload time from this store's history. The uploads of the last
 /// `CLOCK_TRUST_DELAY` in that history may also have a wrong time, so it uses the latest upload
 /// before them. This fallback lets a server that never runs for `CLOCK_TRUST_DELAY` still delete
 /// the objects that had expired during its previous run.
-fn trusted_now(context: &ArchiverContext, own: &ArchivedHistory<'_>) -> Option<Timestamp> {
+fn trusted_now(context: &ArchiverContext, own_history: &ArchivedHistory<'_>) -> Option<Timestamp> {
+    // If kvstore's clock and the system clock disagree, the earlier time expires fewer objects.
     let clock = &context.options.clock;
     let now = clock.now().min(clock.wall());
     if context.is_clock_trusted_at(clock.now()) {
         return Some(now);
     }
 
-    let trusted_upload_times = own
+    let trusted_until = minus(own_history.written, CLOCK_TRUST_DELAY);
+    let trusted_upload_times = own_history
         .objects()
         .map(|object| object.written)
-        .filter(|written| *written <= minus(own.written, CLOCK_TRUST_DELAY));
+        .filter(|written| *written <= trusted_until);
     trusted_upload_times.max().map(|written| written.min(now))
 }

@@ -37,9 +37,14 @@ impl ArchiverBackoff {
         self.failures
     }
 
+    /// Returns whether the next attempt may start. A shutdown has little time, so it shortens the
+    /// delay to `STOP_RETRY_WAIT`.
     pub(super) fn has_elapsed(&self, context: &ArchiverContext) -> bool {
-        let limit = if context.finish.is_cancelled() { STOP_RETRY_WAIT } else { Duration::MAX };
-        self.wait.is_none_or(|(failed_at, wait)| failed_at.elapsed() >= wait.min(limit))
+        let Some((failed_at, delay)) = self.wait else { return true };
+
+        let is_shutting_down = context.finish.is_cancelled();
+        let delay = if is_shutting_down { delay.min(STOP_RETRY_WAIT) } else { delay };
+        failed_at.elapsed() >= delay
     }
 
     pub(super) async fn wait(&self, context: &ArchiverContext) {

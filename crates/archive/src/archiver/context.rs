@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use kvstore_storage::{
-    ArchiveHealth, ArchiveSource, Budget, Clock, RecordId, background::CheckDatabase,
+    ArchiveHealth, ArchiveSource, Budget, Clock, EngineError, RecordId, background::CheckDatabase,
 };
 use kvstore_types::{Timestamp, limits::ARCHIVE_KEEP_SECONDS_DEFAULT};
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::{expected::ExpectedObjects, status::ArchiverStatus};
 use crate::{
     archive::ArchiveHandle,
-    history::minus,
+    history::has_elapsed,
     limits::{CLOCK_TRUST_DELAY, STOP_TICK, TICK_MAX},
 };
 
@@ -90,12 +90,12 @@ impl ArchiverContext {
         });
         is_archived
             || self.source.resume_points().contains(&record)
-            || self.source.read_after(record, 0).is_ok()
+            || check_log_continues_from(&*self.source, record).is_ok()
     }
 
     /// Returns whether the archiver has run for `CLOCK_TRUST_DELAY` at this time.
     pub(super) fn is_clock_trusted_at(&self, time: Timestamp) -> bool {
-        minus(time, CLOCK_TRUST_DELAY) >= self.started
+        has_elapsed(CLOCK_TRUST_DELAY, self.started, time)
     }
 
     pub(super) fn tick_interval(&self) -> Duration {
@@ -121,6 +121,16 @@ impl ArchiverContext {
         let written_bytes = self.source.written_bytes();
         self.status.lock().publish_metrics(health.as_ref(), written_bytes);
     }
+}
+
+/// Succeeds if the local log can be read from directly after `record`. Only the outcome of the read
+/// matters, so the read asks for no bytes.
+pub(super) fn check_log_continues_from(
+    source: &dyn ArchiveSource,
+    record: RecordId,
+) -> Result<(), EngineError> {
+    source.read_after(record, 0)?;
+    Ok(())
 }
 
 pub(super) fn report_progress_file_error(error: &io::Error) {

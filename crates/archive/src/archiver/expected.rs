@@ -27,7 +27,7 @@ pub(super) struct ExpectedObjects {
     /// the next record that it would upload. Of all other stores, only the one with the most recent
     /// upload is watched. It is usually the store from which this store was restored.
     pub(super) other_log: Option<(Arc<str>, u64)>,
-    /// The last record number of each writer incarnation.
+    /// The last record number of each incarnation, which is one run of a log writer.
     incarnation_ends: HashMap<u64, u64>,
 }
 
@@ -59,7 +59,7 @@ impl ExpectedObjects {
             .objects
             .iter()
             .find(|object| object.store == *store && object.is_log() && object.covers(record));
-        let other = scan
+        let latest_of_other_stores = scan
             .objects
             .iter()
             .filter(|object| object.store != *store)
@@ -69,8 +69,10 @@ impl ExpectedObjects {
             required: base.map_or_else(Vec::new, |base| base.required_paths(scan)),
             diverged,
             stores: stores.cloned().collect(),
+            // If no log object contains `record`, the next upload is the first object to verify.
             log_from: last_log.map_or(record.number + 1, ArchiveObject::first),
-            other_log: other.map(|object| (Arc::clone(&object.store), object.last.number + 1)),
+            other_log: latest_of_other_stores
+                .map(|object| (Arc::clone(&object.store), object.last.number + 1)),
             incarnation_ends,
         }
     }
@@ -96,8 +98,10 @@ impl RestoreBase<'_> {
             paths.push(file.path());
         }
 
+        // A merged object stands for several stored objects, so it has no path that could be
+        // checked.
         let first_log = history.objects().find(|object| {
-            object.is_log() && object.count == 1 && object.last.number > snapshot.last.number
+            object.is_log() && !object.is_merged() && object.last.number > snapshot.last.number
         });
         if let Some(object) = first_log {
             paths.push(object.to_string());

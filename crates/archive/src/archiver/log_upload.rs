@@ -74,7 +74,8 @@ pub(super) async fn upload_log(context: &ArchiverContext, store: &Arc<str>, curs
             if !has_backlog {
                 status.caught_up_at = Some(checked_at);
                 status.archived_bytes = written_bytes;
-                if is_finishing && status.base.is_some() {
+                let is_restorable = status.base.is_some();
+                if is_finishing && is_restorable {
                     return;
                 }
             }
@@ -132,18 +133,16 @@ impl UploadSchedule {
         // uploads, which gives a small store time to upload its snapshot first. Otherwise, a
         // crash could leave a location that contains only log objects. Such a location looks
         // used, but nothing can be restored from it.
-        let waiting_since = match self.last_upload {
-            None if status.base.is_none() => Some(self.started),
-            last_upload => last_upload,
-        };
+        let awaits_first_snapshot = self.last_upload.is_none() && status.base.is_none();
+        let waiting_since =
+            if awaits_first_snapshot { Some(self.started) } else { self.last_upload };
+        let has_period_elapsed = waiting_since.is_none_or(|since| since.elapsed() >= self.period);
 
         let has_full_object =
             written_bytes.saturating_sub(status.archived_bytes) >= LOG_OBJECT_BYTES;
         let is_snapshot_waiting = status.awaited_record > archived;
-        has_full_object
-            || is_snapshot_waiting
-            || self.backoff.failures() > 0
-            || waiting_since.is_none_or(|since| since.elapsed() >= self.period)
+        let is_retry = self.backoff.failures() > 0;
+        has_full_object || is_snapshot_waiting || is_retry || has_period_elapsed
     }
 
     fn record_upload(&mut self, started: Instant) {
@@ -195,6 +194,8 @@ impl LogUploader<'_> {
         }
 
         self.advance(&object);
+        // Records from before this startup are not part of `written_bytes`, so cap the archived
+        // count.
         let mut status = self.context.status.lock();
         status.archived_bytes = (status.archived_bytes + bytes).min(source.written_bytes());
         status.log_bytes += bytes;
@@ -222,12 +223,13 @@ impl LogUploader<'_> {
         let (end, end_position) = source.last_applied();
         source.retain_after(end.number);
 
-        let is_new = {
+        // The gap stays open until its marker is stored, so that retries do not log the gap again.
+        let was_gap_open = {
             let mut status = self.context.status.lock();
             status.set_base(None);
-            !std::mem::replace(&mut status.has_open_gap, true)
+            std::mem::replace(&mut status.has_open_gap, true)
         };
-        if is_new {
+        if !was_gap_open {
             let corruption = matches!(cause, EngineError::Corrupt(_)).then(|| cause.to_string());
             tracing::error!(
                 after_revision = position.revision.0,
@@ -250,6 +252,7 @@ impl LogUploader<'_> {
         Ok(())
     }
 
+    /// Moves the cursor past an uploaded object, saves the progress and releases the archived log.
     fn advance(&mut self, stored: &ArchiveObject) {
         let ArchiverContext { archive, source, status, .. } = self.context;
         self.cursor = ArchiveCursor::after(stored);

@@ -49,6 +49,8 @@ use crate::{
 const PROBE: &str = "kvstore-first-start";
 /// How long to wait for canceled work to release the store.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Retaining the log after this record number retains nothing.
+const RETAIN_NO_LOG: u64 = u64::MAX;
 
 /// The handle of the archiver thread. Dropping it stops the thread.
 pub struct Archiver {
@@ -102,6 +104,7 @@ impl Archiver {
     pub async fn stop(mut self, time_limit: Duration) -> bool {
         self.context.finish.cancel();
         let is_in_time = timeout(time_limit, &mut self.exited).await.is_ok();
+        // This is `None` if all writes are archived, or if this node is not the one that archives.
         let lagging_health = self.context.health().filter(|health| !health.lag.is_zero());
 
         if !is_in_time {
@@ -154,6 +157,7 @@ pub async fn validate_location(
     resume::reject_other_store(archive, &objects, names)
 }
 
+/// Rejects a location whose `files/` was filled by something other than kvstore.
 async fn reject_other_application(
     archive: &ArchiveHandle,
     objects: &[ArchiveObject],
@@ -212,19 +216,23 @@ fn save_location(archive: &ArchiveHandle, source: &dyn ArchiveSource) {
 
 async fn run(context: Arc<ArchiverContext>) {
     while !context.abort.is_cancelled() {
+        // Read this first, so that a shutdown that begins during a round gets one more round.
         let is_last_round = context.finish.is_cancelled();
         save_location(&context.archive, &*context.source);
 
-        let end = match (context.source.role(), context.source.name()) {
-            (ArchiveRole::Leader, Some(store)) => Some(session(&context, store.into()).await),
-            (ArchiveRole::Follower, _) => {
-                context.source.retain_after(u64::MAX);
-                None
+        match (context.source.role(), context.source.name()) {
+            (ArchiveRole::Leader, Some(store)) => {
+                let end = session(&context, store.into()).await;
+                if end == SessionEnd::Finished {
+                    return;
+                }
             }
-            _ => None,
-        };
+            // The leader archives the log, so a follower need not keep any log for the archive.
+            (ArchiveRole::Follower, _) => context.source.retain_after(RETAIN_NO_LOG),
+            (ArchiveRole::Leader, None) | (ArchiveRole::Unknown, _) => {}
+        }
 
-        if is_last_round || end == Some(SessionEnd::Finished) {
+        if is_last_round {
             return;
         }
         context.tick().await;
@@ -245,6 +253,8 @@ async fn session(context: &Arc<ArchiverContext>, store: Arc<str>) -> SessionEnd 
     let (end, ()) = tokio::join!(run_tasks(context, &store, &cancel), watch_role(context, &cancel));
 
     jobs::clear_all();
+    // The default status reports no lag. An aborted session may leave writes unarchived, so it
+    // keeps its status.
     if !context.abort.is_cancelled() {
         *context.status.lock() = ArchiverStatus::default();
         context.publish_metrics();
@@ -268,6 +278,7 @@ async fn run_tasks(
         let upload =
             upload_log(context, store, cursor).then(|()| verify_before_exit(context, store));
         let is_finished = cancel.run_until_cancelled(upload).await.is_some();
+        // The other tasks never finish on their own.
         cancel.cancel();
         if is_finished { SessionEnd::Finished } else { SessionEnd::Interrupted }
     };

@@ -19,11 +19,16 @@ use bytes::Bytes;
 use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId, job_health};
 use kvstore_types::Timestamp;
 
-use super::{assess::HistoryComparison, backoff::ArchiverBackoff, context::ArchiverContext, jobs};
+use super::{
+    assess::HistoryComparison,
+    backoff::ArchiverBackoff,
+    context::{ArchiverContext, check_log_continues_from},
+    jobs,
+};
 use crate::{
     archive::{ArchiveHandle, MARKER},
     error::ArchiveError,
-    history::histories,
+    history::{histories, history_containing},
     object::ArchiveObject,
     restorable_range::format_time,
     scan::ArchiveScan,
@@ -47,15 +52,7 @@ const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
 
 /// Scans the archive, retrying until it succeeds, and returns the cursor to resume from.
 pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> ArchiveCursor {
-    // Until the object store responds, rely on the upload progress saved in the data directory.
-    let points = context.source.resume_points();
-    let oldest_point = points.iter().map(|point| point.number).min();
-    context.source.retain_after(oldest_point.unwrap_or_default());
-    if let Some(saved) = points.first()
-        && let Ok(Some(time)) = first_write_after(context, *saved)
-    {
-        context.status.lock().caught_up_at = Some(instant_of(context, time));
-    }
+    rely_on_saved_progress(context);
 
     let mut backoff = ArchiverBackoff::default();
     loop {
@@ -75,6 +72,23 @@ pub(super) async fn resume(context: &ArchiverContext, store: &Arc<str>) -> Archi
     }
 }
 
+/// Retains the log and estimates the lag until the object store responds. Both are based on the
+/// store's resume points, which are the records that the archive may already contain. The first
+/// resume point is the upload progress that is saved in the data directory.
+fn rely_on_saved_progress(context: &ArchiverContext) {
+    let resume_points = context.source.resume_points();
+
+    // Without any resume point, the default of zero retains the whole log.
+    let oldest_point = resume_points.iter().map(|point| point.number).min();
+    context.source.retain_after(oldest_point.unwrap_or_default());
+
+    if let Some(saved) = resume_points.first()
+        && let Ok(Some(time)) = first_write_after(context, *saved)
+    {
+        context.status.lock().caught_up_at = Some(instant_of(context, time));
+    }
+}
+
 async fn try_resume(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -90,8 +104,11 @@ async fn try_resume(
 
     // Measure the lag from the first unarchived write. If it were measured from startup, a server
     // that restarts often would never report enough lag to trigger an alert.
-    let unarchived_since =
-        first_write_after(context, cursor.record).unwrap_or(Some(cursor.position.stamp));
+    let unarchived_since = match first_write_after(context, cursor.record) {
+        Ok(first_write) => first_write,
+        // The log after the cursor is unreadable, so the last archived write is the best estimate.
+        Err(_) => Some(cursor.position.stamp),
+    };
     let mut status = context.status.lock();
     status.caught_up_at =
         Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
@@ -100,6 +117,8 @@ async fn try_resume(
     status.archived = Some(cursor.record);
     status.log_problem = None;
     *expected = comparison.update_status(context, store, &scan, cursor.record, &mut status);
+
+    // Without a usable snapshot, the lag starts at the last point in time that can be restored.
     if status.base.is_none()
         && let Some(time) = restorable_until(&scan, cursor.record)
     {
@@ -148,14 +167,15 @@ async fn list_own_location(
 /// be restored. If no part of the history can be restored, returns the time at which it starts.
 fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
     let histories = histories(&scan.objects);
-    let own = histories.iter().find(|history| history.contains(record))?;
+    let history = history_containing(&histories, record)?;
 
-    match scan.restorable(own).last() {
+    match scan.restorable(history).last() {
         Some(range) => Some(range.to.stamp),
-        None => own.objects().next().map(|first| first.lowest().stamp),
+        None => history.objects().next().map(|first| first.lowest().stamp),
     }
 }
 
+/// Returns the timestamp of the first write after `record` in the local log, if there is one.
 fn first_write_after(
     context: &ArchiverContext,
     record: RecordId,
@@ -184,15 +204,17 @@ pub(super) fn reject_other_store(
     objects: &[ArchiveObject],
     names: &[String],
 ) -> Result<(), ArchiveError> {
-    match objects.iter().map(|object| object.written).max() {
-        Some(written) if !objects.iter().any(|object| belongs_to(object, names)) => {
-            Err(ArchiveError::OtherStore {
-                location: archive.location().to_owned(),
-                written: format_time(written),
-            })
-        }
-        _ => Ok(()),
+    let Some(last_upload) = objects.iter().map(|object| object.written).max() else {
+        return Ok(());
+    };
+    if objects.iter().any(|object| belongs_to(object, names)) {
+        return Ok(());
     }
+
+    Err(ArchiveError::OtherStore {
+        location: archive.location().to_owned(),
+        written: format_time(last_upload),
+    })
 }
 
 /// Returns the name of this store and of the stores that it was restored from.
@@ -226,8 +248,8 @@ fn find_cursor(
     candidates.sort_by_key(|cursor| Reverse(cursor.record.number));
 
     for cursor in candidates {
-        match source.read_after(cursor.record, 0) {
-            Ok(_) => return Ok(cursor),
+        match check_log_continues_from(source, cursor.record) {
+            Ok(()) => return Ok(cursor),
             Err(EngineError::Purged | EngineError::Corrupt(_)) => {}
             Err(error) => return Err(ArchiveError::local(error)),
         }
@@ -239,7 +261,7 @@ fn find_cursor(
     Ok(before_gap.map_or(log_end, ArchiveCursor::after))
 }
 
-/// Returns the last object of each incarnation of the stores in `names`.
+/// Returns the last object of each incarnation (one run of a log writer) of the stores in `names`.
 fn incarnation_ends<'a>(objects: &'a [ArchiveObject], names: &[String]) -> Vec<&'a ArchiveObject> {
     let mut ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
     for object in objects.iter().filter(|object| belongs_to(object, names)) {

@@ -27,13 +27,14 @@ use super::{
 use crate::{
     clock_doubt::{is_set_back, shows_setback},
     error::ArchiveError,
-    history::minus,
+    history::has_elapsed,
     limits::{
         DAY, SCAN_INTERVAL_MAX, SCAN_RETRY_WAIT_MIN, SNAPSHOT_INTERVAL_MIN, SNAPSHOT_LOG_BYTES_MAX,
         SNAPSHOT_LOG_BYTES_MIN, SNAPSHOT_LOG_FACTOR, SNAPSHOT_RETRY_WAIT_MAX,
     },
 };
 
+/// Why a snapshot is due. Only snapshots for `LogSize` are limited by `SNAPSHOT_INTERVAL_MIN`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SnapshotTrigger {
     LogSize,
@@ -56,8 +57,13 @@ pub(super) async fn run_snapshot_schedule(
         cancel.run_until_cancelled(schedule.scans.run_if_due(context, store, snapshots_fail)).await;
 
         let started = Instant::now();
-        match schedule.run_due_step().await {
-            _ if cancel.is_cancelled() => {}
+        let outcome = schedule.run_due_step().await;
+        if cancel.is_cancelled() {
+            // A step that was canceled returns an error, which is not a failure to report.
+            return;
+        }
+
+        match outcome {
             None => {
                 cancel.run_until_cancelled(context.tick()).await;
             }
@@ -127,7 +133,7 @@ impl<'a> SnapshotSchedule<'a> {
             return None;
         }
 
-        let allows_size_trigger = minus(now, SNAPSHOT_INTERVAL_MIN) >= self.size_triggered_at;
+        let allows_size_trigger = has_elapsed(SNAPSHOT_INTERVAL_MIN, self.size_triggered_at, now);
         if let Some(trigger) = snapshot_trigger(context, store, allows_size_trigger) {
             let taken = take_snapshot(context, store, cancel).await;
             if taken.is_ok() {
@@ -158,8 +164,8 @@ impl<'a> SnapshotSchedule<'a> {
 
     /// Reports that the attempt that began at `started` has failed, and delays the next one.
     fn report_failure(&mut self, error: &ArchiveError, started: Instant) {
-        // Wait at least as long as the attempt took, because repeatedly reading all SST files would
-        // starve requests of disk bandwidth.
+        // After repeated failures, wait at least as long as the attempt took, because repeatedly
+        // reading all SST files would starve requests of disk bandwidth.
         let minimum = if self.backoff.failures() == 0 {
             Duration::ZERO
         } else {
@@ -176,6 +182,7 @@ impl<'a> SnapshotSchedule<'a> {
 }
 
 struct PeriodicScans {
+    /// When the last scan began.
     last: Timestamp,
     /// The interval between scans while something is failing.
     retry_wait: Duration,
@@ -199,10 +206,12 @@ impl PeriodicScans {
         };
 
         let interval = if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX };
-        let is_due = minus(now, interval) >= self.last;
+        let has_interval_elapsed = has_elapsed(interval, self.last, now);
+        // Retention holds back until the clock is trusted, so scan as soon as that happens.
         let has_clock_become_trusted =
             context.is_clock_trusted_at(now) && !context.is_clock_trusted_at(self.last);
-        if context.finish.is_cancelled() || !(is_due || has_clock_become_trusted) {
+        let is_due = has_interval_elapsed || has_clock_become_trusted;
+        if context.finish.is_cancelled() || !is_due {
             return;
         }
 
@@ -237,6 +246,7 @@ async fn confirm_snapshot(context: &ArchiverContext, store: &Arc<str>) -> Result
     }
 }
 
+/// Returns the reason for which a snapshot is due, if there is one.
 fn snapshot_trigger(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -246,6 +256,8 @@ fn snapshot_trigger(
     let now = context.options.clock.wall();
     let status = context.status.lock();
 
+    // Without a usable snapshot, nothing can be restored, so take one even during shutdown. Wait
+    // for the marker of an open gap first, because a snapshot that overlaps with a gap fails.
     let Some(base) = &status.base else {
         return (!status.has_open_gap).then_some(SnapshotTrigger::Other);
     };
@@ -253,18 +265,17 @@ fn snapshot_trigger(
         return None;
     }
 
-    // A snapshot whose timestamp is far in the future was taken with a wrong clock, so treat it as
-    // old.
-    let is_old = base
-        .newest
-        .taken()
-        .is_some_and(|taken| taken <= minus(now, DAY) || now <= minus(taken, DAY));
-    // Only a snapshot records the system clock, so one is needed for a restore to warn about it.
+    let is_old = base.newest.taken().is_some_and(|taken| is_old_snapshot(taken, now));
+    // Only a snapshot records the system clock. If that clock was set back, a new snapshot is
+    // needed so that a later restore can warn about it.
     let has_new_setback = is_set_back(now, position.stamp) && !shows_setback(&base.newest);
     let has_new_records = end.number > base.newest.last.number;
-    let is_outdated = (has_new_records && (is_old || has_new_setback))
-        || status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
-    if is_outdated || base.newest.store != *store || status.is_snapshot_requested() {
+    let is_outdated = has_new_records && (is_old || has_new_setback);
+
+    let has_maximum_log = status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
+    // A restored store starts with a snapshot of the store that it was restored from.
+    let is_inherited = base.newest.store != *store;
+    if is_outdated || has_maximum_log || is_inherited || status.is_snapshot_requested() {
         return Some(SnapshotTrigger::Other);
     }
 
@@ -272,4 +283,10 @@ fn snapshot_trigger(
         base.bytes.saturating_mul(SNAPSHOT_LOG_FACTOR).max(SNAPSHOT_LOG_BYTES_MIN);
     let is_large = status.log_bytes >= large_log_bytes;
     (is_large && allows_size_trigger).then_some(SnapshotTrigger::LogSize)
+}
+
+/// Returns whether a snapshot is at least a day old. A snapshot whose timestamp is at least a day
+/// in the future was taken with a wrong clock, so it counts as old too.
+fn is_old_snapshot(taken: Timestamp, now: Timestamp) -> bool {
+    has_elapsed(DAY, taken, now) || has_elapsed(DAY, now, taken)
 }

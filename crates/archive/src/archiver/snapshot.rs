@@ -81,6 +81,8 @@ pub(super) async fn take_snapshot(
         "archived a snapshot"
     );
 
+    // If the archived log has a gap after this snapshot, the snapshot cannot serve as the base from
+    // which the latest state is restored.
     let mut status = context.status.lock();
     if !status.has_gap_since(at_start.gaps) {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
@@ -181,8 +183,9 @@ fn check_checkpoint(
     )))
 }
 
-/// Writes a claim on these files of the checkpoint in `dir`, uploads the files, and returns the
-/// path of the claim. This blocks the calling thread.
+/// Uploads these files of the checkpoint in `dir`. Before that, it writes a claim, which lets
+/// retention find the files if the snapshot is interrupted (see `claim.rs`). Returns the path of
+/// the claim. This blocks the calling thread.
 fn claim_and_upload(
     context: &ArchiverContext,
     dir: &Path,
@@ -221,6 +224,7 @@ async fn wait_for_log(
             if status.archived.is_some_and(|archived| archived.number >= snapshot.last.number) {
                 return Ok(());
             }
+            // This makes the log uploader start at once instead of at its next interval.
             status.awaited_record = snapshot.last.number;
         }
 
@@ -243,8 +247,10 @@ async fn publish(
 
     context.archive.put(snapshot.to_string(), manifest.encode(snapshot)?.into()).await?;
 
-    // If this fails, retention deletes the claim a day later.
-    let _ = context.archive.delete(Vec::from_iter(claim)).await;
+    if let Some(claim) = claim {
+        // If this fails, retention deletes the claim a day later.
+        let _ = context.archive.delete(vec![claim]).await;
+    }
     Ok(())
 }
 

@@ -17,22 +17,55 @@ const BEHIND_BYTES: &str = "kvstore_archive_behind_bytes";
 const PROBLEM: &str = "kvstore_archive_problem";
 const LAST_SNAPSHOT: &str = "kvstore_archive_last_snapshot_timestamp_seconds";
 
-/// The names of the problem kinds in the health response and the metric, in the order of
-/// [`ArchiverStatus::problems`].
-const PROBLEM_KINDS: [&str; 8] = [
-    "upload",
-    "snapshot",
-    "verification",
-    "slow",
-    "no_snapshot",
-    "objects_lost",
-    "missing_writes",
-    "retention",
-];
+/// A health report with a lag of zero means that all writes can be restored. Any other state
+/// reports at least this lag, even if the clock has not advanced yet.
+const NONZERO_LAG_MIN: Duration = Duration::from_nanos(1);
+const SLOW_MESSAGE: &str =
+    "uploads are falling behind because the object store is slow or not responding";
 const OBJECTS_DELETED_MESSAGE: &str = "objects that a restore needs were deleted from the \
     archive, so earlier points in time may be lost. A new snapshot replaces them. Remove the \
     lifecycle rule or job that deleted them. If the archive is a directory, check that it is \
     mounted";
+
+#[derive(Clone, Copy)]
+enum ProblemKind {
+    Upload,
+    Snapshot,
+    Verification,
+    Slow,
+    NoSnapshot,
+    ObjectsLost,
+    MissingWrites,
+    Retention,
+}
+
+impl ProblemKind {
+    /// All kinds, in the order in which the health response lists them.
+    const ALL: [Self; 8] = [
+        Self::Upload,
+        Self::Snapshot,
+        Self::Verification,
+        Self::Slow,
+        Self::NoSnapshot,
+        Self::ObjectsLost,
+        Self::MissingWrites,
+        Self::Retention,
+    ];
+
+    /// Returns the name of the kind in the health response and the metric.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Upload => "upload",
+            Self::Snapshot => "snapshot",
+            Self::Verification => "verification",
+            Self::Slow => "slow",
+            Self::NoSnapshot => "no_snapshot",
+            Self::ObjectsLost => "objects_lost",
+            Self::MissingWrites => "missing_writes",
+            Self::Retention => "retention",
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct ArchiverStatus {
@@ -98,8 +131,11 @@ impl ArchiverStatus {
     }
 
     pub(super) fn set_base(&mut self, base: Option<BaseSnapshots>) {
-        self.no_base_since =
-            if base.is_some() { None } else { self.no_base_since.or(self.caught_up_at) };
+        if base.is_some() {
+            self.no_base_since = None;
+        } else if self.no_base_since.is_none() {
+            self.no_base_since = self.caught_up_at;
+        }
         self.base = base;
     }
 
@@ -133,25 +169,26 @@ impl ArchiverStatus {
         let caught_up_at = self.caught_up_at?;
 
         let has_backlog = self.archived.is_none_or(|archived| archived.number < end);
-        let lag = has_backlog.then(|| caught_up_at.elapsed());
-        let time_without_base = self.no_base_since.map(|since| since.elapsed());
-        // A lag of zero means that all writes can be restored, so any other state must exceed it.
-        let behind = time_without_base.max(lag).map(|behind| behind.max(Duration::from_nanos(1)));
-        let is_slow = self.log_problem.is_none()
-            && lag.is_some_and(|lag| lag.min(started.elapsed()) > interval + LAG_MAX);
+        let backlog_age = has_backlog.then(|| caught_up_at.elapsed());
+
+        // A backlog can be older than this session, but only the time within this session shows
+        // that uploads are slow. If uploads fail, their error is reported instead.
+        let is_overdue =
+            backlog_age.is_some_and(|age| age.min(started.elapsed()) > interval + LAG_MAX);
+        let is_slow = is_overdue && self.log_problem.is_none();
 
         let mut problem_kinds = Vec::new();
         let mut descriptions = Vec::new();
-        for (kind, description) in PROBLEM_KINDS.into_iter().zip(self.problems(is_slow)) {
-            let Some(description) = description else { continue };
-            problem_kinds.push(kind);
+        for kind in ProblemKind::ALL {
+            let Some(description) = self.problem(kind, is_slow) else { continue };
+            problem_kinds.push(kind.name());
             if !descriptions.contains(&description) {
                 descriptions.push(description);
             }
         }
 
         Some(ArchiveHealth {
-            lag: behind.unwrap_or_default(),
+            lag: self.lag(backlog_age),
             restorable_since: self.base.as_ref().map(|base| base.since),
             last_snapshot_at: self.base.as_ref().and_then(|base| base.newest.taken()),
             snapshot_requested: self.is_snapshot_requested(),
@@ -160,34 +197,49 @@ impl ArchiverStatus {
         })
     }
 
-    fn problems(&self, is_slow: bool) -> [Option<&str>; PROBLEM_KINDS.len()] {
-        let no_snapshot = match (&self.base, self.archived) {
-            (Some(_), _) => None,
-            (None, None) => Some("the archive has not been listed yet"),
-            (None, _) if self.has_open_gap || self.gaps > 0 => Some(
+    /// Returns for how long some writes have not been restorable, either because they are waiting
+    /// to be uploaded or because there is no base snapshot.
+    fn lag(&self, backlog_age: Option<Duration>) -> Duration {
+        let time_without_base = self.no_base_since.map(|since| since.elapsed());
+        if backlog_age.is_none() && time_without_base.is_none() {
+            return Duration::ZERO;
+        }
+
+        let longest = backlog_age.unwrap_or_default().max(time_without_base.unwrap_or_default());
+        longest.max(NONZERO_LAG_MIN)
+    }
+
+    /// Describes the current problem of this kind, if there is one.
+    fn problem(&self, kind: ProblemKind, is_slow: bool) -> Option<&str> {
+        match kind {
+            ProblemKind::Upload => self.log_problem.as_deref(),
+            ProblemKind::Snapshot => self.snapshot_problem.as_deref(),
+            ProblemKind::Verification => self.verification_problem.as_deref(),
+            ProblemKind::Slow => is_slow.then_some(SLOW_MESSAGE),
+            ProblemKind::NoSnapshot => self.no_snapshot_problem(),
+            ProblemKind::ObjectsLost => self.objects_lost_problem(),
+            ProblemKind::MissingWrites => self.missing_writes.as_deref(),
+            ProblemKind::Retention => self.retention_problem.as_deref(),
+        }
+    }
+
+    fn no_snapshot_problem(&self) -> Option<&'static str> {
+        if self.base.is_some() {
+            None
+        } else if self.archived.is_none() {
+            Some("the archive has not been listed yet")
+        } else if self.has_open_gap || self.gaps > 0 {
+            Some(
                 "the archive has a gap, so later writes cannot be restored until a new snapshot \
                  is complete",
-            ),
-            (None, _) => Some("nothing can be restored until the first snapshot is complete"),
-        };
-        let objects_lost = if self.is_deletion_recent() {
-            Some(OBJECTS_DELETED_MESSAGE)
+            )
         } else {
-            self.loss.as_deref()
-        };
+            Some("nothing can be restored until the first snapshot is complete")
+        }
+    }
 
-        [
-            self.log_problem.as_deref(),
-            self.snapshot_problem.as_deref(),
-            self.verification_problem.as_deref(),
-            is_slow.then_some(
-                "uploads are falling behind because the object store is slow or not responding",
-            ),
-            no_snapshot,
-            objects_lost,
-            self.missing_writes.as_deref(),
-            self.retention_problem.as_deref(),
-        ]
+    fn objects_lost_problem(&self) -> Option<&str> {
+        if self.is_deletion_recent() { Some(OBJECTS_DELETED_MESSAGE) } else { self.loss.as_deref() }
     }
 
     #[expect(
@@ -195,7 +247,7 @@ impl ArchiverStatus {
         reason = "gauges are floating point, and byte and second counts below 2^53 are exact"
     )]
     pub(super) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
-        for kind in PROBLEM_KINDS {
+        for kind in ProblemKind::ALL.map(ProblemKind::name) {
             let has_problem = health.is_some_and(|health| health.problem_kinds.contains(&kind));
             gauge!(PROBLEM, "kind" => kind).set(u8::from(has_problem));
         }
@@ -243,7 +295,7 @@ pub(super) fn describe_metrics() {
     for name in [BEHIND_SECONDS, BEHIND_BYTES, LAST_SNAPSHOT] {
         gauge!(name).set(0);
     }
-    for kind in PROBLEM_KINDS {
+    for kind in ProblemKind::ALL.map(ProblemKind::name) {
         gauge!(PROBLEM, "kind" => kind).set(0);
     }
 }

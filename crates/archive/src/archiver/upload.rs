@@ -70,8 +70,9 @@ pub(super) async fn upload_file(
             let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
         }
 
+        let attempts = backoff.failures() + 1;
         match result {
-            Err(error @ ArchiveError::Storage(_)) if backoff.failures() + 1 < FILE_ATTEMPTS_MAX => {
+            Err(error @ ArchiveError::Storage(_)) if attempts < FILE_ATTEMPTS_MAX => {
                 context.status.lock().snapshot_problem = Some(error.to_string());
                 backoff.fail(context, Duration::ZERO);
             }
@@ -80,6 +81,8 @@ pub(super) async fn upload_file(
     }
 }
 
+/// Makes one attempt to upload a file. A multipart upload is left in `multipart`, so that the
+/// caller can abort it even if this future is canceled.
 async fn upload(
     context: &ArchiverContext,
     mut reader: FileReader<'_>,

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     archive::MARKER,
     error::ArchiveError,
-    history::minus,
+    history::has_elapsed,
     limits::{
         FINAL_VERIFICATION_TIMEOUT, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS,
         VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE,
@@ -126,7 +126,7 @@ impl<'a> PeriodicVerifier<'a> {
     async fn run_if_due(&mut self) {
         let context = self.context;
         let now = context.options.clock.now();
-        let (archived, is_diverged) = {
+        let (archived, has_missing_writes) = {
             let status = context.status.lock();
             (status.archived, status.missing_writes.is_some())
         };
@@ -137,7 +137,7 @@ impl<'a> PeriodicVerifier<'a> {
         if !may_run {
             return;
         }
-        let Some(scope) = self.due_scope(now, archived, is_diverged) else { return };
+        let Some(scope) = self.due_scope(now, archived, has_missing_writes) else { return };
 
         let verified = self.verify(scope, now).await;
         job_health::record(jobs::VERIFICATION, &verified);
@@ -163,16 +163,19 @@ impl<'a> PeriodicVerifier<'a> {
         &self,
         now: Timestamp,
         archived: Option<RecordId>,
-        is_diverged: bool,
+        has_missing_writes: bool,
     ) -> Option<VerificationScope> {
         let is_idle = archived == self.verified_record;
         let interval = if is_idle { VERIFY_INTERVAL_IDLE } else { self.busy_interval };
-        if self.backoff.failures() > 0 || minus(now, interval) >= self.verified_at {
+        if self.backoff.failures() > 0 || has_elapsed(interval, self.verified_at, now) {
             return Some(VerificationScope::Full);
         }
 
-        let suspects_other_writer = is_diverged || minus(now, OVERLAP_WINDOW) < self.started;
-        let is_due = suspects_other_writer && minus(now, VERIFY_INTERVAL) >= self.writer_checked_at;
+        // Shortly after startup, the server that this server replaced may still be running.
+        let has_just_started = !has_elapsed(OVERLAP_WINDOW, self.started, now);
+        let suspects_other_writer = has_missing_writes || has_just_started;
+        let is_due =
+            suspects_other_writer && has_elapsed(VERIFY_INTERVAL, self.writer_checked_at, now);
         is_due.then_some(VerificationScope::OtherWriters)
     }
 
@@ -184,11 +187,13 @@ impl<'a> PeriodicVerifier<'a> {
     ) -> Result<(), ArchiveError> {
         match compare(self.context, self.store, scope).await? {
             ArchiveChange::None => self.scan_wait = Duration::ZERO,
-            ArchiveChange::OtherWriter if minus(now, self.scan_wait) < self.scanned_at => {}
             ArchiveChange::OtherWriter => {
-                rescan(self.context, self.store, RetentionMode::Skip).await?;
-                self.scanned_at = now;
-                self.scan_wait = (self.scan_wait * 2).clamp(self.busy_interval, SCAN_INTERVAL_MAX);
+                if has_elapsed(self.scan_wait, self.scanned_at, now) {
+                    rescan(self.context, self.store, RetentionMode::Skip).await?;
+                    self.scanned_at = now;
+                    self.scan_wait =
+                        (self.scan_wait * 2).clamp(self.busy_interval, SCAN_INTERVAL_MAX);
+                }
             }
             change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing) => {
                 assess_loss(self.context, self.store, change).await?;
@@ -198,6 +203,8 @@ impl<'a> PeriodicVerifier<'a> {
     }
 }
 
+/// Scans the archive to find out what was deleted. A missing archive marker is written again only
+/// after a successful scan. Until then, its absence makes every full verification repeat the scan.
 async fn assess_loss(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -268,27 +275,29 @@ async fn compare_own_log(
     let listed = context.archive.list_log_from(store, expected.log_from).await?;
 
     let mut change = ArchiveChange::None;
-    let mut newest = None;
+    let mut newest_start = None;
     for object in listed.iter().rev() {
         if object.covers(needed) {
             // The listing contains only log objects, which always have a predecessor.
             needed = object.before().unwrap_or_default();
-            newest.get_or_insert(object.first());
+            newest_start.get_or_insert(object.first());
         } else if expected.is_new(object) && !context.is_local(object.last) {
             change = ArchiveChange::OtherWriter;
         }
     }
 
-    if needed.number >= expected.log_from {
+    // An intact chain leads back to a record before the start of the listing.
+    let is_chain_broken = needed.number >= expected.log_from;
+    if is_chain_broken {
         return Ok(ArchiveChange::ObjectMissing);
     }
 
     // If another server has uploaded objects, do not advance `log_from`, so that later
     // verifications keep listing those objects until a scan has examined them.
     if change == ArchiveChange::None
-        && let Some(newest) = newest
+        && let Some(newest_start) = newest_start
     {
-        expected.log_from = newest;
+        expected.log_from = newest_start;
     }
     Ok(change)
 }

@@ -74,9 +74,8 @@ impl ObjectFiles {
 
     /// Durably renames a staged file to its object name.
     pub(super) fn publish(&self, file: &File, staged: TempPath, location: &Path) -> Result<()> {
-        let path = self.path(location);
-        let dirs: Vec<_> = path.ancestors().skip(1).take(location.parts_count()).collect();
-        rename_durably(file, staged, &path, &dirs).map_err(|error| self.failure("write to", &error))
+        rename_durably(file, staged, &self.path(location), &self.root)
+            .map_err(|error| self.failure("write to", &error))
     }
 
     pub(super) fn open_object(&self, location: Path) -> Result<(File, ObjectMeta)> {
@@ -160,6 +159,7 @@ impl ObjectFiles {
         self.root.join(location.as_ref())
     }
 
+    /// Returns whether an error means that only the object is missing, and not the whole root.
     fn is_missing_object(&self, error: &io::Error) -> bool {
         matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) && self.root.is_dir()
     }
@@ -199,26 +199,30 @@ impl ObjectFiles {
     }
 }
 
-/// Syncs a staged file, renames it to `path` and syncs `dirs`, which are the directories from the
-/// parent of `path` up to the root.
+/// Syncs a staged file, renames it to `path` and syncs every directory from its parent up to
+/// `root`.
 fn rename_durably(
     file: &File,
     staged: TempPath,
     path: &FilePath,
-    dirs: &[&FilePath],
+    root: &FilePath,
 ) -> io::Result<()> {
     file.sync_all()?;
 
-    // Create every parent directory except the root, which may have been unmounted.
-    for dir in dirs.iter().rev().skip(1) {
+    // For the path `ROOT/a/b/object`, these are `ROOT/a/b` and `ROOT/a`.
+    let parent = path.parent().unwrap_or(root);
+    let subdirs: Vec<_> = parent.ancestors().take_while(|dir| *dir != root).collect();
+
+    // Create the outermost directory first. Never create the root, which may have been unmounted.
+    for dir in subdirs.iter().rev() {
         create_dir_if_missing(dir)?;
     }
     staged.persist(path)?;
 
-    for dir in dirs {
+    for dir in subdirs {
         sync_directory(dir)?;
     }
-    Ok(())
+    sync_directory(root)
 }
 
 fn sync_directory(dir: &FilePath) -> io::Result<()> {
@@ -237,6 +241,7 @@ fn open_regular_file(path: &FilePath, location: &Path) -> io::Result<(File, Obje
     Ok((file, meta))
 }
 
+/// Adds a subdirectory, or a file whose name sorts after `offset`, to a listing.
 fn add_to_listing(
     level: &mut ListResult,
     prefix: &Path,
@@ -250,18 +255,24 @@ fn add_to_listing(
     };
 
     // Skipping a file here saves reading its metadata, which is most of the cost of a listing.
-    if location <= *offset && entry.file_type()?.is_file() {
+    let is_after_offset = location > *offset;
+    if !is_after_offset && entry.file_type()?.is_file() {
         return Ok(());
     }
 
     // Follow symbolic links, because a subdirectory may have been moved to another disk.
-    match fs::metadata(entry.path()) {
-        Ok(metadata) if metadata.is_dir() => level.common_prefixes.push(location),
-        Ok(metadata) if metadata.is_file() && location > *offset => {
-            level.objects.push(object_meta(location, &metadata)?)
-        }
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
+    let metadata = match fs::metadata(entry.path()) {
+        Ok(metadata) => metadata,
+        // The entry was deleted during the listing, or is a dangling link.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(error),
+    };
+
+    // The shortcut above does not skip a symbolic link to a file, so the offset is tested again.
+    if metadata.is_dir() {
+        level.common_prefixes.push(location);
+    } else if metadata.is_file() && is_after_offset {
+        level.objects.push(object_meta(location, &metadata)?);
     }
     Ok(())
 }

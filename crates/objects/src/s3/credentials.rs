@@ -116,18 +116,20 @@ impl Credentials {
         };
         let cause = root_cause(error);
 
+        // Report an outage of the metadata service only if that service is known to exist. If it
+        // has never responded, this machine is probably not an EC2 instance, so ask for keys
+        // instead.
+        let has_responded = is_overloaded || self.has_succeeded.load(Ordering::Relaxed);
+
         match source {
-            // Report an outage only if the metadata service is known to exist. If it has never
-            // responded, this machine is probably not an EC2 instance, and the next arm asks for
-            // keys instead.
-            CredentialSource::Instance
-                if is_overloaded || self.has_succeeded.load(Ordering::Relaxed) =>
-            {
-                let reason = format!("the instance metadata service is unavailable: {cause}");
-                self.failure(StorageErrorKind::Unreachable, &reason)
-            }
-            CredentialSource::Keys | CredentialSource::Instance => {
-                self.failure(StorageErrorKind::Misconfigured, SET_KEYS_HINT)
+            CredentialSource::Keys => self.failure(StorageErrorKind::Misconfigured, SET_KEYS_HINT),
+            CredentialSource::Instance => {
+                if has_responded {
+                    let reason = format!("the instance metadata service is unavailable: {cause}");
+                    self.failure(StorageErrorKind::Unreachable, &reason)
+                } else {
+                    self.failure(StorageErrorKind::Misconfigured, SET_KEYS_HINT)
+                }
             }
             CredentialSource::WebIdentity => {
                 self.failure(kind, &format!("cannot assume the role in AWS_ROLE_ARN: {cause}"))
@@ -203,6 +205,7 @@ fn static_keys(aws: &AwsSettings) -> Option<Selection> {
     if let Some(token) = aws.get("AWS_SESSION_TOKEN") {
         settings.push((Key::Token, token.to_owned()));
     }
+    // Static keys are not fetched from a service, so they have no URL.
     Some(selected(CredentialSource::Keys, "", settings))
 }
 

@@ -37,6 +37,8 @@ impl S3Endpoint {
             region: region.map(|(name, value)| (name, value.to_owned())),
         };
 
+        // With virtual hosting, the bucket name becomes part of the host, which can make the URL
+        // invalid.
         let url = endpoint.bucket_url(endpoint.initial_region());
         match Url::parse(&url) {
             Ok(_) => Ok(endpoint),
@@ -79,6 +81,7 @@ impl S3Endpoint {
         let path = path.trim_end_matches('/');
 
         if self.is_virtual_hosted {
+            // The configured host may already start with the bucket name.
             let host = host.strip_prefix(&format!("{bucket}.")).unwrap_or(&host);
             format!("{scheme}://{bucket}.{host}{path}")
         } else {

@@ -131,12 +131,17 @@ impl S3ErrorResponse<'_> {
             return StorageFailure::misconfigured(message);
         }
 
-        if self.is_transient() || matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed") {
+        // Repeating the same request cannot fix these two errors, but starting a new upload can. A
+        // clock that is really wrong was reported above, so here the request was merely too long in
+        // transit.
+        let may_succeed_later = matches!(self.code(), "NoSuchUpload" | "RequestTimeTooSkewed");
+        if self.is_transient() || may_succeed_later {
             return StorageFailure::unreachable(format!(
                 "{host} is temporarily unavailable: {summary}"
             ));
         }
 
+        // A successful response only gets here if it should have been a listing, but was not.
         let has_foreign_body = self.code().is_empty() && !self.body.is_empty();
         if has_foreign_body || self.status.is_success() {
             return StorageFailure::misconfigured(format!(
@@ -153,9 +158,10 @@ impl S3ErrorResponse<'_> {
     }
 
     fn clock_skew_message(&self, now: Timestamp) -> Option<String> {
-        let is_cause = self.code() == "RequestTimeTooSkewed"
+        // A response to `HEAD` has no body, so any 403 without a body may be caused by the clock.
+        let may_be_cause = self.code() == "RequestTimeTooSkewed"
             || (self.status == StatusCode::FORBIDDEN && self.body.is_empty());
-        if !is_cause {
+        if !may_be_cause {
             return None;
         }
 
@@ -176,22 +182,25 @@ impl S3ErrorResponse<'_> {
     }
 
     fn wrong_region_message(&self) -> Option<String> {
-        match (self.other_region(), self.endpoint.configured_region()) {
-            (Some(region), Some((name, value))) => Some(format!(
+        if let Some(region) = self.other_region()
+            && let Some((name, value)) = self.endpoint.configured_region()
+        {
+            return Some(format!(
                 "the bucket is in {region}, but {name} is set to {value}; correct or unset it"
-            )),
-            _ if self.status.is_redirection() => {
-                let region = self.header("x-amz-bucket-region").filter(|region| is_region(region));
-                let region = region.map(|region| format!(" in {region}")).unwrap_or_default();
-                let host = self.endpoint.host(self.region);
-                Some(format!(
-                    "{host} reports that the bucket is at another endpoint{region} ({}); correct \
-                     AWS_ENDPOINT_URL or AWS_REGION",
-                    self.status
-                ))
-            }
-            _ => None,
+            ));
         }
+        if !self.status.is_redirection() {
+            return None;
+        }
+
+        let region = self.header("x-amz-bucket-region").filter(|region| is_region(region));
+        let in_region = region.map(|region| format!(" in {region}")).unwrap_or_default();
+        let host = self.endpoint.host(self.region);
+        Some(format!(
+            "{host} reports that the bucket is at another endpoint{in_region} ({}); correct \
+             AWS_ENDPOINT_URL or AWS_REGION",
+            self.status
+        ))
     }
 
     fn wrong_setting_message(&self, host: &str) -> Option<String> {
@@ -203,6 +212,7 @@ impl S3ErrorResponse<'_> {
         }
 
         let (cause, advice) = self.access_problem(host)?;
+        // The generic message "Access Denied" adds nothing to the cause, so it is left out.
         match self.message() {
             Some(message) if message.trim_end_matches('.') != "Access Denied" => {
                 Some(format!("{cause} ({host} responded: {message}); {advice}"))

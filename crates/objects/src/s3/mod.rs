@@ -63,6 +63,7 @@ pub(crate) fn open(
         // This makes the library use the endpoint URL unchanged.
         .with_virtual_hosted_style_request(true)
         .with_endpoint(url)
+        // `RequestSigner` signs each attempt instead.
         .with_skip_signature(true)
         // Single deletes are free, work on all servers, and report failures as HTTP statuses.
         .with_disable_bulk_delete(true)

@@ -78,8 +78,11 @@ impl RequestSigner {
                 self.sign(request, &region, &credential, &digests).map_err(non_retryable)?;
             let (mut parts, body) = self.transport.call(signed).await?.into_parts();
             let is_success = parts.status.is_success();
+
+            // Only a listing or an error needs to be inspected. Any other body is streamed to the
+            // caller.
             if is_success && action != S3Action::List {
-                self.region.get_or_init(|| region);
+                self.remember_region(region);
                 return Ok(HttpResponse::from_parts(parts, body));
             }
 
@@ -91,7 +94,7 @@ impl RequestSigner {
             // listing.
             if is_success && text.contains("</ListBucketResult>") {
                 self.check_pagination(request, &text)?;
-                self.region.get_or_init(|| region);
+                self.remember_region(region);
                 return Ok(HttpResponse::from_parts(parts, body.into()));
             }
 
@@ -106,6 +109,8 @@ impl RequestSigner {
                 body: &text,
             };
             if error_response.is_missing_object() {
+                // S3 reports success for the deletion of a missing object, so treat a 404 in the
+                // same way.
                 if action == S3Action::Delete {
                     parts.status = StatusCode::NO_CONTENT;
                 }
@@ -120,6 +125,12 @@ impl RequestSigner {
                 _ => return Err(self.fail_attempt(&error_response)),
             }
         }
+    }
+
+    /// Records the region for which the object store accepted a request, unless one is already
+    /// known.
+    fn remember_region(&self, region: String) {
+        self.region.get_or_init(|| region);
     }
 
     fn check_pagination(&self, request: &HttpRequest, page: &str) -> Result<(), HttpError> {
@@ -155,6 +166,7 @@ impl RequestSigner {
         credential: &AwsCredential,
         digests: &BodyDigests,
     ) -> Result<HttpRequest, StorageFailure> {
+        // The URL was built for the initial region, and an AWS host name contains the region.
         let mut request = request.clone();
         let initial_host = self.endpoint.host(self.endpoint.initial_region());
         let url = request.uri().to_string().replacen(&initial_host, &self.endpoint.host(region), 1);

@@ -67,6 +67,7 @@ impl HttpConnector for SharedClientConnector {
 #[derive(Debug)]
 pub(super) struct S3Transport {
     client: reqwest::Client,
+    /// The current estimate of how many sent bytes may still be waiting in network buffers.
     buffered_bytes: AtomicU64,
 }
 
@@ -115,6 +116,7 @@ impl S3Transport {
         };
         let response = response.map_err(|error| connection_error(host, error))?;
 
+        // A large upload that finished quickly shows that the connection is no longer slow.
         let was_fast_upload = length > BUFFERED_BYTES_MIN && started.elapsed() < PROGRESS_TIMEOUT;
         if was_fast_upload {
             self.buffered_bytes.store(BUFFERED_BYTES_MIN, Ordering::Relaxed);
@@ -134,9 +136,12 @@ impl S3Transport {
 
         let mut stall = Duration::ZERO;
         loop {
+            // Each period lasts `PROGRESS_TIMEOUT`. The first period is ordinary waiting, so only
+            // the later periods probe the server.
+            let is_first_period = stall.is_zero();
             let period = async {
                 let period_end = sleep(PROGRESS_TIMEOUT);
-                let is_alive = stall.is_zero() || self.responds_to_probe(&origin).await;
+                let is_alive = is_first_period || self.responds_to_probe(&origin).await;
                 period_end.await;
                 is_alive
             };
@@ -153,6 +158,8 @@ impl S3Transport {
                 return stall;
             }
             if stall >= PROGRESS_TIMEOUT + drain_time {
+                // No probe has failed, so the estimate may have been too low. Give the next request
+                // more time.
                 self.buffered_bytes.fetch_max(buffered * 2, Ordering::Relaxed);
                 return stall;
             }
@@ -193,14 +200,19 @@ pub(super) fn non_retryable(failure: StorageFailure) -> HttpError {
 /// Returns the chunks of a request body, which is entirely in memory.
 pub(super) fn chunks(body: &HttpRequestBody) -> impl Iterator<Item = Bytes> + use<> {
     let mut body = body.clone();
-    std::iter::from_fn(move || body.frame().now_or_never()??.ok()?.into_data().ok())
+    std::iter::from_fn(move || {
+        // A body in memory never waits and never fails, so `None` only occurs at its end.
+        let next_frame = body.frame().now_or_never()?;
+        let frame = next_frame?.ok()?;
+        frame.into_data().ok()
+    })
 }
 
 fn body_with_progress(body: &HttpRequestBody, progress: Arc<Notify>) -> reqwest::Body {
     let small_chunks = chunks(body).flat_map(|chunk| {
         (0..chunk.len())
             .step_by(CHUNK_BYTES)
-            .map(move |at| chunk.slice(at..chunk.len().min(at + CHUNK_BYTES)))
+            .map(move |start| chunk.slice(start..chunk.len().min(start + CHUNK_BYTES)))
     });
 
     // The stream is lazy, so a notification means that the connection has taken another chunk.

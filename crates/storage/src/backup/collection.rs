@@ -109,7 +109,7 @@ impl BackupCollection {
     pub fn remove_leftovers(&self) {
         // If the directory is unreadable, the next backup reports the error.
         for leftover in self.list(PARTIAL).unwrap_or_default() {
-            // `remove_old` reports a leftover that stays.
+            // If a leftover cannot be removed, `remove_old` tries again and returns the error.
             let _ = remove(&leftover.path);
         }
     }
@@ -138,12 +138,16 @@ impl BackupCollection {
     /// is always kept, regardless of its timestamp.
     ///
     /// # Errors
-    /// Fails if an old backup or a leftover stays. The others are still removed.
+    /// Fails if an old backup or a leftover cannot be removed. The others are still removed.
     pub fn remove_old(&self, keep: usize, newest: &Path) -> Result<usize, BackupError> {
         let complete_backups = self.complete_backups()?;
         let others =
             complete_backups.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
-        let kept: Vec<_> = others.take(keep.saturating_sub(1)).chain([newest]).collect();
+        // `newest` counts toward `keep`.
+        let others_to_keep = keep.saturating_sub(1);
+        let kept: Vec<_> = others.take(others_to_keep).chain([newest]).collect();
+
+        // The cutoff is the start time of the newest complete backup that is not kept.
         let surplus =
             complete_backups.iter().filter(|backup| !kept.contains(&backup.path.as_path()));
         let cutoff = surplus.map(|backup| backup.started_at).max();
@@ -187,6 +191,7 @@ impl BackupCollection {
             Err(error) => return Err(self.unusable(&error.to_string())),
         }
 
+        // Only the ancestors of a path are checked, so pass a path inside the directory.
         match find_enclosing_dir(&self.dir.join(MANIFEST)) {
             None => Ok(()),
             Some(EnclosingDir::DataDir(enclosing_dir)) => Err(self.unusable(&format!(
@@ -223,12 +228,14 @@ impl BackupCollection {
 
     /// Returns whether `name` is the name of a backup, but not of one of this store.
     fn is_of_other_store(&self, name: &str) -> bool {
-        let Some((_, store)) = name.rsplit_once('-') else { return false };
-        if store.starts_with(self.identity_prefix()) {
+        let Some((_, name_identity)) = name.rsplit_once('-') else { return false };
+        if name_identity.starts_with(self.identity_prefix()) {
             return false;
         }
 
-        Self::new(&self.dir, store).parse(name.trim_end_matches(".partial")).is_some()
+        // Parse the name as the store that it refers to would.
+        let other_collection = Self::new(&self.dir, name_identity);
+        other_collection.parse(name.trim_end_matches(".partial")).is_some()
     }
 
     /// Returns the final path for a backup that starts `now`. If that path exists, the time in its
@@ -253,6 +260,8 @@ impl BackupCollection {
         Ok(format!("kvstore-{time}-{}", self.identity_prefix()))
     }
 
+    /// Returns the start time in the name of one of this store's backups, or `None` for any other
+    /// name.
     fn parse(&self, name: &str) -> Option<Timestamp> {
         let time = name
             .strip_prefix("kvstore-")?

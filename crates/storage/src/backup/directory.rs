@@ -117,7 +117,7 @@ impl BackupDir {
         self.manifest
             .files
             .iter()
-            .filter_map(|file| self.read(file, progress, &mut |_| Ok(())).err())
+            .filter_map(|file| self.verify_file(file, progress).err())
             .collect()
     }
 
@@ -171,9 +171,18 @@ impl BackupDir {
     fn check_file(&self, file: &BackupFile) -> Result<(), BackupError> {
         self.check_length(file)?;
         if file.bytes <= SMALL_FILE_BYTES {
-            self.read(file, &mut |_| {}, &mut |_| Ok(()))?;
+            self.verify_file(file, &mut |_| {})?;
         }
         Ok(())
+    }
+
+    /// Reads a data file only to verify its checksum.
+    fn verify_file(
+        &self,
+        file: &BackupFile,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<(), BackupError> {
+        self.read(file, progress, &mut |_| Ok(()))
     }
 
     fn check_length(&self, file: &BackupFile) -> Result<(), BackupError> {
@@ -245,6 +254,7 @@ fn read_metadata_file(path: &Path) -> Result<Option<Vec<u8>>, BackupError> {
         Err(source) => return Err(read_error(path, source)),
     };
 
+    // Read one byte more than the limit, to detect a file that exceeds it.
     let mut bytes = Vec::new();
     file.take(BACKUP_LIST_BYTES_MAX + 1)
         .read_to_end(&mut bytes)

@@ -23,7 +23,10 @@ pub fn find_enclosing_dir(path: &Path) -> Option<EnclosingDir> {
     // Follow symbolic links, because the real location of the files is what matters.
     let real_parent = match fs::canonicalize(&path) {
         Ok(real) => real.parent()?.to_owned(),
-        Err(_) => path.ancestors().skip(1).find_map(|ancestor| fs::canonicalize(ancestor).ok())?,
+        // The path does not exist yet, so start from its nearest ancestor that does.
+        Err(_) => {
+            path.parent()?.ancestors().find_map(|ancestor| fs::canonicalize(ancestor).ok())?
+        }
     };
 
     real_parent.ancestors().find_map(|ancestor| {
@@ -35,6 +38,7 @@ pub fn find_enclosing_dir(path: &Path) -> Option<EnclosingDir> {
     })
 }
 
+/// Recognizes a data directory by the first words of its `IDENTITY` file.
 fn is_data_dir(dir: &Path) -> bool {
     const START: &[u8] = b"kvstore format ";
     let mut start = Vec::new();

@@ -57,6 +57,7 @@ pub fn publish_backup(partial: &Path, dir: &Path) -> io::Result<()> {
     sync_dir(partial)?;
 
     fs::rename(partial, dir)?;
+    // The parent of a relative path with one component is empty, which means the current directory.
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync_dir(parent.unwrap_or(Path::new(".")))
 }
