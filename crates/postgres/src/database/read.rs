@@ -161,6 +161,7 @@ impl PostgresState {
                 let entries = keys.iter().map(|key| live.get(key).cloned()).collect();
                 return Ok(reservation.attach(entries));
             }
+
             previous_reservation = Some(reservation);
         }
 

@@ -15,6 +15,7 @@ use crate::json_tag;
 
 /// The index of the media type column in statements that read entries.
 const MEDIA_TYPE: usize = 8;
+
 /// The index of the first additional column.
 pub(super) const AFTER_HEADER: usize = 9;
 /// The index of the database's clock in statements that read entries from `kv`.
