@@ -16,6 +16,7 @@ const IGNORED: &[&str] = &[
 /// A connection string, split into the TLS settings, the ports and the remainder.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionString {
+    /// The connection string without the extracted parameters, for `tokio_postgres` to parse.
     pub(super) rest: String,
     pub(super) sslmode: Option<String>,
     pub(super) sslrootcert: Option<String>,
@@ -42,6 +43,7 @@ impl ConnectionString {
             }
             SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
             "port" => self.ports = Some(value.to_owned()),
+            // `tokio_postgres` has a different name for this libpq parameter.
             "keepalives_count" => return Some("keepalives_retries"),
             ignored if IGNORED.contains(&ignored) => {}
             other => return Some(other),
@@ -51,19 +53,20 @@ impl ConnectionString {
 
     fn parse_url(text: &str) -> Self {
         // Start searching after the password, which may contain a question mark.
-        let host = text.find('@').unwrap_or_default();
-        let Some(query_start) = text.split_at(host).1.find('?') else {
+        let host_start = text.find('@').unwrap_or_default();
+        let (_, from_host) = text.split_at(host_start);
+        let Some(query_offset) = from_host.find('?') else {
             return Self { rest: text.to_owned(), ..Self::default() };
         };
 
-        let (before, query) = text.split_at(host + query_start);
-        let mut address = Self { rest: before.to_owned(), ..Self::default() };
+        let (before_query, query) = text.split_at(host_start + query_offset);
+        let mut address = Self { rest: before_query.to_owned(), ..Self::default() };
         let mut separator = '?';
         for pair in query.trim_start_matches('?').split('&') {
             if let Some((name, value)) = pair.split_once('=') {
                 let decoded = percent_decode_str(value).decode_utf8_lossy();
-                let Some(name) = address.extract_parameter(name, &decoded) else { continue };
-                address.rest.push_str(&format!("{separator}{name}={value}"));
+                let Some(passed_name) = address.extract_parameter(name, &decoded) else { continue };
+                address.rest.push_str(&format!("{separator}{passed_name}={value}"));
             } else {
                 address.rest.push(separator);
                 address.rest.push_str(pair);
@@ -78,13 +81,13 @@ impl ConnectionString {
         let mut address = Self::default();
         let mut remaining = text;
 
-        while let Some((name, after)) = remaining.split_once('=') {
-            let after = after.trim_start();
-            let (raw, value) = parse_value(after);
-            remaining = after.split_at(raw.len()).1;
+        while let Some((name, after_equals)) = remaining.split_once('=') {
+            let from_value = after_equals.trim_start();
+            let (raw, value) = parse_value(from_value);
+            remaining = from_value.split_at(raw.len()).1;
 
-            if let Some(name) = address.extract_parameter(name.trim(), &value) {
-                address.rest.push_str(&format!("{name}={raw} "));
+            if let Some(passed_name) = address.extract_parameter(name.trim(), &value) {
+                address.rest.push_str(&format!("{passed_name}={raw} "));
             }
         }
 
@@ -99,16 +102,26 @@ fn parse_value(text: &str) -> (&str, String) {
     let is_quoted = text.starts_with('\'');
     let mut value = String::new();
 
-    let mut characters = text.char_indices().skip(usize::from(is_quoted));
-    while let Some((at, character)) = characters.next() {
+    let mut characters = text.char_indices();
+    if is_quoted {
+        // The opening quote is not part of the value.
+        characters.next();
+    }
+
+    while let Some((offset, character)) = characters.next() {
         match character {
             '\\' => {
                 if let Some((_, escaped)) = characters.next() {
                     value.push(escaped);
                 }
             }
-            '\'' if is_quoted => return (text.split_at(at + 1).0, value),
-            space if !is_quoted && space.is_whitespace() => return (text.split_at(at).0, value),
+            '\'' if is_quoted => {
+                let after_quote = offset + 1;
+                return (text.split_at(after_quote).0, value);
+            }
+            space if !is_quoted && space.is_whitespace() => {
+                return (text.split_at(offset).0, value);
+            }
             other => value.push(other),
         }
     }

@@ -18,6 +18,7 @@ pub(super) struct DatabaseAvailability {
     is_unreachable: AtomicBool,
     is_read_only: AtomicBool,
     lacks_standby: AtomicBool,
+    /// Whether the database's permissions hide rows from this node's role (`row_security.rs`).
     hides_rows: AtomicBool,
 }
 
@@ -26,9 +27,12 @@ impl DatabaseAvailability {
     pub(super) fn record_response(&self) {
         // The flag is usually clear already, so load it first to avoid an atomic write for every
         // response.
-        if self.is_unreachable.load(Ordering::Acquire)
-            && self.is_unreachable.swap(false, Ordering::AcqRel)
-        {
+        if !self.is_unreachable.load(Ordering::Acquire) {
+            return;
+        }
+
+        let was_unreachable = self.is_unreachable.swap(false, Ordering::AcqRel);
+        if was_unreachable {
             tracing::info!("the database is reachable");
         }
     }
@@ -43,8 +47,9 @@ impl DatabaseAvailability {
     }
 
     pub(super) fn record_writable(&self, accepts_writes: bool) {
-        let was_writable = !self.is_read_only.swap(!accepts_writes, Ordering::AcqRel);
-        if was_writable == accepts_writes {
+        let is_read_only = !accepts_writes;
+        let was_read_only = self.is_read_only.swap(is_read_only, Ordering::AcqRel);
+        if was_read_only == is_read_only {
             return;
         }
 
@@ -60,10 +65,14 @@ impl DatabaseAvailability {
 
     pub(super) fn record_standby(&self, is_missing: bool) {
         let was_missing = self.lacks_standby.swap(is_missing, Ordering::AcqRel);
-        match (was_missing, is_missing) {
-            (false, true) => tracing::warn!("{NO_STANDBY}"),
-            (true, false) => tracing::info!("the database no longer waits for a standby"),
-            _ => {}
+        if was_missing == is_missing {
+            return;
+        }
+
+        if is_missing {
+            tracing::warn!("{NO_STANDBY}");
+        } else {
+            tracing::info!("the database no longer waits for a standby");
         }
     }
 

@@ -40,7 +40,8 @@ impl BackgroundTask {
                 ticks.tick().await;
                 let result = job.run_round().await;
 
-                // An outage is already reported with its cause.
+                // A failure during an outage is not recorded, because the outage is already
+                // reported with its cause.
                 if result.is_ok() || shared.pool.availability().state() == StoreState::Ready {
                     job_health::record(Job::NAME, &result);
                 }

@@ -26,6 +26,8 @@ use super::{
 /// Terminates a session that is abandoned during setup. The server does not notice a disconnect
 /// while it waits for a lock, so such sessions would otherwise accumulate.
 pub(super) struct CancelOnDrop<'a> {
+    /// The session's cancel token and its connection's task. Set this to `None` to keep the
+    /// session.
     pub(super) session: Option<(CancelToken, AbortHandle)>,
     pub(super) target: &'a ConnectTarget,
 }
@@ -72,6 +74,7 @@ pub(super) fn cancel_and_close(token: CancelToken, task: AbortHandle, target: Co
 /// Sends a cancel request for the connection's statement. If this fails, the statement timeout ends
 /// the statement.
 async fn cancel(token: &CancelToken, target: ConnectTarget) {
+    // The port is only used if there is a single host.
     let port = target.port(0);
     let tls = target.tls;
 
@@ -127,6 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WaitForPeerClose<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Discard whatever the peer sends, until an empty read shows that it has closed the stream.
         loop {
             let mut scratch = [0; 64];
             let mut buffer = ReadBuf::new(&mut scratch);

@@ -53,14 +53,19 @@ impl ConnectionLimiter {
     /// not open another one. The longer that attempt took, the later the next one is made.
     pub(super) fn shrink(&self, permit: DatabasePermit, open: usize, attempt_time: Duration) {
         let mut withheld = self.0.withheld.lock();
-        let excess = self.0.capacity.saturating_sub(withheld.count + open);
+        let current_limit = self.0.capacity.saturating_sub(withheld.count);
+        let excess = current_limit.saturating_sub(open);
         if excess == 0 {
             return;
         }
 
+        // The caller's permit is the first one to be withheld.
         permit.forget();
-        let also_forgotten = self.0.permits.forget_permits(excess - 1);
-        withheld.count += 1 + also_forgotten;
+        withheld.count += 1;
+
+        // The others come from the semaphore, which can only give up unused permits.
+        let remaining_excess = excess - 1;
+        withheld.count += self.0.permits.forget_permits(remaining_excess);
 
         let pause = Duration::from_millis(DATABASE_CONNECTION_LIMIT_PAUSE_MS) + attempt_time * 2;
         withheld.until = Some(Instant::now() + pause);

@@ -1,6 +1,7 @@
-//! Detects and logs jumps of the database's clock. The store clock follows a jump regardless,
-//! because the statements of all nodes read the database's clock, but it never moves back past the
-//! saved time.
+//! Detects and logs jumps of the database's clock. The store clock, which decides expiry, follows a
+//! jump regardless, because the statements of all nodes read the database's clock. However, it
+//! never moves back past the *saved time*, which is stored whenever a node reports an expiry
+//! (`time.rs`).
 
 use std::time::Instant;
 
@@ -25,9 +26,11 @@ impl ClockMonitor {
     /// a jump.
     pub(super) fn observe(&mut self, database_micros: i64, saved: Timestamp) {
         let behind = saved.as_micros().saturating_sub(database_micros);
-        if self.just_fell_behind(behind) {
+        let has_fallen_behind = self.just_fell_behind(behind);
+        if has_fallen_behind {
+            let seconds_rounded_up = behind / MICROS_PER_SECOND + 1;
             tracing::warn!(
-                seconds = behind / MICROS_PER_SECOND + 1,
+                seconds = seconds_rounded_up,
                 "the database's clock was ahead and has been set back; no entries expire until it \
                  catches up with the time that it had reached"
             );
@@ -45,6 +48,8 @@ impl ClockMonitor {
     /// Updates `is_behind` and returns whether the clock has just fallen behind.
     fn just_fell_behind(&mut self, behind: i64) -> bool {
         let was_behind = self.is_behind;
+        // Once the clock is behind, it must catch up completely before it can cause another
+        // warning.
         let tolerance = if was_behind { 0 } else { BEHIND_MICROS_MAX };
         self.is_behind = behind > tolerance;
         self.is_behind && !was_behind
@@ -52,12 +57,14 @@ impl ClockMonitor {
 
     /// Returns how many microseconds the database's clock has moved relative to this machine's
     /// monotonic clock, if that exceeds the limit.
-    fn jump(&mut self, at: Instant, database_micros: i64) -> Option<i64> {
-        let (before_at, previous) = self.previous.replace((at, database_micros))?;
-        let elapsed =
-            i64::try_from(at.saturating_duration_since(before_at).as_micros()).unwrap_or(i64::MAX);
+    fn jump(&mut self, read_at: Instant, database_micros: i64) -> Option<i64> {
+        let (previous_read_at, previous_micros) =
+            self.previous.replace((read_at, database_micros))?;
+        let elapsed = read_at.saturating_duration_since(previous_read_at);
+        let elapsed_micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
 
-        let jump = database_micros.saturating_sub(previous).saturating_sub(elapsed);
+        let advanced_micros = database_micros.saturating_sub(previous_micros);
+        let jump = advanced_micros.saturating_sub(elapsed_micros);
         let jump_max = CLOCK_JUMP_SECONDS_MAX * MICROS_PER_SECOND.unsigned_abs();
         (jump.unsigned_abs() > jump_max).then_some(jump)
     }

@@ -58,7 +58,8 @@ impl PostgresState {
         }
 
         if pooled.is_distributed && request.has_records() {
-            // An empty upsert forces a two-phase commit (see `distribute.rs`).
+            // Without a two-phase commit, a crash could leave the rows on a Citus worker without
+            // their idempotency records. An empty upsert forces one (see `distribute.rs`).
             request.upserts.push(RowArrays::build(&[], snapshot.latest_arrival));
         }
 
@@ -72,6 +73,7 @@ impl PostgresState {
             Err(error) => return Err(roll_back_after_error(pooled, error).await),
         };
 
+        // An upsert skips a row that another writer has changed since the snapshot.
         let expected = (rows.len() + records.len()) as u64;
         let has_conflict = written != expected
             || self.is_plan_stale(plan, snapshot, clock.as_ref()).map_err(AttemptFailure::Final)?;
@@ -83,7 +85,9 @@ impl PostgresState {
         commit_transaction(pooled).await
     }
 
-    /// Returns whether a plan that needs only one upsert may be written without a transaction.
+    /// Returns whether a plan that needs only one upsert may be written without a transaction. A
+    /// plan with a deadline needs a transaction, because the time must be checked again before the
+    /// commit.
     fn may_autocommit(&self, pooled: &PooledConnection, plan: &CommitPlan<'_>) -> bool {
         plan.deadline.is_none()
             && !pooled.in_transaction()
@@ -105,23 +109,29 @@ impl PostgresState {
 
         pooled.mark_in_transaction();
         pooled.mark_committing();
-        let warnings = pooled.warnings();
+        let warnings_before = pooled.warnings();
         let query = pooled.query_one(&pooled.statements.upsert_autocommit, &parameters);
 
         match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
             // The statement failed and had no effect. That is not certain after a warning, which
             // may mean that a Citus worker committed anyway.
-            Ok(Err(error)) if is_definite_failure(&error) && pooled.warnings() == warnings => {
+            Ok(Err(error))
+                if is_definite_failure(&error) && pooled.warnings() == warnings_before =>
+            {
                 pooled.inspect_error(&error);
                 pooled.mark_finished();
 
+                // The statement divides by zero on purpose to roll itself back if it wrote fewer
+                // than `count` rows.
                 if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
                     self.record_contention();
                     return Err(conflict());
                 }
                 Err(QueryError::Database(error).into())
             }
-            result => commit_outcome(pooled, warnings, result.map(|written| written.map(drop))),
+            result => {
+                commit_outcome(pooled, warnings_before, result.map(|written| written.map(drop)))
+            }
         }
     }
 
@@ -137,9 +147,10 @@ impl PostgresState {
         let Some(clock) = clock else { return Ok(false) };
 
         let now = self.time.read(clock, CLOCK_MICROS)?.at;
-        Ok(rows::number(clock, CLOCK_SERVER)? != snapshot.server
-            || rows::column::<i64>(clock, CLOCK_MICROS)? > snapshot.latest_arrival
-            || plan.deadline.is_some_and(|deadline| now >= deadline))
+        let is_other_server = rows::number(clock, CLOCK_SERVER)? != snapshot.server;
+        let is_late = rows::column::<i64>(clock, CLOCK_MICROS)? > snapshot.latest_arrival;
+        let has_entry_expired = plan.deadline.is_some_and(|deadline| now >= deadline);
+        Ok(is_other_server || is_late || has_entry_expired)
     }
 }
 
@@ -164,12 +175,12 @@ pub(super) async fn roll_back_after_error(
 /// Commits the transaction. Nothing is retried after this point, unless the database reports a
 /// rollback.
 pub(super) async fn commit_transaction(mut pooled: PooledConnection) -> Result<(), AttemptFailure> {
-    let warnings = pooled.warnings();
+    let warnings_before = pooled.warnings();
     pooled.mark_committing();
 
     let commit = pooled.client.batch_execute("COMMIT");
     let result = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), commit).await;
-    commit_outcome(pooled, warnings, result)
+    commit_outcome(pooled, warnings_before, result)
 }
 
 /// The statements that precede COMMIT, in the order in which they are sent.
@@ -263,32 +274,36 @@ async fn log_changes(
     connection.execute(&connection.statements.feed_insert, &changes.parameters()).await
 }
 
-/// Interprets the response to a commit.
+/// Interprets the response to a commit. `warnings_before` is the number of warnings that the
+/// connection had received before the commit was sent.
 fn commit_outcome(
     mut pooled: PooledConnection,
-    warnings: usize,
+    warnings_before: usize,
     result: Result<Result<(), Error>, Elapsed>,
 ) -> Result<(), AttemptFailure> {
-    match result {
-        Ok(Ok(())) if pooled.warnings() == warnings => {
-            pooled.mark_finished();
-            Ok(())
+    let Ok(response) = result else {
+        pooled.record_timeout();
+        return Err(outcome_unknown("the database did not respond to a commit in time".into()));
+    };
+
+    if let Err(error) = response {
+        // The database itself reported a conflict, so the transaction was rolled back.
+        if is_conflict(&error) && !is_outcome_unknown(&error) {
+            return Err(conflict());
         }
-        Ok(Ok(())) => Err(outcome_unknown(
+        record_commit_error(&mut pooled, &error);
+        return Err(outcome_unknown(describe_error(&error)));
+    }
+
+    if pooled.warnings() != warnings_before {
+        return Err(outcome_unknown(
             "the database issued a warning during the commit, so a standby may not have the write"
                 .into(),
-        )),
-        // The database itself reported a conflict, so the transaction was rolled back.
-        Ok(Err(error)) if is_conflict(&error) && !is_outcome_unknown(&error) => Err(conflict()),
-        Ok(Err(error)) => {
-            record_commit_error(&mut pooled, &error);
-            Err(outcome_unknown(describe_error(&error)))
-        }
-        Err(_) => {
-            pooled.record_timeout();
-            Err(outcome_unknown("the database did not respond to a commit in time".into()))
-        }
+        ));
     }
+
+    pooled.mark_finished();
+    Ok(())
 }
 
 fn outcome_unknown(reason: String) -> AttemptFailure {

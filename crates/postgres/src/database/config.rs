@@ -129,13 +129,16 @@ impl PostgresConfig {
             Some(Host::Unix(socket_dir)) => socket_dir.display().to_string(),
             None => config.get_hostaddrs().first().map(ToString::to_string).unwrap_or_default(),
         };
-        let port = self.target.port(0);
+        let first_host = 0;
+        let port = self.target.port(first_host);
 
+        // PostgreSQL uses the role's name if no database is specified.
         let user = config.get_user().unwrap_or_default();
         let database = config.get_dbname().unwrap_or(user);
         format!("{host}:{port}/{database}")
     }
 
+    /// Applies the default settings. `ports`, if given, overrides the ports in `database`.
     fn new(
         mut database: Config,
         ports: Option<Vec<u16>>,

@@ -33,11 +33,17 @@ pub(super) struct DatabaseConnection {
     pub(super) is_distributed: bool,
     /// Whether the server was a read-only primary when the connection was opened.
     pub(super) is_read_only: bool,
+    /// The number of warnings that the server has sent. A warning during a commit means that the
+    /// outcome is unknown.
     pub(super) warnings: Arc<AtomicUsize>,
+    /// The task that drives the connection's I/O. Aborting it closes the socket.
     pub(super) task: AbortHandle,
     pub(super) opened_at: Instant,
+    /// The pool's generation when the connection was opened. The connection is not reused once the
+    /// pool has moved on to a later generation.
     pub(super) generation: u64,
-    /// When the role's policies were last checked, unless hidden rows make statements fail.
+    /// When the role's row-level security policies were last checked. It is `None` if no periodic
+    /// check is needed, because statements fail as soon as a policy applies.
     pub(super) policies_checked_at: Option<Instant>,
 }
 

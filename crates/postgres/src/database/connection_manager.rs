@@ -59,7 +59,8 @@ pub(super) struct ConnectionManager {
     /// Incremented to invalidate all existing connections when they may be connected to the wrong
     /// server.
     generation: AtomicU64,
-    /// The server incarnations seen so far, identified by their start times in microseconds.
+    /// The server incarnations seen so far. An incarnation is one run of a database server, and is
+    /// identified by its start time in microseconds.
     servers: Mutex<Vec<i64>>,
 }
 
@@ -96,6 +97,8 @@ impl ConnectionManager {
         let PreparedSession { server, is_distributed, statements, begin, notices_hidden_rows } =
             prepared?;
 
+        // This connection must survive the invalidation that it causes, so it adopts the new
+        // generation.
         let generation = self.invalidate_if_new_server(server).unwrap_or(generation);
         self.availability.record_writable(!is_read_only);
 
@@ -133,9 +136,11 @@ impl ConnectionManager {
         }
         self.detect_field_ttls(client, &schema).await?;
 
-        // Citus would evaluate a guard on its workers, which lack most of the tables.
-        let notices_hidden_rows =
-            is_unrestricted && (self.pooling == PoolingMode::Session || !is_distributed);
+        // Behind a transaction pooler, hidden rows are detected by a guard clause in each query
+        // (`row_security.rs`). Citus would evaluate that clause on its workers, which lack most of
+        // the tables.
+        let can_detect_policies = self.pooling == PoolingMode::Session || !is_distributed;
+        let notices_hidden_rows = is_unrestricted && can_detect_policies;
         let statements = self.statements(client, notices_hidden_rows).await?;
 
         let mut begin = BeginStatements::new(self.pooling);
@@ -201,10 +206,13 @@ impl ConnectionManager {
                 self.invalidate_all();
                 Err(SchemaError::HiddenRows(causes).into())
             }
-            access => Ok(access == RowAccess::Unrestricted),
+            RowAccess::Unrestricted => Ok(true),
+            RowAccess::AllowedByPolicies => Ok(false),
         }
     }
 
+    /// Returns the statements for a new connection. A session prepares its own. With transaction
+    /// pooling, all connections share one unprepared set, which is rebuilt if `has_guards` changes.
     async fn statements(
         &self,
         client: &Client,
@@ -240,7 +248,8 @@ impl ConnectionManager {
             return None;
         }
 
-        Some(self.generation.fetch_add(1, Ordering::AcqRel) + 1)
+        let previous_generation = self.generation.fetch_add(1, Ordering::AcqRel);
+        Some(previous_generation + 1)
     }
 
     /// Sets the session's timeouts and makes its commits synchronous, except with transaction
@@ -252,6 +261,9 @@ impl ConnectionManager {
         schema: &SchemaQualifier,
         is_unrestricted: bool,
     ) -> Result<i64, Error> {
+        // With `row_security = off`, a policy that is added later makes statements fail instead of
+        // hiding rows. A role that is already subject to policies keeps it on, because all of its
+        // statements would otherwise fail.
         let row_security = if is_unrestricted { "off" } else { "on" };
         let limits =
             [DATABASE_STATEMENT_MS_MAX, DATABASE_LOCK_MS_MAX, DATABASE_IDLE_IN_TRANSACTION_MS_MAX]
@@ -328,10 +340,8 @@ impl managed::Manager for ConnectionManager {
     ) -> RecycleResult<ConnectError> {
         let is_old =
             connection.opened_at.elapsed() > Duration::from_secs(DATABASE_CONNECTION_SECONDS_MAX);
-        if connection.client.is_closed()
-            || is_old
-            || connection.generation != self.generation.load(Ordering::Acquire)
-        {
+        let is_invalidated = connection.generation != self.generation.load(Ordering::Acquire);
+        if connection.client.is_closed() || is_old || is_invalidated {
             return Err(RecycleError::message("the connection is closed or has expired"));
         }
 

@@ -64,15 +64,18 @@ impl From<Error> for SchemaError {
 
 /// Classifies an error from checking or migrating the schema.
 pub(super) fn schema_error(error: &Error) -> SchemaError {
-    match error.code() {
-        Some(code) if *code == SqlState::INSUFFICIENT_PRIVILEGE => {
-            SchemaError::PermissionDenied(describe_error(error))
-        }
-        _ if is_conflict(error) => SchemaError::Locked(describe_error(error)),
-        Some(code) if !is_in_class(code, OPERATOR_INTERVENTION_CLASS) => {
-            SchemaError::Failed(describe_error(error))
-        }
-        _ => SchemaError::Transient(describe_error(error)),
+    let description = describe_error(error);
+    // An error without a code did not come from the server.
+    let Some(code) = error.code() else { return SchemaError::Transient(description) };
+
+    if *code == SqlState::INSUFFICIENT_PRIVILEGE {
+        SchemaError::PermissionDenied(description)
+    } else if is_conflict(error) {
+        SchemaError::Locked(description)
+    } else if is_in_class(code, OPERATOR_INTERVENTION_CLASS) {
+        SchemaError::Transient(description)
+    } else {
+        SchemaError::Failed(description)
     }
 }
 
@@ -161,8 +164,8 @@ pub(super) fn is_broken(error: &Error) -> bool {
     }
 }
 
-/// Returns whether this node's session has ended, or one behind it. Citus reports the loss of its
-/// connection to a worker with the same codes, but as an ordinary error.
+/// Returns whether this node's session has ended, or a session between the Citus coordinator and a
+/// worker. Citus reports the loss of a worker with the same codes, but as an ordinary error.
 pub(super) fn is_connection_lost(error: &Error) -> bool {
     is_broken(error) || error.code().is_some_and(is_session_terminated)
 }
@@ -220,14 +223,18 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::TOO_MANY_CONNECTIONS,
         SqlState::UNDEFINED_TABLE,
         SqlState::INSUFFICIENT_PRIVILEGE,
+        // The guard against row-level security raises this error (`row_security.rs`).
         SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
     ];
+
+    let is_worker_lost = is_connection_lost(error) && !is_broken(error);
 
     if is_read_only(error) {
         RejectionReason::DatabaseReadOnly.into()
     } else if is_conflict(error) {
         RejectionReason::Contention.into()
-    } else if is_connection_lost(error) && !is_broken(error) {
+    } else if is_worker_lost {
+        // The other Citus workers can still serve their keys.
         StoreError::Rejected(Rejection {
             cause: Some(describe_error(error).into()),
             is_partial: true,
@@ -293,7 +300,9 @@ impl QueryError {
         if is_broken(error) || is_conflict(error) {
             return false;
         }
-        is_distributed || matches!(not_applied(error), StoreError::Read(_))
+        // An error that is not about the database's availability may be caused by a single row.
+        let is_unexplained = matches!(not_applied(error), StoreError::Read(_));
+        is_distributed || is_unexplained
     }
 
     pub(super) fn is_connection_lost(&self) -> bool {
@@ -328,14 +337,17 @@ pub(super) enum AttemptFailure {
 /// A broken connection is retryable here, because no commit has been sent yet.
 impl From<QueryError> for AttemptFailure {
     fn from(query_error: QueryError) -> Self {
-        let is_retryable = query_error.is_connection_lost() || query_error.is_conflict();
-        match query_error {
-            QueryError::Store(error) => Self::Final(error),
-            query_error if is_retryable => Self::Retryable(query_error.into_store_error()),
-            query_error => match query_error.into_store_error() {
-                error @ StoreError::Rejected(_) => Self::Final(error),
-                error => Self::BatchSpecific(error),
-            },
+        if let QueryError::Store(error) = query_error {
+            return Self::Final(error);
+        }
+        if query_error.is_connection_lost() || query_error.is_conflict() {
+            return Self::Retryable(query_error.into_store_error());
+        }
+
+        match query_error.into_store_error() {
+            // A rejection, for example by a read-only database, applies to every batch alike.
+            error @ StoreError::Rejected(_) => Self::Final(error),
+            error => Self::BatchSpecific(error),
         }
     }
 }

@@ -84,9 +84,9 @@ pub(super) fn grant_statements(role: &str, missing: &[String]) -> String {
     let missing: Vec<_> = missing.iter().filter_map(|text| text.split_once(" on ")).collect();
 
     let mut statements = Vec::new();
-    for of_object in missing.chunk_by(|(_, left), (_, right)| left == right) {
-        let [(_, object), ..] = of_object else { continue };
-        let privileges: Vec<_> = of_object.iter().map(|(privilege, _)| *privilege).collect();
+    for object_grants in missing.chunk_by(|(_, left), (_, right)| left == right) {
+        let [(_, object), ..] = object_grants else { continue };
+        let privileges: Vec<_> = object_grants.iter().map(|(privilege, _)| *privilege).collect();
         statements.push(format!("GRANT {} ON {object} TO \"{role}\";", privileges.join(", ")));
     }
 
@@ -125,7 +125,7 @@ async fn collect_facts(client: &Client) -> Result<DatabaseFacts, Error> {
     let schema = current_version(client).await.map_err(|error: SchemaError| error.to_string());
     let snapshot = client.query_typed_one(include_str!("sql/oldest_snapshot.sql"), &[]).await?;
 
-    let has_tables = matches!(schema, Ok(1..));
+    let has_tables = schema.as_ref().is_ok_and(|version| *version > 0);
     let workers = if has_tables { find_workers(client).await } else { Ok(Vec::new()) };
     let workers = workers.map_err(|error| describe_error(&error));
 

@@ -30,6 +30,12 @@ const CLOCK: usize = 4;
 const SERVER: usize = 6;
 const DATABASE_OID: usize = 7;
 
+/// The columns of `fence_nodes.sql`.
+const NODE_ID: usize = 0;
+const NODE_HEARTBEATS: usize = 1;
+const NODE_AGREED_EPOCH: usize = 2;
+const NODE_AGREED_INSTANCE: usize = 3;
+
 impl PostgresState {
     pub(super) async fn fence(
         &self,
@@ -43,7 +49,7 @@ impl PostgresState {
         }
 
         let mut pooled = self.pool.get().await?;
-        let warnings = pooled.warnings();
+        let warnings_before = pooled.warnings();
         pooled.mark_in_transaction();
         // A COMMIT that is waiting for a standby must not be canceled, because it would become
         // visible but could still be lost in a failover.
@@ -51,7 +57,7 @@ impl PostgresState {
 
         let result = with_response_timeout(run_transaction(&pooled, node, operation)).await;
         let (fence, nodes) = pooled.check_result(result).map_err(QueryError::into_store_error)?;
-        if pooled.warnings() != warnings {
+        if pooled.warnings() != warnings_before {
             // A standby did not confirm the commit, so a failover could undo the operation.
             return Err(RejectionReason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
@@ -130,9 +136,9 @@ async fn apply_operation(
         FenceOperation::Open(FenceAgreement { epoch, instance }) => {
             connection.execute(&statements.fence_open, &[&bigint(*epoch), instance]).await?;
         }
-        FenceOperation::Remove { node, heartbeats } => {
+        FenceOperation::Remove { node: dead_node, heartbeats } => {
             connection
-                .execute(&statements.fence_remove, &[&signed(*node), &bigint(*heartbeats)])
+                .execute(&statements.fence_remove, &[&signed(*dead_node), &bigint(*heartbeats)])
                 .await?;
         }
         FenceOperation::Leave => {
@@ -155,16 +161,16 @@ async fn write_heartbeat(
 
 /// Decodes a row of `fence_nodes.sql`.
 fn parse_node(row: &Row) -> Result<FenceNode, StoreError> {
-    let epoch: Option<i64> = rows::column(row, 2)?;
-    let instance: Option<String> = rows::column(row, 3)?;
+    let epoch: Option<i64> = rows::column(row, NODE_AGREED_EPOCH)?;
+    let instance: Option<String> = rows::column(row, NODE_AGREED_INSTANCE)?;
     let agreed = match (epoch, instance) {
         (Some(epoch), Some(instance)) => Some(agreement(epoch, instance)?),
         _ => None,
     };
 
     Ok(FenceNode {
-        node: NodeId(rows::column::<i64>(row, 0)?.cast_unsigned()),
-        heartbeats: rows::number(row, 1)?,
+        node: NodeId(rows::column::<i64>(row, NODE_ID)?.cast_unsigned()),
+        heartbeats: rows::number(row, NODE_HEARTBEATS)?,
         agreed,
     })
 }

@@ -60,8 +60,9 @@ impl PostgresState {
         let mut snapshot =
             long_work::run(|| is_long, build).await.map_err(AttemptFailure::Final)?;
 
-        let greatest = snapshot.rows.values().map(|stored| stored.header.revision).max();
-        if self.may_reissue_revisions(&snapshot, greatest, &response.allocation)? {
+        let greatest_stored = snapshot.rows.values().map(|stored| stored.header.revision).max();
+        if self.may_reissue_revisions(&snapshot, greatest_stored, &response.allocation)? {
+            // Release the connection first, because advancing the sequence takes one from the pool.
             if pooled.in_transaction() {
                 roll_back(pooled).await;
             } else {
@@ -72,7 +73,7 @@ impl PostgresState {
             // retry. That does not help if the shared sequence is high enough but this session
             // still draws lower values from its sequence cache. In that case, a later attempt with
             // `LockMode::Rows` succeeds, because that mode also runs DISCARD SEQUENCES.
-            self.advance_revisions(greatest.unwrap_or_default()).await?;
+            self.advance_revisions(greatest_stored.unwrap_or_default()).await?;
             return Err(conflict());
         }
 
@@ -115,15 +116,17 @@ impl PostgresState {
     }
 
     /// Returns whether the snapshot's new revisions may have been issued before. This is the case
-    /// if one of them does not exceed `greatest_stored`, or if their source is not verified yet.
+    /// if one of them does not exceed `greatest_stored`, or if this node has not yet checked the
+    /// sequence on this server for a rollback (`revisions.rs`).
     fn may_reissue_revisions(
         &self,
         snapshot: &DatabaseSnapshot,
         greatest_stored: Option<Revision>,
         allocation: &Row,
     ) -> Result<bool, AttemptFailure> {
-        let lowest_allocated = snapshot.revisions.iter().min().copied();
-        if lowest_allocated <= greatest_stored {
+        // There is one revision for each batch, and a group is never empty.
+        let Some(&lowest_allocated) = snapshot.revisions.iter().min() else { return Ok(true) };
+        if greatest_stored.is_some_and(|greatest| lowest_allocated <= greatest) {
             return Ok(true);
         }
 

@@ -45,7 +45,7 @@ pub(super) struct PageBuilder {
     /// The time against which the page is checked for expiry. It is taken from the first query that
     /// returns a row that can expire.
     now: Option<ClockReading>,
-    pub(super) limit: usize,
+    limit: usize,
     projection: Projection,
     time_max: Duration,
     deadline: Instant,
@@ -59,7 +59,9 @@ pub(super) struct PageBuilder {
     /// them.
     pub(super) reservation: ResponseReservation,
     pub(super) examined: usize,
+    /// The last key that was examined, whether or not it is in the page.
     pub(super) last: Option<Key>,
+    /// The key after which the next page starts, or `None` if this page is the last one.
     pub(super) next: Option<Key>,
 }
 
@@ -86,6 +88,12 @@ impl PageBuilder {
             last: None,
             next: None,
         }
+    }
+
+    /// Returns the number of rows to request for a full page. The one row beyond the limit shows
+    /// whether another page follows.
+    pub(super) const fn rows_for_full_page(&self) -> usize {
+        self.limit + 1
     }
 
     /// Queries up to `limit` rows.
@@ -128,12 +136,15 @@ impl PageBuilder {
             return Ok(now);
         }
 
+        // The statement reads the clock only for rows that can expire, and returns 0 for the
+        // others.
         let mut latest_micros = 0;
         for row in rows {
             latest_micros = latest_micros.max(rows::column(row, ENTRY_CLOCK)?);
         }
 
         if latest_micros == 0 {
+            // No row can expire, so any time will do, and a later query can still set the time.
             return Ok(time.at(0));
         }
         Ok(*self.now.insert(time.at(latest_micros)))
@@ -169,7 +180,8 @@ impl PageBuilder {
                 self.filter.as_ref().is_none_or(|filter| filter.matches(key.as_str()));
             let visibility =
                 if is_selected { visibility_of(&stored, now) } else { RowVisibility::Missing };
-            if !self.reserve_row(&key, &stored, &visibility)? {
+            let fits = self.reserve_row(&key, &stored, &visibility)?;
+            if !fits {
                 self.next = self.last.take();
                 return Ok(NeedsMoreRows::No);
             }
@@ -177,10 +189,17 @@ impl PageBuilder {
             self.push_row(&row, key, &stored, &visibility)?;
         }
 
-        if has_tombstone && !is_end {
-            self.next.clone_from(&self.last);
+        if is_end {
+            return Ok(NeedsMoreRows::No);
         }
-        Ok(if is_end || has_tombstone { NeedsMoreRows::No } else { NeedsMoreRows::Yes })
+
+        // The statement skips tombstones until the page's time limit. A returned tombstone
+        // therefore means that the time is over, and the page ends with the last row.
+        if has_tombstone {
+            self.next.clone_from(&self.last);
+            return Ok(NeedsMoreRows::No);
+        }
+        Ok(NeedsMoreRows::Yes)
     }
 
     /// Reserves the memory that a row needs. Returns `false` if the row does not fit into the page.
@@ -200,7 +219,11 @@ impl PageBuilder {
             RowVisibility::Live => self.reservation.reserve_for_page(key, value_len)?,
             // Always examine at least one row, so that pagination makes progress.
             RowVisibility::JustExpired => {
-                self.last.is_none() || self.expired_reservation.reserve(key, 0).is_ok()
+                let is_first_row = self.last.is_none();
+                if is_first_row {
+                    return Ok(true);
+                }
+                self.expired_reservation.reserve(key, 0).is_ok()
             }
             RowVisibility::Missing => true,
         })
@@ -270,7 +293,7 @@ impl PageBuilder {
     fn add_values(&mut self, rows: &[Row], is_distributed: bool) -> Result<(), QueryError> {
         let mut values = HashMap::with_capacity(rows.len());
         for row in rows {
-            values.insert(rows::column::<&str>(row, 0)?, row);
+            values.insert(rows::column::<&str>(row, rows::KEY)?, row);
         }
 
         for entry in &mut self.entries {
@@ -304,19 +327,21 @@ impl PageBuilder {
         let mut bytes = 0;
         let mut last_examined = None;
 
-        for entry in std::mem::take(&mut self.entries) {
-            let key = entry.key.clone();
-            let entry = match entry.value {
-                Some(_) => Some(entry),
-                None if last_examined.is_some() && self.is_over_time() => {
-                    self.next = last_examined;
-                    break;
-                }
-                None => shared.read(&key, Projection::Full).await?,
-            };
+        for listed in std::mem::take(&mut self.entries) {
+            // The first entry is exempt from both limits, so that pagination makes progress.
+            let may_end_here = last_examined.is_some();
+            let has_changed = listed.value.is_none();
+            if has_changed && may_end_here && self.is_over_time() {
+                self.next = last_examined;
+                break;
+            }
+
+            let key = listed.key.clone();
+            let entry =
+                if has_changed { shared.read(&key, Projection::Full).await? } else { Some(listed) };
 
             bytes += entry.as_ref().map_or(0, |entry| entry.header.value_len);
-            if last_examined.is_some() && bytes > bytes_max {
+            if may_end_here && bytes > bytes_max {
                 self.next = last_examined;
                 break;
             }
@@ -334,20 +359,18 @@ impl PageBuilder {
     /// Ends the page before the recently expired key with index `expired`. Returns `false` if no
     /// key was examined before it.
     pub(super) fn end_before(&mut self, expired: usize) -> bool {
-        let (Some(end), Some(before)) =
-            (self.just_expired.key(expired), self.before_expired.get(expired))
-        else {
-            return false;
-        };
+        let Some(expired_key) = self.just_expired.key(expired) else { return false };
+        let Some(preceding_key) = self.before_expired.get(expired) else { return false };
 
-        let is_before = |key: &Key| if self.reverse { key > end } else { key < end };
+        let is_before =
+            |key: &Key| if self.reverse { key > expired_key } else { key < expired_key };
         // The page may already end before that key.
         if self.next.as_ref().is_some_and(is_before) {
             return true;
         }
 
         self.entries.retain(|entry| is_before(&entry.key));
-        self.next.clone_from(before);
+        self.next.clone_from(preceding_key);
         self.next.is_some()
     }
 

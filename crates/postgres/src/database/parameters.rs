@@ -16,9 +16,12 @@ use crate::json_tag::tagged_media_type;
 pub(super) struct RowArrays<'a> {
     pub(super) keys: Vec<&'a str>,
     values: Vec<Option<&'a [u8]>>,
+    /// The value length, version, revision, prior revision, creation time and update time, in the
+    /// order of the statements' parameters.
     integer_columns: [Vec<i64>; 6],
     expires: Vec<Option<i64>>,
     media_types: Vec<Option<Cow<'a, str>>>,
+    /// The time on the database's clock after which the statement must write nothing.
     latest_arrival: i64,
 }
 
@@ -50,14 +53,15 @@ impl<'a> RowArrays<'a> {
         }
     }
 
-    /// Returns the columns of one row after another.
+    /// Returns the parameters for a multi-row `VALUES`: all columns of the first row, then all
+    /// columns of the second row, and so on.
     pub(super) fn parameters_by_row(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
 
         let rows = self.keys.iter().zip(&self.values).zip(&self.expires).zip(&self.media_types);
-        for (row, (((key, value), expires), media_type)) in rows.enumerate() {
+        for (row_index, (((key, value), expires), media_type)) in rows.enumerate() {
             parameters.extend([(key as _, Type::TEXT), (value as _, Type::BYTEA)]);
-            let numbers = self.integer_columns.iter().filter_map(|column| column.get(row));
+            let numbers = self.integer_columns.iter().filter_map(|column| column.get(row_index));
             parameters.extend(numbers.map(|number| (number as _, Type::INT8)));
             parameters.extend([(expires as _, Type::INT8), (media_type as _, Type::TEXT)]);
         }

@@ -95,7 +95,7 @@ fn decode_values(
     for row in rows {
         // An expired entry may have been reclaimed since its header was read. That removes its
         // value but keeps its revision.
-        if rows::column::<Option<&[u8]>>(row, 1)?.is_none() {
+        if rows::column::<Option<&[u8]>>(row, rows::VALUE_AFTER_KEY)?.is_none() {
             continue;
         }
 

@@ -32,6 +32,9 @@ use super::{
     visibility::{RowVisibility, visibility_of},
 };
 
+/// The revision of a key that has no row.
+const NO_REVISION: Revision = Revision(0);
+
 /// The database state against which a group is evaluated.
 pub(super) struct DatabaseSnapshot {
     pub(super) now: ClockReading,
@@ -68,7 +71,9 @@ pub(super) struct FinalRecord<'a> {
 
 /// The state of a key after the batches evaluated so far.
 struct PlannedKeyState {
+    /// The row in the snapshot.
     stored: Option<StoredRow>,
+    /// The header of the key's entry, or `None` if the key is missing.
     current: Option<Header>,
     /// The value that the group has written, if any.
     value: Option<Value>,
@@ -76,7 +81,9 @@ struct PlannedKeyState {
     revision: Revision,
     /// The timestamp of the current state. The next write must get a later timestamp.
     stamp: Timestamp,
+    /// Whether a batch of the group has put or deleted the key.
     is_changed: bool,
+    /// Whether the commit writes the row, because it has changed or an outcome depends on it.
     must_write: bool,
 }
 
@@ -87,7 +94,7 @@ impl PlannedKeyState {
             stored,
             current: stored.and_then(|stored| stored.entry()),
             value: None,
-            revision: header.map_or(Revision(0), |header| header.revision),
+            revision: header.map_or(NO_REVISION, |header| header.revision),
             stamp: header.map_or(Timestamp::ZERO, |header| header.updated_at),
             is_changed: false,
             must_write: false,
@@ -167,15 +174,21 @@ impl<'a> CommitPlan<'a> {
         let idempotency_key = batch.idempotency().map(|(key, _)| key);
         let stored_record = idempotency_key.and_then(|key| snapshot.records.get(key.as_str()));
         let planned_record = idempotency_key.and_then(|key| self.records.get(key));
-        let record = planned_record.map(|planned| &planned.record).or(stored_record);
+        let previous_record = planned_record.map(|planned| &planned.record).or(stored_record);
 
         // The snapshot contains every value that the group patches. If one were missing, the batch
         // would be deferred and read again.
-        let Evaluation { mut outcome, changes, record } =
-            evaluate(batch, &current, |key| self.value_of(key, snapshot), record, revision, stamp)
-                .ok()?;
+        let Evaluation { mut outcome, changes, record: new_record } = evaluate(
+            batch,
+            &current,
+            |key| self.value_of(key, snapshot),
+            previous_record,
+            revision,
+            stamp,
+        )
+        .ok()?;
 
-        if changes.is_empty() && record.is_none() {
+        if changes.is_empty() && new_record.is_none() {
             if let Outcome::ConditionFailed(failed) = &mut outcome {
                 self.restore_hidden_expiry(batch, failed);
             }
@@ -190,12 +203,13 @@ impl<'a> CommitPlan<'a> {
             self.mark_for_write(&item.key, revision, stamp);
         }
 
-        if let (Some(key), Some(record)) = (idempotency_key, record) {
+        if let (Some(key), Some(record)) = (idempotency_key, new_record) {
             let prior = stored_record.map_or(Timestamp::ZERO, |stored_record| stored_record.stamp);
             self.records.insert(key, FinalRecord { key, record, prior });
         }
 
-        self.highest_revision = self.highest_revision.max(Some(revision));
+        let highest = self.highest_revision.map_or(revision, |highest| highest.max(revision));
+        self.highest_revision = Some(highest);
         Some(outcome)
     }
 
@@ -274,10 +288,11 @@ impl<'a> CommitPlan<'a> {
         outcome: &Outcome,
         stamp: Timestamp,
     ) -> bool {
-        if !matches!(
+        let depends_on_keys = matches!(
             outcome,
             Outcome::ConditionFailed(_) | Outcome::PatchFailed(_) | Outcome::Unchanged
-        ) {
+        );
+        if !depends_on_keys {
             // A replayed request depends only on its idempotency record.
             return true;
         }
@@ -288,9 +303,11 @@ impl<'a> CommitPlan<'a> {
             return false;
         }
 
+        // Writing a tombstone makes the group conflict with a writer that still treats the entry as
+        // live. The key has a row, so it needs no new revision.
         for item in batch.items() {
             if self.is_just_expired(&item.key) {
-                self.mark_for_write(&item.key, Revision(0), stamp);
+                self.mark_for_write(&item.key, NO_REVISION, stamp);
             }
         }
         true
@@ -311,11 +328,13 @@ impl<'a> CommitPlan<'a> {
     fn mark_for_write(&mut self, key: &Key, revision: Revision, stamp: Timestamp) {
         let Some(state) = self.states.get_mut(key) else { return };
 
+        // The plan treats the stored entry as live, so the group must commit before it expires.
         if let Some(StoredRow { header, is_tombstone: false }) = &state.stored
-            && let Some(at) = header.expires_at
-            && self.now.at < at
+            && let Some(expires_at) = header.expires_at
+            && self.now.at < expires_at
         {
-            self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
+            self.deadline =
+                Some(self.deadline.map_or(expires_at, |deadline| deadline.min(expires_at)));
         }
 
         state.must_write = true;
@@ -325,7 +344,7 @@ impl<'a> CommitPlan<'a> {
             state.current = None;
         }
 
-        if state.revision == Revision(0) {
+        if state.revision == NO_REVISION {
             state.revision = revision;
             state.stamp = stamp;
         }
@@ -350,13 +369,14 @@ impl<'a> CommitPlan<'a> {
             key: change.key,
             value: change.value.as_ref(),
             header: change.header,
-            prior: Revision(0),
+            prior: NO_REVISION,
         });
 
         let deleted = self.states.iter().filter(|(_, state)| {
             state.is_changed && state.stored.is_none() && state.current.is_none()
         });
 
+        // Keys with `PART_PREFIX` are the hidden entries of collections, which the feed may omit.
         let rows = overwritten.chain(deleted.map(|(key, state)| self.final_row(key, state)));
         rows.filter(|row| !row.key.as_str().starts_with(kvstore_storage::PART_PREFIX)).collect()
     }
@@ -366,7 +386,7 @@ impl<'a> CommitPlan<'a> {
             key,
             value: if state.current.is_some() { state.value.as_ref() } else { None },
             header: state.header(self.now),
-            prior: state.stored.map_or(Revision(0), |stored| stored.header.revision),
+            prior: state.stored.map_or(NO_REVISION, |stored| stored.header.revision),
         }
     }
 

@@ -70,9 +70,9 @@ impl ConnectionPool {
     pub(super) async fn try_get(
         &self,
     ) -> Result<PooledConnection, managed::PoolError<ConnectError>> {
-        let until = Instant::now() + self.time_limits.queue_wait;
-        let mut permit = self.wait_for_permit(until).await?;
-        let mut retries_until = None;
+        let first_deadline = Instant::now() + self.time_limits.queue_wait;
+        let mut permit = self.wait_for_permit(first_deadline).await?;
+        let mut retry_deadline = None;
 
         loop {
             let started = Instant::now();
@@ -81,11 +81,14 @@ impl ConnectionPool {
                 Err(error) => error,
             };
 
+            // The time for retries starts at the first failure.
+            let until = *retry_deadline.get_or_insert(Instant::now() + self.time_limits.queue_wait);
+
             let open = self.connections.status().size;
-            let until = *retries_until.get_or_insert(Instant::now() + self.time_limits.queue_wait);
             let is_schema_error =
                 matches!(error, managed::PoolError::Backend(ConnectError::Schema(_)));
-            if open == 0 || is_schema_error || Instant::now() > until {
+            let can_wait_for_open_connection = open > 0 && !is_schema_error;
+            if !can_wait_for_open_connection || Instant::now() > until {
                 self.record_connect_failure(&error);
                 return Err(error);
             }
@@ -191,6 +194,9 @@ pub(super) struct PooledConnection {
 }
 
 impl PooledConnection {
+    /// Makes a drop cancel the running statement and close the connection, until `mark_finished` is
+    /// called. Call this before sending anything, because the caller's future can be dropped at any
+    /// `await`. It is also used for a single statement outside a transaction.
     pub(super) fn mark_in_transaction(&mut self) {
         self.must_close = true;
     }
@@ -247,9 +253,10 @@ impl PooledConnection {
 
         // A read-only error is expected if this connection was opened recently and found only a
         // read-only primary at that time.
-        let is_expected = self.is_read_only
+        let was_just_found_read_only = self.is_read_only
             && self.opened_at.elapsed() < Duration::from_millis(DATABASE_READ_ONLY_RECHECK_MS);
-        if invalidates_pool(error) && !(is_read_only(error) && is_expected) {
+        let is_expected = is_read_only(error) && was_just_found_read_only;
+        if invalidates_pool(error) && !is_expected {
             self.must_close = true;
             self.pool.connections.manager().invalidate_all();
         }
@@ -304,7 +311,7 @@ macro_rules! retried {
         retried!($shared, $pooled => $query, $crate::database::error::QueryError::into_store_error)
     };
     ($shared:expr, $pooled:ident => $query:expr, $convert:expr) => {{
-        let mut is_second = false;
+        let mut is_retry = false;
         loop {
             let mut $pooled = $shared.pool.get().await?;
             // This ensures that the statement is canceled if the connection is dropped before the
@@ -314,7 +321,7 @@ macro_rules! retried {
             $pooled.mark_finished();
             match $pooled.check_result(response) {
                 Ok(response) => break Ok(response),
-                Err(fault) if !is_second && fault.is_retryable_read() => is_second = true,
+                Err(fault) if !is_retry && fault.is_retryable_read() => is_retry = true,
                 Err(fault) => break Err($convert(fault)),
             }
         }

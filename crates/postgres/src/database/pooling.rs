@@ -107,12 +107,14 @@ impl BeginStatements {
     /// Makes writes use the coordinator's settings on the workers of Citus too. Citus forwards
     /// neither the settings of a session nor calls of `set_config`, but only `SET LOCAL`.
     pub(super) fn extend_to_workers(&mut self, synchronous_commit: &str) {
+        // A write must be durable, so `off` is not passed on.
         let mode = match synchronous_commit {
             "local" | "remote_write" | "remote_apply" => synchronous_commit,
             _ => "on",
         };
 
-        // Citus forwards the whole message that contains a setting, so each one has its own.
+        // Citus forwards the whole message that contains a setting, so each setting is sent in a
+        // separate message.
         self.write.push("SET LOCAL citus.propagate_set_commands = 'local'".into());
         self.write.push(format!("SET LOCAL synchronous_commit = '{mode}'"));
         self.write.extend(statement_limits());

@@ -26,9 +26,11 @@ impl SchemaQualifier {
         let mut qualified = String::with_capacity(sql.len());
         for token in sql.split_inclusive(is_separator) {
             let name = token.trim_end_matches(is_separator);
-            if (name == "kv" || name.starts_with("kv_")) && !token.ends_with('.') {
-                let is_literal = qualified.ends_with('\'');
-                if is_literal {
+            let is_own_object = name == "kv" || name.starts_with("kv_");
+            let is_column_reference = token.ends_with('.');
+            if is_own_object && !is_column_reference {
+                let is_in_literal = qualified.ends_with('\'');
+                if is_in_literal {
                     qualified += &schema.replace('\'', "''");
                 } else {
                     qualified += schema;

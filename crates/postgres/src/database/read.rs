@@ -38,6 +38,7 @@ struct ClassifiedRows {
     just_expired: JustExpired,
 }
 
+/// The keys that a read found recently expired, with the revisions that they had.
 #[derive(Debug, Default)]
 pub(super) struct JustExpired {
     keys: Vec<(Key, Revision)>,
@@ -76,15 +77,19 @@ impl PostgresState {
 
         let stored = rows::stored(&row)?;
         match visibility_of(&stored, self.time.at(rows::column(&row, ENTRY_CLOCK)?)) {
-            RowVisibility::Live
-                if projection == Projection::Header && rows::needs_value(&row, &stored.header)? =>
-            {
+            RowVisibility::Live => {
+                let needs_value_for_type =
+                    projection == Projection::Header && rows::needs_value(&row, &stored.header)?;
+                if !needs_value_for_type {
+                    return Ok(Some(entry(key, &stored, &row, projection)?));
+                }
+
+                // The media type is only certain once the value has been checked (`json_tag.rs`).
                 let _reservation =
                     ValueReservation::reserve(&self.budget, key, stored.header.value_len)?;
-                let entry = Box::pin(self.read(key, Projection::Full)).await?;
-                Ok(entry.map(|entry| Entry { value: None, ..entry }))
+                let full_entry = Box::pin(self.read(key, Projection::Full)).await?;
+                Ok(full_entry.map(|entry| Entry { value: None, ..entry }))
             }
-            RowVisibility::Live => Ok(Some(entry(key, &stored, &row, projection)?)),
             RowVisibility::Missing => Ok(None),
             RowVisibility::JustExpired => {
                 match self.read_with_share_lock(key, &stored, projection).await {
@@ -150,16 +155,20 @@ impl PostgresState {
             drop(previous_reservation.take());
             let mut reservation = ResponseReservation::new(&self.budget);
             for entry in keys.iter().filter_map(|key| live.get(key)) {
+                // A retry reads this value with its header, even if it has doubled in size by then.
                 inline_max = inline_max.max(bigint(entry.header.value_len * 2));
                 reservation
                     .reserve(&entry.key, entry.header.value_len)
                     .map_err(EngineError::from)?;
             }
 
-            let is_expiry_confirmed = self.confirm_expired(&just_expired).await?.is_none();
-            if is_expiry_confirmed && self.read_large(&mut live, &mut snapshot).await? {
-                let entries = keys.iter().map(|key| live.get(key).cloned()).collect();
-                return Ok(reservation.attach(entries));
+            let changed_key = self.confirm_expired(&just_expired).await?;
+            if changed_key.is_none() {
+                let has_all_values = self.read_large(&mut live, &mut snapshot).await?;
+                if has_all_values {
+                    let entries = keys.iter().map(|key| live.get(key).cloned()).collect();
+                    return Ok(reservation.attach(entries));
+                }
             }
 
             previous_reservation = Some(reservation);
@@ -242,39 +251,40 @@ impl PostgresState {
         let started = Instant::now();
         let mut confirmed = 0;
         for keys in just_expired.keys.chunks(CONFIRMATIONS_MAX) {
-            if confirmed > 0 && started.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
+            let is_first_chunk = confirmed == 0;
+            if !is_first_chunk && started.elapsed() > Duration::from_millis(DATABASE_LOCK_MS_MAX) {
                 // Each statement may wait for row locks, so limit the total wait to about one lock
                 // timeout.
                 return Ok(Some(confirmed));
             }
 
-            let changed = if confirmed == 0 {
+            // Only the first chunk is retried, because the caller can make no progress without it.
+            let result = if is_first_chunk {
                 self.retry_lock_timeouts(|| self.find_changed(keys)).await
             } else {
                 self.find_changed(keys).await
             };
 
-            let changed = match changed {
+            match result {
+                Ok(None) => confirmed += keys.len(),
+                Ok(Some(index_in_chunk)) => return Ok(Some(confirmed + index_in_chunk)),
                 // Another transaction holds a lock on a row in this chunk. Report the chunk's first
                 // key as possibly changed instead of failing, so that a listing can end its page
                 // before this chunk.
                 Err(StoreError::Rejected(rejection))
-                    if rejection.class == RejectionClass::Overloaded && confirmed > 0 =>
+                    if rejection.class == RejectionClass::Overloaded && !is_first_chunk =>
                 {
-                    Some(0)
+                    return Ok(Some(confirmed));
                 }
-                changed => changed?,
-            };
-
-            if let Some(index) = changed {
-                return Ok(Some(confirmed + index));
+                Err(error) => return Err(error),
             }
-            confirmed += keys.len();
         }
 
         Ok(None)
     }
 
+    /// Waits for the writers of `keys`, and returns the index of the first key whose revision
+    /// differs.
     async fn find_changed(&self, keys: &[(Key, Revision)]) -> Result<Option<usize>, StoreError> {
         let names: Vec<_> = keys.iter().map(|(key, _)| key.as_str()).collect();
         let rows = if self.pool.is_distributed() {
@@ -287,7 +297,9 @@ impl PostgresState {
 
         let mut revisions = HashMap::with_capacity(rows.len());
         for row in &rows {
-            revisions.insert(rows::column::<&str>(row, 0)?, rows::column::<i64>(row, 1)?);
+            let key: &str = rows::column(row, 0)?;
+            let revision: i64 = rows::column(row, 1)?;
+            revisions.insert(key, revision);
         }
 
         // A reclaimed entry keeps its revision, and its row may be deleted later. Neither counts as

@@ -3,7 +3,8 @@
 //!
 //! If no statement is in flight, a read is sent immediately. Otherwise reads accumulate, and the
 //! next task that finishes its statement picks them up. A statement is always sent after its reads
-//! arrived, so each read sees all writes that were acknowledged before it (C4).
+//! arrived, so each read sees all writes that were acknowledged before it (clause C4 of the storage
+//! contract).
 
 use std::{convert::identity, sync::Arc, time::Duration};
 
@@ -49,14 +50,17 @@ pub(super) async fn read(
     };
 
     match read {
-        BatchedRead::Read(entry) if projection == Projection::Header => Ok(entry),
-        BatchedRead::ReadIndividually { .. } if projection == Projection::Header => {
-            shared.read(key, projection).await
-        }
-        BatchedRead::Read(entry) => {
-            Ok(entry.map(|entry| reserve_for_entry(&shared.budget, entry)).transpose()?)
-        }
+        BatchedRead::Read(entry) => match projection {
+            Projection::Header => Ok(entry),
+            Projection::Full => {
+                Ok(entry.map(|entry| reserve_for_entry(&shared.budget, entry)).transpose()?)
+            }
+        },
         BatchedRead::ReadIndividually { value_len } => {
+            if projection == Projection::Header {
+                return shared.read(key, projection).await;
+            }
+
             let reservation = ValueReservation::reserve(&shared.budget, key, value_len)?;
             let entry = shared.read(key, Projection::Full).await?;
             Ok(entry.map(|entry| Entry {
@@ -104,6 +108,7 @@ impl PostgresState {
             Err(error)
                 if group.len() > 1 && error.may_spare_some_keys(self.pool.is_distributed()) =>
             {
+                // Read each key separately, so that one bad row or shard does not fail all reads.
                 let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
                 Box::pin(join_all(reads)).await;
             }
@@ -128,7 +133,7 @@ impl PostgresState {
 
         let mut found = foldhash::HashMap::default();
         for row in &rows {
-            found.insert(rows::column::<&str>(row, 0)?, row);
+            found.insert(rows::column::<&str>(row, rows::KEY)?, row);
         }
 
         let results = group.iter().map(|waiter| match found.get(waiter.key.as_str()) {
@@ -143,22 +148,29 @@ impl PostgresState {
         let header = stored.header;
         let now = self.time.at(rows::column(row, ENTRY_CLOCK)?);
 
-        match (visibility_of(&stored, now), waiter.projection) {
-            (RowVisibility::Missing, _) => Ok(BatchedRead::Read(None)),
-            (RowVisibility::Live, Projection::Header) if !rows::needs_value(row, &header)? => {
-                let entry = rows::entry(row, waiter.key.clone(), header, None)?;
-                Ok(BatchedRead::Read(Some(entry)))
-            }
-            (RowVisibility::Live, Projection::Full)
-                if header.value_len <= DATABASE_SMALL_VALUE_BYTES =>
-            {
-                let value = rows::value(row, ENTRY_VALUE, &header)?;
-                let entry = rows::entry(row, rows::key(row)?, header, Some(value))?;
-                Ok(BatchedRead::Read(Some(entry)))
-            }
-            (RowVisibility::Live | RowVisibility::JustExpired, _) => {
-                Ok(BatchedRead::ReadIndividually { value_len: header.value_len })
-            }
+        let read_individually = BatchedRead::ReadIndividually { value_len: header.value_len };
+        match visibility_of(&stored, now) {
+            RowVisibility::Missing => return Ok(BatchedRead::Read(None)),
+            RowVisibility::JustExpired => return Ok(read_individually),
+            RowVisibility::Live => {}
         }
+
+        // A header is not enough if its media type must be checked against the value.
+        let is_row_sufficient = match waiter.projection {
+            Projection::Header => !rows::needs_value(row, &header)?,
+            Projection::Full => header.value_len <= DATABASE_SMALL_VALUE_BYTES,
+        };
+        if !is_row_sufficient {
+            return Ok(read_individually);
+        }
+
+        let entry = match waiter.projection {
+            Projection::Header => rows::entry(row, waiter.key.clone(), header, None)?,
+            Projection::Full => {
+                let value = rows::value(row, ENTRY_VALUE, &header)?;
+                rows::entry(row, rows::key(row)?, header, Some(value))?
+            }
+        };
+        Ok(BatchedRead::Read(Some(entry)))
     }
 }

@@ -8,6 +8,9 @@ use tokio::sync::oneshot;
 
 use super::limits::{DATABASE_READ_GROUP_KEYS_MAX, DATABASE_READ_GROUPS_MAX};
 
+/// Another read task starts once this many reads are queued for each running task.
+const QUEUED_READS_PER_TASK: usize = DATABASE_READ_GROUP_KEYS_MAX / 4;
+
 /// The result of a combined read for one key.
 pub(super) enum BatchedRead {
     Read(Option<Entry>),
@@ -29,6 +32,7 @@ pub(super) struct ReadQueue(Mutex<ReadQueueState>);
 #[derive(Default)]
 struct ReadQueueState {
     waiting: Vec<ReadWaiter>,
+    /// The number of read tasks.
     running: usize,
 }
 
@@ -42,7 +46,7 @@ impl ReadQueue {
         }
         state.waiting.push(waiter);
 
-        let is_crowded = state.waiting.len() >= state.running * (DATABASE_READ_GROUP_KEYS_MAX / 4);
+        let is_crowded = state.waiting.len() >= state.running * QUEUED_READS_PER_TASK;
         let needs_task =
             state.running == 0 || (is_crowded && state.running < DATABASE_READ_GROUPS_MAX);
         if needs_task {
@@ -51,10 +55,11 @@ impl ReadQueue {
         Ok(needs_task)
     }
 
+    /// Removes and returns the oldest reads, as many as one statement may serve.
     pub(super) fn take(&self) -> Vec<ReadWaiter> {
         let waiting = &mut self.0.lock().waiting;
-        let rest = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
-        std::mem::replace(waiting, rest)
+        let later_reads = waiting.split_off(waiting.len().min(DATABASE_READ_GROUP_KEYS_MAX));
+        std::mem::replace(waiting, later_reads)
     }
 
     /// Returns whether more reads are queued. If not, the calling task must exit and is no longer

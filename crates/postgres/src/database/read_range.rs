@@ -43,7 +43,9 @@ impl PostgresState {
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             match self.try_read_page(scan).await {
                 Ok(Some(page)) => return Ok(page),
+                // The first key changed while its expiry was being confirmed.
                 Ok(None) => {}
+                // A lost connection is retried only once.
                 Err(error) if error.is_connection_lost() && !was_disconnected => {
                     was_disconnected = true
                 }
@@ -63,19 +65,23 @@ impl PostgresState {
     ) -> Result<ReservedRead<Page>, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
         let bounds = ScanBounds::new(scan);
-        let requested = builder.limit + 1;
+        let requested = builder.rows_for_full_page();
         let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
 
         let result = with_response_timeout(builder.query(pooled, &bounds, requested, values)).await;
         let rows = pooled.check_result(result)?;
-        if builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
+        let needs_more = builder.add(rows, requested, &self.time).await?;
+        if needs_more == NeedsMoreRows::Yes {
+            // End the page early instead of querying again. The caller continues from `next`.
             builder.next = builder.last.clone();
         }
 
-        match self.confirm_expired(&builder.just_expired).await? {
-            None => Ok(builder.into_page(Revision(0))),
-            Some(_) => Err(StoreError::from(RejectionReason::Contention).into()),
+        // A repeated read would see the same snapshot, so a changed key fails the read.
+        let changed_key = self.confirm_expired(&builder.just_expired).await?;
+        if changed_key.is_some() {
+            return Err(StoreError::from(RejectionReason::Contention).into());
         }
+        Ok(builder.into_page(Revision(0)))
     }
 
     /// Makes one attempt to read a page. If a recently expired key turns out to have changed, the
@@ -93,12 +99,12 @@ impl PostgresState {
         // because the filter is applied in this process.
         let would_read_excess_values = scan.projection != Projection::Header
             && (self.pool.is_distributed() || scan.filter.is_some());
-        let builder = if would_read_excess_values {
+        let from_one_query = if would_read_excess_values {
             None
         } else {
             self.build_in_one_query(scan, &bounds).await?
         };
-        let mut builder = match builder {
+        let mut builder = match from_one_query {
             Some(builder) => builder,
             None => self.build_in_steps(scan, bounds).await?,
         };
@@ -117,15 +123,17 @@ impl PostgresState {
         bounds: &ScanBounds<'_>,
     ) -> Result<Option<PageBuilder>, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
-        let requested = builder.limit + 1;
+        let requested = builder.rows_for_full_page();
         let values = match scan.projection {
             Projection::Full => {
+                // Each row gets an equal share, so the result cannot exceed the page's size limit.
                 InlineValues::UpTo(builder.reservation.values_max() / requested as u64)
             }
             Projection::Header => InlineValues::None,
         };
 
         let mut pooled = self.pool.get().await?;
+        // There is no transaction, but this cancels the statement if the request is dropped.
         pooled.mark_in_transaction();
         let result = with_response_timeout(builder.query(&pooled, bounds, requested, values)).await;
         pooled.mark_finished();
@@ -136,13 +144,14 @@ impl PostgresState {
         Ok((is_complete && builder.has_values()).then_some(builder))
     }
 
+    /// Reads headers until the page is complete, and then reads the values of its entries.
     async fn build_in_steps(
         &self,
         scan: &RangeQuery,
         mut bounds: ScanBounds<'_>,
     ) -> Result<PageBuilder, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
-        let mut requested = builder.limit + 1;
+        let mut requested = builder.rows_for_full_page();
 
         let mut pooled = self.pool.get().await?;
         let is_distributed = pooled.is_distributed;
@@ -152,7 +161,11 @@ impl PostgresState {
             with_response_timeout(begin_and_query(&pooled, &builder, &bounds, requested)).await;
         let mut rows = pooled.check_result(result)?;
 
-        while builder.add(rows, requested, &self.time).await? == NeedsMoreRows::Yes {
+        loop {
+            let needs_more = builder.add(rows, requested, &self.time).await?;
+            if needs_more == NeedsMoreRows::No {
+                break;
+            }
             if builder.examined >= ROWS_BEFORE_TIME_LIMIT && builder.is_over_time() {
                 builder.next = builder.last.clone();
                 break;

@@ -37,7 +37,8 @@ use super::{
 use crate::boot_instant::BootInstant;
 
 /// Locks out all writers. Writers queue behind this lock, so any autovacuum is interrupted first to
-/// keep the wait short. Citus must not forward this message to its workers.
+/// keep the wait short. The first setting keeps Citus from forwarding these commands to its
+/// workers.
 static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SET LOCAL citus.propagate_set_commands = 'none'; {SET_VACUUM_LOCK_TIMEOUT}; \
@@ -57,10 +58,14 @@ impl PostgresState {
     ) -> Result<RestoreOutcome, StoreError> {
         let mut result = self.try_restore(batch, until, guard).await;
         // A sweep can delay the table lock. Attempts are few, because each one also delays writers.
-        for _ in 1..DATABASE_ATTEMPTS_MAX {
-            if matches!(&result, Err(AttemptFailure::Retryable(error)) if is_contention(error)) {
-                result = self.try_restore(batch, until, guard).await;
+        let retries_max = DATABASE_ATTEMPTS_MAX - 1;
+        for _ in 0..retries_max {
+            let has_conflicted =
+                matches!(&result, Err(AttemptFailure::Retryable(error)) if is_contention(error));
+            if !has_conflicted {
+                break;
             }
+            result = self.try_restore(batch, until, guard).await;
         }
 
         match result {
@@ -85,7 +90,8 @@ impl PostgresState {
         let response = pooled.check_result(result)?;
 
         let server = rows::number(&response.clock, CLOCK_SERVER).map_err(AttemptFailure::Final)?;
-        if until < BootInstant::now() || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
+        let is_late = until < BootInstant::now();
+        if is_late || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
             return Err(AttemptFailure::Final(RejectionReason::DatabaseBusy.into()));
         }
 
@@ -94,6 +100,7 @@ impl PostgresState {
         let rows = state.final_rows(&evaluation);
 
         if let Some(guard) = guard {
+            // From here on, the cache must assume that the restore may take effect.
             guard.begin();
         }
         write_rows(&mut pooled, &rows, state.latest_arrival, evaluation.revision).await?;

@@ -8,10 +8,11 @@
 //! **The database was rolled back.** This happens after restoring a dump or a disk snapshot, or
 //! after a failover to a standby that lacked the latest writes. Clients may still hold the lost
 //! revisions as ETags, so those revisions must not be reused for other writes. A rollback cannot be
-//! distinguished from a restart. The first node that writes to each server incarnation therefore
-//! advances the sequence, and records this in `kv_meta` for the other nodes. The sequence jumps to
-//! the number of microseconds since the Unix epoch. No store allocates a million revisions per
-//! second, so this exceeds every earlier revision, however many were lost.
+//! distinguished from a restart. The first node that writes to each server incarnation (one run of
+//! the database server) therefore advances the sequence, and records this in `kv_meta` for the
+//! other nodes. The sequence jumps to the number of microseconds since the Unix epoch. No store
+//! allocates a million revisions per second, so this exceeds every earlier revision, however many
+//! were lost.
 
 use kvstore_types::Revision;
 use tokio_postgres::{Error, Row};
@@ -72,7 +73,10 @@ async fn skip_revisions(
     let statements = &*connection.statements;
     connection.begin_transaction(TransactionKind::Write).await?;
 
-    let is_new_incarnation = connection.execute(&statements.record_incarnation, &[]).await? > 0;
+    // The statement changes its row only if the recorded incarnation is a different one.
+    let changed_rows = connection.execute(&statements.record_incarnation, &[]).await?;
+    let is_new_incarnation = changed_rows > 0;
+
     // This needs a separate statement, because the entries may be stored on different machines than
     // the sequence.
     let has_entries = is_new_incarnation && connection.has_rows().await?;

@@ -19,7 +19,8 @@ pub(super) const HIDDEN_ROWS: &str = "the database's permissions hide rows from 
 pub const HIDDEN_ROWS_ADVICE: &str = "the role needs USAGE on the schema, and it must either own the \
     tables without FORCE ROW LEVEL SECURITY, have BYPASSRLS, or have a policy FOR ALL USING (true)";
 
-/// A limit is evaluated even if the policies exclude all rows, and a negative one is an error.
+/// A clause that makes a query fail if row-level security applies. PostgreSQL evaluates a `LIMIT`
+/// even if the policies exclude all rows, and a negative limit is an error.
 const GUARD: &str = "LIMIT CASE WHEN row_security_active('kv'::regclass) \
     OR row_security_active('kv_requests'::regclass) OR row_security_active('kv_meta'::regclass) \
     OR row_security_active('kv_fence'::regclass) OR row_security_active('kv_fence_nodes'::regclass) \
@@ -67,6 +68,8 @@ pub(super) fn guarded(sql: Cow<'static, str>, schema: &SchemaQualifier) -> Cow<'
 
 /// Returns whether a statement failed because row-level security applies.
 pub(super) fn is_row_security_error(error: &Error) -> bool {
+    // The first code comes from `GUARD`. The other errors share their code with ordinary permission
+    // errors, so they are recognized by the server function that raised them.
     error.as_db_error().is_some_and(|error| {
         *error.code() == SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE
             || matches!(error.routine(), Some("check_enable_rls" | "ExecWithCheckOptions"))

@@ -13,7 +13,15 @@ use tokio_postgres::{
 
 use crate::json_tag;
 
-/// The index of the media type column in statements that read entries.
+/// The leading columns of statements that read entries.
+pub(super) const KEY: usize = 0;
+pub(super) const IS_TOMBSTONE: usize = 1;
+const VERSION: usize = 2;
+pub(super) const REVISION: usize = 3;
+const CREATED_AT: usize = 4;
+const UPDATED_AT: usize = 5;
+const EXPIRES_AT: usize = 6;
+const VALUE_LEN: usize = 7;
 const MEDIA_TYPE: usize = 8;
 
 /// The index of the first additional column.
@@ -24,6 +32,10 @@ pub(super) const ENTRY_CLOCK: usize = AFTER_HEADER;
 pub(super) const ENTRY_VALUE: usize = AFTER_HEADER + 1;
 /// The size limit for values that makes a statement omit all of them.
 pub(super) const NO_INLINE_VALUES: i64 = -1;
+
+/// The columns that follow the key in statements that read values without headers.
+pub(super) const VALUE_AFTER_KEY: usize = 1;
+const MEDIA_TYPE_AFTER_VALUE: usize = 2;
 
 /// The index of the database's clock in `clock.sql` and `allocate_revisions.sql`, which begin with
 /// the same columns. The saved time follows it.
@@ -73,20 +85,20 @@ pub(super) fn count(row: &Row, index: usize) -> Result<usize, StoreError> {
 }
 
 pub(super) fn key(row: &Row) -> Result<Key, StoreError> {
-    Key::from_stored(column::<&str>(row, 0)?.as_bytes())
+    Key::from_stored(column::<&str>(row, KEY)?.as_bytes())
         .map_err(|error| StoreError::Corrupt(format!("invalid stored key: {error}")))
 }
 
 pub(super) fn stored(row: &Row) -> Result<StoredRow, StoreError> {
     let header = Header {
-        version: number(row, 2)?,
-        revision: Revision(number(row, 3)?),
-        created_at: Timestamp::from_micros(column(row, 4)?),
-        updated_at: Timestamp::from_micros(column(row, 5)?),
-        expires_at: column::<Option<i64>>(row, 6)?.map(Timestamp::from_micros),
-        value_len: number(row, 7)?,
+        version: number(row, VERSION)?,
+        revision: Revision(number(row, REVISION)?),
+        created_at: Timestamp::from_micros(column(row, CREATED_AT)?),
+        updated_at: Timestamp::from_micros(column(row, UPDATED_AT)?),
+        expires_at: column::<Option<i64>>(row, EXPIRES_AT)?.map(Timestamp::from_micros),
+        value_len: number(row, VALUE_LEN)?,
     };
-    Ok(StoredRow { header, is_tombstone: column(row, 1)? })
+    Ok(StoredRow { header, is_tombstone: column(row, IS_TOMBSTONE)? })
 }
 
 pub(super) fn stored_by_key(rows: &[Row]) -> Result<HashMap<Key, StoredRow>, StoreError> {
@@ -118,8 +130,8 @@ pub(super) fn value_and_type(
     row: &Row,
     header: &Header,
 ) -> Result<(Bytes, Option<MediaType>), StoreError> {
-    let value = value(row, 1, header)?;
-    let media_type = media_type(row, 2, header, Some(&value))?;
+    let value = value(row, VALUE_AFTER_KEY, header)?;
+    let media_type = media_type(row, MEDIA_TYPE_AFTER_VALUE, header, Some(&value))?;
     Ok((value, media_type))
 }
 

@@ -23,6 +23,8 @@ fn successor(key: &Key) -> String {
 
 impl<'a> ScanBounds<'a> {
     pub(super) fn new(scan: &'a RangeQuery) -> Self {
+        // The range can be limited by an inclusive end key and by a prefix. The tighter limit
+        // applies.
         let after_end = scan.range.end().map(successor);
         let after_prefix = scan.range.text_after_prefix();
         let below = [after_end, after_prefix].into_iter().flatten().min();
@@ -37,14 +39,14 @@ impl<'a> ScanBounds<'a> {
 
     /// Narrows the bounds to the keys after `key` in the scan direction, if a key is given.
     pub(super) fn advance_past(&mut self, key: Option<&Key>, reverse: bool) {
-        match key {
-            Some(key) if reverse && key.as_str() < &*self.below => {
-                self.below = key.as_str().to_owned().into()
+        let Some(key) = key else { return };
+
+        if reverse {
+            if key.as_str() < &*self.below {
+                self.below = key.as_str().to_owned().into();
             }
-            Some(key) if !reverse && key.as_str() >= &*self.from => {
-                self.from = successor(key).into()
-            }
-            _ => {}
+        } else if key.as_str() >= &*self.from {
+            self.from = successor(key).into();
         }
     }
 }

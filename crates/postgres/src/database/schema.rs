@@ -117,16 +117,23 @@ pub(super) async fn ensure(
         SchemaGoal::WithFieldTtls => supported,
     };
 
-    match current_version(client).await? {
-        newer if newer > supported => return Err(SchemaError::Newer { found: newer, supported }),
-        recent if recent >= needed && has_functions(client).await? => return Ok(0),
-        recent if recent >= needed && migrate == MigrationPolicy::Check => {
-            return Err(SchemaError::MissingFunctions);
-        }
-        older if migrate == MigrationPolicy::Check => {
-            return Err(SchemaError::Older { found: older, needed });
-        }
-        _ => {}
+    let found = current_version(client).await?;
+    if found > supported {
+        return Err(SchemaError::Newer { found, supported });
+    }
+
+    // The functions can be missing from a recent schema, because `pg_dump -t` omits them.
+    let is_recent = found >= needed;
+    if is_recent && has_functions(client).await? {
+        return Ok(0);
+    }
+
+    if migrate == MigrationPolicy::Check {
+        return Err(if is_recent {
+            SchemaError::MissingFunctions
+        } else {
+            SchemaError::Older { found, needed }
+        });
     }
 
     check_server_version(client).await?;
@@ -191,6 +198,7 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
     }
 }
 
+/// Locks out autovacuum, which a short wait could not outlast, and then sets a short lock timeout.
 async fn limit_lock_waits(client: &Client) -> Result<(), Error> {
     lock_out_vacuum(client, "kv", LOCK_OUT_VACUUM).await?;
     lock_out_vacuum(client, "kv_changes", LOCK_OUT_FEED_VACUUM).await?;
@@ -236,6 +244,8 @@ async fn run_migrations(client: &Client, goal: SchemaGoal) -> Result<usize, Sche
          DROP FUNCTION IF EXISTS kv_advance; {create_function}"
     );
     client.batch_execute(&repair).await?;
+
+    // The repair counts as a migration, so that the caller does not report an unchanged schema.
     Ok(ran.max(1))
 }
 
@@ -280,6 +290,8 @@ impl AsyncTransaction for InTransaction<'_> {
 }
 
 impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
+    /// Returns the migrations that the database has applied. `history` is refinery's query for
+    /// them.
     async fn query(&mut self, history: &str) -> Result<Vec<Migration>, Error> {
         let rows = self.0.query_typed(history, &[]).await?;
         let own_migrations: Vec<_> = MIGRATIONS

@@ -32,8 +32,8 @@ const LOCK_RETRY_DELAY: Duration = Duration::from_millis(1);
 /// The column of `clock.sql` that tells whether the database accepts writes.
 const CLOCK_IS_WRITABLE: usize = 4;
 
-/// Identifies where revisions are allocated. It consists of the server incarnation and the OID of
-/// the sequence. The OID changes when a dump is restored.
+/// Identifies where revisions are allocated. It consists of the server incarnation (one run of the
+/// database server) and the OID of the sequence. The OID changes when a dump is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RevisionSource {
     server: u64,
@@ -164,14 +164,20 @@ impl PostgresState {
         self.time.requested.fetch_max(at.as_micros(), Ordering::AcqRel);
         let save = async {
             let _guard = self.time.saving.lock().await;
-            if at > self.time.saved() {
-                let micros = self.time.requested.swap(0, Ordering::AcqRel).max(at.as_micros());
-                self.retry_lock_timeouts(|| async {
-                    retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
-                })
-                .await?;
-                self.time.observe_saved(micros);
+            // The statement that this caller waited for may have saved a late enough time.
+            if at <= self.time.saved() {
+                return Ok(());
             }
+
+            // An earlier caller may have taken this caller's request and then failed to save it.
+            let latest_requested = self.time.requested.swap(0, Ordering::AcqRel);
+            let micros = latest_requested.max(at.as_micros());
+            self.retry_lock_timeouts(|| async {
+                retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
+            })
+            .await?;
+
+            self.time.observe_saved(micros);
             Ok(())
         };
 

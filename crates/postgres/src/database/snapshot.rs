@@ -21,7 +21,8 @@ use super::{
 
 pub(super) struct PostgresSnapshot {
     shared: Arc<PostgresState>,
-    /// The connection is only taken out on drop.
+    /// The connection on which the transaction is open. It is `None` only during `drop`, which
+    /// moves it to the task that rolls back.
     connection: Mutex<Option<PooledConnection>>,
     runtime: Handle,
     _permit: OwnedSemaphorePermit,
@@ -43,6 +44,9 @@ impl PostgresSnapshot {
         };
 
         let mut pooled = shared.pool.get().await?;
+        // Mark the connection before BEGIN is sent. If this future is dropped while it waits for
+        // the response, the connection is then closed instead of being reused with an open
+        // transaction.
         pooled.mark_in_transaction();
         let result =
             with_response_timeout(pooled.begin_transaction(TransactionKind::Snapshot)).await;
@@ -63,7 +67,9 @@ impl StoreSnapshot for PostgresSnapshot {
         &self,
         keys: &[Key],
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys, self.connection.lock().await.as_mut()).await
+        let mut connection = self.connection.lock().await;
+        let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
+        self.shared.read_many(keys, Some(pooled)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {

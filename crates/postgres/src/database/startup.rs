@@ -31,7 +31,10 @@ pub(super) async fn connect_and_check(
             if error.is_permission_denied() {
                 explain_denied_permission(config).await?;
             }
-            fatal_open_error(&error).map_or(Ok(false), Err)
+            match fatal_open_error(&error) {
+                Some(fatal) => Err(fatal),
+                None => Ok(false),
+            }
         }
         // A timeout may be temporary.
         Err(_) => Ok(false),
@@ -75,7 +78,8 @@ async fn check_database(pooled: &PooledConnection) -> Result<(), OpenError> {
 async fn explain_denied_permission(config: &PostgresConfig) -> Result<(), OpenError> {
     let Ok(facts) = examine(config).await else { return Ok(()) };
 
-    // The role may not even be able to read the schema version.
+    // A schema of another version is the more useful error to report. An unreadable version does
+    // not count, because the missing privileges may be the reason why it cannot be read.
     let usable = REQUIRED_SCHEMA..=facts.schema_supported;
     let has_other_version = facts.schema.as_ref().is_ok_and(|found| !usable.contains(found));
     if has_other_version {

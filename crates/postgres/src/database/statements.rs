@@ -16,10 +16,13 @@ use super::{
 
 #[derive(Clone)]
 pub(super) enum SqlQuery {
+    /// A prepared statement and its text.
     Prepared(Statement, &'static str),
+    /// The text of a statement and the types of its parameters.
     Unprepared(Cow<'static, str>, Vec<Type>),
 }
 
+/// Defines `Statements`, with one field for each name. The text comes from `sql/<name>.sql`.
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {

@@ -248,11 +248,14 @@ impl Store for PostgresStore {
             self.shared.pool.availability().state()
         };
 
-        let problem = match state {
-            _ if self.shared.pool.availability().hides_rows() => Some(HIDDEN_ROWS.to_owned()),
-            StoreState::ReadOnly => Some(READ_ONLY.to_owned()),
-            StoreState::Stalled => Some(NO_STANDBY.to_owned()),
-            _ => None,
+        let problem = if self.shared.pool.availability().hides_rows() {
+            Some(HIDDEN_ROWS.to_owned())
+        } else {
+            match state {
+                StoreState::ReadOnly => Some(READ_ONLY.to_owned()),
+                StoreState::Stalled => Some(NO_STANDBY.to_owned()),
+                _ => None,
+            }
         };
 
         let last_allocated = Revision(self.shared.last_allocated.load(Ordering::Acquire));

@@ -67,12 +67,17 @@ impl PeriodicJob for Sweeper {
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
         let mut started_at = self.begin_round();
-        while self.sweep().await? {
+        loop {
+            let has_more = self.sweep().await?;
+            if !has_more {
+                return Ok(());
+            }
+
+            // A long backlog counts as several rounds, so that the periodic work still happens.
             if started_at.elapsed() >= Duration::from_millis(RECLAIM_INTERVAL_MS) {
                 started_at = self.begin_round();
             }
         }
-        Ok(())
     }
 }
 
@@ -93,6 +98,7 @@ impl Sweeper {
     fn begin_round(&mut self) -> Instant {
         self.shared.pool.trim();
         self.rounds_until_size_check = self.rounds_until_size_check.saturating_sub(1);
+        // The countdown to the size check also times the more frequent full searches.
         if self.rounds_until_size_check.is_multiple_of(ROUNDS_PER_FULL_SEARCH) {
             self.search_from = i64::MIN;
         }
@@ -106,17 +112,19 @@ impl Sweeper {
         self.clock.observe(rows::column(&clock, CLOCK_MICROS)?, now.saved);
 
         let first_due = self.first_due(now.at).await?;
-        let first = first_due.unwrap_or(now.at).as_micros();
-        self.search_from = first.saturating_sub(SEARCH_OVERLAP_MICROS);
+        let first_micros = first_due.unwrap_or(now.at).as_micros();
+        self.search_from = first_micros.saturating_sub(SEARCH_OVERLAP_MICROS);
 
-        let lag = Duration::from_micros(now.at.as_micros().abs_diff(first));
+        let lag = Duration::from_micros(now.at.as_micros().abs_diff(first_micros));
         metrics::publish(vec![("reclaim_lag_seconds", lag.as_secs_f64())]);
         if self.shared.pool.availability().is_read_only() {
             return Ok(false);
         }
 
-        let has_more_rows =
-            first_due.is_some() && self.shared.reclaim_rows(first, now.at, lag).await?;
+        let has_more_rows = match first_due {
+            Some(_) => self.shared.reclaim_rows(first_micros, now.at, lag).await?,
+            None => false,
+        };
         let has_more_records = self.prune_idempotency_records(now.at).await?;
         Ok(has_more_rows || has_more_records)
     }
@@ -176,11 +184,13 @@ impl PostgresState {
             usize::try_from(lag.as_secs()).unwrap_or(usize::MAX).clamp(1, connections_max);
 
         let runs = (0..connections).map(|_| self.reclaim_repeatedly(first, now));
-        let mut has_more = true;
+
+        // The connections share one backlog, so it is gone as soon as any of them runs out of rows.
+        let mut all_have_more = true;
         for result in join_all(runs).await {
-            has_more &= result?;
+            all_have_more &= result?;
         }
-        Ok(has_more)
+        Ok(all_have_more)
     }
 
     /// Does the work of one connection, and returns whether more rows may be due.
@@ -206,6 +216,7 @@ impl PostgresState {
         Ok(reclaimed.rows == RECLAIM_ITEMS_MAX)
     }
 
+    /// Reclaims rows with one statement, which skips the rows that other sessions have locked.
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
         let until = tombstone_expiry(now);

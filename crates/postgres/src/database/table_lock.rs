@@ -34,7 +34,11 @@ pub(super) async fn begin_with_schema_lock(
     client: &Client,
     deadline: Instant,
 ) -> Result<(), SchemaError> {
-    while !try_begin(client).await? {
+    loop {
+        let has_begun = try_begin(client).await?;
+        if has_begun {
+            return Ok(());
+        }
         if Instant::now() > deadline {
             return Err(SchemaError::Transient(
                 "timed out waiting for another node to migrate the tables".into(),
@@ -44,9 +48,10 @@ pub(super) async fn begin_with_schema_lock(
         // No lock is held and no transaction is open during this pause.
         tokio::time::sleep(Duration::from_millis(DATABASE_MIGRATION_POLL_MS)).await;
     }
-    Ok(())
 }
 
+/// Begins a transaction and tries to acquire the lock. Rolls back and returns `false` if another
+/// session holds it.
 async fn try_begin(client: &Client) -> Result<bool, Error> {
     let begin = format!(
         "BEGIN; SET LOCAL idle_in_transaction_session_timeout = \

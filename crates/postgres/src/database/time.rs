@@ -46,6 +46,7 @@ pub(super) struct PostgresStoreClock {
     saved: AtomicI64,
     /// The latest time that a reader is waiting to have saved.
     pub(super) requested: AtomicI64,
+    /// Held while a statement raises the saved time.
     pub(super) saving: tokio::sync::Mutex<()>,
     /// The estimate of the database's clock at one instant, in microseconds.
     estimate: Mutex<Option<(BootInstant, i64)>>,
@@ -76,7 +77,8 @@ impl PostgresStoreClock {
     /// Returns the store clock from a row that has the database's clock in `column` and the saved
     /// time in the next column.
     pub(super) fn read(&self, row: &Row, column: usize) -> Result<ClockReading, StoreError> {
-        self.observe_saved(rows::column(row, column + 1)?);
+        let saved_column = column + 1;
+        self.observe_saved(rows::column(row, saved_column)?);
         Ok(self.at(rows::column(row, column)?))
     }
 
@@ -105,8 +107,12 @@ impl PostgresStoreClock {
         let now = BootInstant::now();
         let mut estimate = self.estimate.lock();
 
-        let expected = estimate
-            .map_or(reading, |(at, micros)| micros.saturating_add(rows::micros(at.until(now))));
+        let expected = match *estimate {
+            Some((estimated_at, micros)) => {
+                micros.saturating_add(rows::micros(estimated_at.until(now)))
+            }
+            None => reading,
+        };
         let latest = reading.saturating_add(rows::micros(sent_at.until(now)));
         *estimate = Some((now, expected.clamp(reading, latest)));
     }

@@ -14,12 +14,22 @@ pub(super) enum RowVisibility {
 }
 
 pub(super) fn visibility_of(stored: &StoredRow, now: ClockReading) -> RowVisibility {
-    match stored.header.expires_at {
-        _ if stored.is_tombstone => RowVisibility::Missing,
-        Some(at) if at <= now.saved && at.plus_seconds(TOMBSTONE_SECONDS) <= now.at => {
-            RowVisibility::Missing
-        }
-        Some(at) if at <= now.at => RowVisibility::JustExpired,
-        _ => RowVisibility::Live,
+    if stored.is_tombstone {
+        return RowVisibility::Missing;
+    }
+    let Some(expires_at) = stored.header.expires_at else { return RowVisibility::Live };
+    if now.at < expires_at {
+        return RowVisibility::Live;
+    }
+
+    // Once the saved time has reached the expiry time, setting the clock back cannot revive the
+    // entry (`time.rs`).
+    let is_expiry_saved = expires_at <= now.saved;
+    // No transaction lasts as long as `TOMBSTONE_SECONDS`.
+    let have_writers_finished = expires_at.plus_seconds(TOMBSTONE_SECONDS) <= now.at;
+    if is_expiry_saved && have_writers_finished {
+        RowVisibility::Missing
+    } else {
+        RowVisibility::JustExpired
     }
 }

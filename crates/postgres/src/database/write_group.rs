@@ -38,7 +38,8 @@ impl GroupedBatch {
         self.reply.is_closed() || self.deadline < BootInstant::now()
     }
 
-    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation.
+    /// Returns whether the cache guard, if there is one, is still valid on this server incarnation
+    /// (one run of the database server).
     pub(super) fn is_guard_valid(&self, server: u64) -> bool {
         self.guard.as_ref().is_none_or(|guard| guard.is_valid_for(server))
     }
@@ -115,12 +116,12 @@ async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Ve
 /// read the key and moved on.
 fn still_writable(shared: &PostgresState, group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
     let server = shared.server();
-    let (still_writable, late): (Vec<_>, Vec<_>) =
+    let (still_writable, unwritable): (Vec<_>, Vec<_>) =
         group.into_iter().partition(|pending| pending.is_writable(server));
-    let (late, with_invalid_guard): (Vec<_>, Vec<_>) =
-        late.into_iter().partition(GroupedBatch::is_abandoned);
+    let (abandoned, with_invalid_guard): (Vec<_>, Vec<_>) =
+        unwritable.into_iter().partition(GroupedBatch::is_abandoned);
 
-    fail_all(late, &too_late());
+    fail_all(abandoned, &too_late());
     fail_all(
         with_invalid_guard,
         &RejectionReason::DatabaseUnavailable
@@ -134,6 +135,7 @@ fn too_late() -> StoreError {
     RejectionReason::DatabaseBusy.into()
 }
 
+/// Completes the batches that have an outcome, and returns the deferred ones.
 fn deliver_outcomes(group: Vec<GroupedBatch>, outcomes: Vec<Option<Outcome>>) -> Vec<GroupedBatch> {
     let mut remaining = Vec::new();
     for (pending, outcome) in group.into_iter().zip(outcomes) {
@@ -171,6 +173,8 @@ async fn attempt(
     let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
     let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
 
+    // Reading the snapshot took time and may have reached a new server. The next attempt drops the
+    // batches that may no longer be written.
     if !group.iter().all(|pending| pending.is_writable(snapshot.server)) {
         if pooled.in_transaction() {
             roll_back(pooled).await;
@@ -184,6 +188,7 @@ async fn attempt(
         long_work::run(|| is_long, async { CommitPlan::new(batches.into_iter(), &snapshot) }).await;
 
     if !plan.is_empty() {
+        // From here on, the cache must assume that the writes may take effect.
         for guard in group.iter().filter_map(|pending| pending.guard.as_ref()) {
             guard.begin();
         }

@@ -2,6 +2,11 @@
 //! flight at a time.
 //!
 //! `write_scheduler.rs` decides which batches form a group. This module contains no SQL.
+//!
+//! A batch *has a successor* if its caller expects to write again right after the commit. The group
+//! of such a batch gets a *hold* (`CommitHold`), which lasts until the callers have released it or
+//! a short time has passed. Batches with successors wait for all holds, so that they share a
+//! commit.
 
 use std::{
     collections::HashMap,
@@ -166,6 +171,8 @@ impl WriteQueue {
     }
 }
 
+/// Waits for a batch's result. After `queue_wait` or at shutdown, the batch is withdrawn. If a
+/// group has already claimed the batch, it may still commit, so the wait continues.
 async fn wait(
     mut receiver: oneshot::Receiver<BatchResult>,
     claim: &WriteClaim,
@@ -178,7 +185,8 @@ async fn wait(
         () = sleep(queue_wait) => RejectionReason::WriteQueueTimeout,
         () = rejecting.cancelled() => RejectionReason::ShuttingDown,
     };
-    if claim.withdraw() {
+    let is_withdrawn = claim.withdraw();
+    if is_withdrawn {
         return Err(reason.into());
     }
 
@@ -236,12 +244,13 @@ impl WriteQueueWorker {
             tokio::select! {
                 Some(finished) = self.running.join_next_with_id() => self.finish_group(finished),
                 Some(_) = self.holds.join_next() => {}
+                // A closed and empty channel is always ready, which would make this loop spin.
                 received = self.jobs.recv(), if !self.jobs.is_closed() || !self.jobs.is_empty() => {
-                    if let Some(next) = received {
-                        self.receive(next);
+                    if let Some(queued) = received {
+                        self.receive(queued);
                     }
-                    while let Ok(next) = self.jobs.try_recv() {
-                        self.receive(next);
+                    while let Ok(queued) = self.jobs.try_recv() {
+                        self.receive(queued);
                     }
                 }
                 // Remove withdrawn batches periodically. If the database stalls, they would
@@ -286,6 +295,8 @@ impl WriteQueueWorker {
 
     fn receive(&mut self, queued: QueuedBatch) {
         if queued.batch().has_successor() {
+            // The batch may carry the hold of its predecessor's group. Release that hold, because
+            // the write that it was waiting for has now arrived.
             drop(queued.batch().take_hold());
             self.postponed.push(queued);
         } else {

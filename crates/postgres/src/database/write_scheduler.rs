@@ -113,9 +113,11 @@ impl<W: QueuedWrite> WriteScheduler<W> {
             });
         }
 
-        let last = self.waiting.iter().rposition(|waiting| waiting.size == size)?;
+        // No write behind the last one of this class can join, so the scan ends there.
+        let last_of_class = self.waiting.iter().rposition(|waiting| waiting.size == size)?;
+        let scan_count = last_of_class + 1;
         let mut builder = GroupBuilder::new(size);
-        self.scan_queue(&mut builder, last + 1);
+        self.scan_queue(&mut builder, scan_count);
 
         // The skipped writes keep their places at the front of the queue.
         let GroupBuilder { group, mut skipped, .. } = builder;
@@ -211,6 +213,7 @@ impl<W: QueuedWrite> GroupBuilder<W> {
         if !is_blocked {
             Placement::Join
         } else if next.size == WriteSize::Large {
+            // Large writes start in order, so no later one may pass a blocked one.
             Placement::EndGroup
         } else {
             Placement::Skip
@@ -229,7 +232,8 @@ impl<W: QueuedWrite> GroupBuilder<W> {
     /// Leaves a write queued. Among large writes, only the first one holds back later writes.
     fn skip(&mut self, next: WaitingWrite<W>) {
         let is_large = next.size == WriteSize::Large;
-        if !is_large || !self.has_skipped_large {
+        let is_later_large = is_large && self.has_skipped_large;
+        if !is_later_large {
             self.skipped_keys.add(next.write.batch());
         }
 

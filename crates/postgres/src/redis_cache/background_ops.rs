@@ -1,5 +1,6 @@
 //! Background operations on Redis: cache fills, evictions, and removal of the invalidation markers
-//! of finished writes.
+//! of finished writes. A *fill* stores the result of a cache miss, and needs the token that Redis
+//! issued for that miss. A write's *marker* keeps its keys out of the cache while it is in flight.
 //!
 //! Each pipeline sends marker removals and evictions before fills, regardless of the order in which
 //! they were queued. A fill that started before a write can therefore run after the write's marker
@@ -120,7 +121,11 @@ impl BackgroundOps {
         let bytes = task.bytes();
         let queued_bytes = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
 
-        let is_queued = queued_bytes <= CACHE_TASK_BYTES_MAX && self.sender.try_send(task).is_ok();
+        let is_queued = if queued_bytes <= CACHE_TASK_BYTES_MAX {
+            self.sender.try_send(task).is_ok()
+        } else {
+            false
+        };
         if !is_queued {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.metrics.fills_rejected.increment(1);
@@ -170,6 +175,7 @@ impl CacheWorker {
         let tasks = SortedTasks::drain_from(batch);
         self.collect_finished_markers();
 
+        // Assume that Redis is unavailable until it has replied.
         self.unmark_delay = UNMARK_RETRY_INTERVAL;
         let Some(connection) = self.reconnector.current() else {
             self.unmarks.truncate(UNMARKS_MAX);
@@ -250,23 +256,28 @@ impl CacheWorker {
         reply: RedisResult<Value>,
         kind: CacheCommandKind,
     ) {
-        match (reply, kind) {
+        let is_fill = kind == CacheCommandKind::Fill;
+        match reply {
+            Ok(value) if is_fill => self.handle_fill_reply(connection, &value),
+            Ok(_) => {}
             // A fill that fails for lack of memory does not invalidate what is already cached.
-            (Err(error), CacheCommandKind::Fill) if is_out_of_memory(&error) => {
+            Err(error) if is_fill && is_out_of_memory(&error) => {
                 self.metrics.fills_rejected.increment(1)
             }
-            (Err(error), _) => self.reconnector.disconnect(connection, &error.to_string()),
-            (Ok(_), CacheCommandKind::Removal) => {}
-            (Ok(Value::Int(number)), CacheCommandKind::Fill) => {
-                match ScriptReply::from_number(number) {
-                    ScriptReply::Done => self.metrics.fills.increment(1),
-                    ScriptReply::Rejected => self.metrics.fills_rejected.increment(1),
-                    ScriptReply::OtherInstance => {
-                        self.reconnector.disconnect(connection, super::REPLACED)
-                    }
-                }
-            }
-            (Ok(_), CacheCommandKind::Fill) => self.metrics.fills_rejected.increment(1),
+            Err(error) => self.reconnector.disconnect(connection, &error.to_string()),
+        }
+    }
+
+    fn handle_fill_reply(&self, connection: &Arc<CacheConnection>, reply: &Value) {
+        let Value::Int(number) = reply else {
+            self.metrics.fills_rejected.increment(1);
+            return;
+        };
+
+        match ScriptReply::from_number(*number) {
+            ScriptReply::Done => self.metrics.fills.increment(1),
+            ScriptReply::Rejected => self.metrics.fills_rejected.increment(1),
+            ScriptReply::OtherInstance => self.reconnector.disconnect(connection, super::REPLACED),
         }
     }
 }

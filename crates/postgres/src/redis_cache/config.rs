@@ -50,7 +50,8 @@ impl fmt::Debug for CacheConfig {
 /// tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CacheTimes {
-    /// How long a reading of the fence remains valid.
+    /// How long a reading of the fence remains valid. The fence is the record in the backing store
+    /// that tells all nodes whether they may use the cache.
     pub lease: Duration,
     /// The extra time to wait for leases to expire, which allows for clock drift.
     pub lease_margin: Duration,

@@ -123,7 +123,7 @@ impl CacheConnection {
     async fn self_test(&self, name: &str) -> RedisResult<()> {
         let empty_key: &[u8] = b"";
         let ttl_millis = millis(SELF_TEST_TTL);
-        let [value, ..] = scripts::redis_keys(empty_key);
+        let [entry_key, ..] = scripts::redis_keys(empty_key);
 
         let mut commands = redis::pipe();
         commands.ignore_errors();
@@ -131,7 +131,7 @@ impl CacheConnection {
         commands.add_command(scripts::unmark(std::iter::once((empty_key, name))));
         commands.add_command(scripts::token(&self.instance, empty_key, name, ttl_millis));
         commands.add_command(scripts::fill(&self.instance, empty_key, name, ttl_millis, empty_key));
-        commands.cmd("GET").arg(&value).cmd("DEL").arg(&value);
+        commands.cmd("GET").arg(&entry_key).cmd("DEL").arg(&entry_key);
 
         // Ignore out-of-memory errors, because Redis then still accepts markers, which is
         // sufficient.
@@ -156,14 +156,16 @@ impl CacheConnection {
         }
 
         let limit = number_field(&info, "maxmemory")?;
+        let has_limit = limit > 0;
         let policy = field(&info, "maxmemory_policy")?;
-        if limit > 0 && policy != "noeviction" {
+        if has_limit && policy != "noeviction" {
             return Err(ConnectionError::EvictionPolicy(policy.to_owned()));
         }
 
         let used = number_field(&info, "used_memory")?;
-        let is_full = used.saturating_mul(100) > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
-        self.has_free_memory.store(limit == 0 || !is_full, Ordering::Relaxed);
+        let is_full =
+            has_limit && used.saturating_mul(100) > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
+        self.has_free_memory.store(!is_full, Ordering::Relaxed);
 
         Ok(field(&info, "run_id")?.to_owned())
     }
@@ -190,6 +192,8 @@ impl CacheConnection {
 
         match self.connection.clone().send_packed_command(&get).await? {
             Value::BulkString(bytes) => Ok(Some(bytes.into())),
+            // Another program has stored a different type under the key. An empty payload counts as
+            // corrupt, so the caller evicts the key instead of discarding the connection.
             Value::ServerError(error) if error.code() == "WRONGTYPE" => Ok(Some(Bytes::new())),
             Value::ServerError(error) => Err(error.into()),
             _ => Ok(None),
@@ -213,6 +217,8 @@ impl CacheConnection {
         marker: &str,
         ttl: Duration,
     ) -> redis::Cmd {
+        // The script rejects a command that arrives after this node has stopped waiting for the
+        // reply. The deadline must be expressed in the time of the Redis server.
         let server_now = self.server_millis + millis(self.clock_read_at.elapsed());
         let deadline = server_now + millis(self.reply_timeout);
         scripts::mark(&self.instance, keys, marker, millis(ttl), deadline)

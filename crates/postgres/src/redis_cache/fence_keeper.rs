@@ -1,5 +1,9 @@
 //! The background task that maintains the fence. It renews the lease, agrees to reopen the fence,
 //! opens it, and removes nodes that have exited.
+//!
+//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
+//! It opens once all nodes agree on one Redis *instance*, which is one Redis process with its data.
+//! A *lease* is a reading of the fence that a node trusts for a limited time.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -18,6 +22,9 @@ use crate::{
     },
 };
 
+/// How many heartbeats a node sends within `heartbeat_age_max`.
+const HEARTBEATS_PER_AGE_MAX: u32 = 4;
+
 /// Maintains the fence for this node until the task is aborted.
 pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
     let mut keeper = FenceKeeper {
@@ -31,6 +38,7 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
 
     loop {
         let reconnector = Arc::clone(&keeper.coordinator.reconnector);
+        // Subscribe before the step, so that a reconnect during the step is not missed.
         let reconnected = reconnector.reconnected.notified();
         keeper.step().await;
         keeper.coordinator.metrics.set_state(keeper.coordinator.state());
@@ -67,9 +75,9 @@ impl FenceKeeper {
     async fn step(&mut self) {
         let coordinator = Arc::clone(&self.coordinator);
         let is_closed = coordinator.lease.get().is_none_or(|lease| !lease.fence.open);
-        let is_heartbeat_due = coordinator
-            .since_heartbeat()
-            .is_none_or(|age| age > coordinator.times.heartbeat_age_max / 4);
+        let heartbeat_interval = coordinator.times.heartbeat_age_max / HEARTBEATS_PER_AGE_MAX;
+        let is_heartbeat_due =
+            coordinator.since_heartbeat().is_none_or(|age| age > heartbeat_interval);
 
         if !coordinator.reconnector.has_redis() {
             if is_heartbeat_due {
@@ -79,7 +87,9 @@ impl FenceKeeper {
         }
 
         let connection = coordinator.reconnector.current();
-        let needs_heartbeat = is_heartbeat_due || (is_closed && connection.is_some());
+        // A heartbeat carries this node's agreement to reopen the fence, and a plain read does not.
+        let wants_to_reopen = is_closed && connection.is_some();
+        let needs_heartbeat = is_heartbeat_due || wants_to_reopen;
         let operation = if needs_heartbeat {
             FenceOperation::Heartbeat { agreed: coordinator.fencing.agreement() }
         } else {
@@ -94,6 +104,7 @@ impl FenceKeeper {
             if *fence.instance == *connection.instance {
                 coordinator.reconnector.log_cache_on()
             } else {
+                // This node's markers go to a different instance than the one that serves hits.
                 self.close().await
             }
             return;
@@ -123,6 +134,8 @@ impl FenceKeeper {
         self.close().await;
     }
 
+    /// Closes the fence. `ensure_closed` also registers a write, which is finished immediately
+    /// because there is nothing to write.
     async fn close(&self) {
         if let Ok((write, _)) = self.coordinator.ensure_closed(None).await {
             self.coordinator.fencing.record_finished(write);

@@ -2,6 +2,10 @@
 //! while the cache could serve stale data. The state is behind one lock, and this module performs
 //! no I/O and reads no clock.
 //!
+//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
+//! Its *epoch* increases whenever it opens or closes. A *marker* keeps a key out of one Redis
+//! *instance*, which is one Redis process with its data.
+//!
 //! An in-flight write either has a marker in a Redis instance or is *unprotected*. An unprotected
 //! write is safe only because the fence is closed, and the fence stays closed until this node
 //! agrees to open it. The node therefore agrees only when none of its writes is unprotected and all
@@ -117,15 +121,12 @@ impl FenceTracker {
             return None;
         }
 
-        let is_effective = if fence.open {
+        let are_markers_effective = if fence.open {
             *fence.instance == **instance
         } else {
-            state
-                .agreed
-                .as_ref()
-                .is_none_or(|agreed| agreed.epoch < fence.epoch || *agreed.instance == **instance)
+            !state.has_agreed_to_other_instance(fence.epoch, instance)
         };
-        if !is_effective {
+        if !are_markers_effective {
             return None;
         }
 
@@ -162,12 +163,13 @@ impl FenceTracker {
             return None;
         }
 
-        let since = match state.seen_closed {
+        let since = if fence.epoch == FIRST_EPOCH {
             // A fence that is still in its first epoch has never been open, so there are no leases
-            // to wait for.
-            _ if fence.epoch == FIRST_EPOCH => BootInstant::default(),
-            Some(seen) if seen.epoch == fence.epoch => seen.since,
-            _ => now,
+            // to wait for. The default instant is the earliest possible one.
+            BootInstant::default()
+        } else {
+            let seen_in_epoch = state.seen_closed.filter(|seen| seen.epoch == fence.epoch);
+            seen_in_epoch.map_or(now, |seen| seen.since)
         };
 
         let closed = *state.closed.get_or_insert(ClosedFence { epoch: fence.epoch, since });
@@ -218,7 +220,8 @@ impl FenceTracker {
         let mut state = self.state.lock();
 
         let is_new_epoch = state.seen_closed.is_none_or(|seen| seen.epoch < fence.epoch);
-        if !fence.open && fence.epoch > FIRST_EPOCH && is_new_epoch {
+        let has_been_open = fence.epoch > FIRST_EPOCH;
+        if !fence.open && has_been_open && is_new_epoch {
             state.seen_closed = Some(ClosedFence { epoch: fence.epoch, since: now });
         }
 
@@ -244,15 +247,18 @@ impl FenceTracker {
         state.prune_expired(now);
         let Some(protection) = state.in_flight.remove(&write.number) else { return };
 
-        let has_capacity = state.unresolved.len() < CACHE_UNRESOLVED_WRITES_MAX;
-        if has_capacity && state.unresolved_keys + keys.len() <= CACHE_UNRESOLVED_KEYS_MAX {
+        let fits_write_limit = state.unresolved.len() < CACHE_UNRESOLVED_WRITES_MAX;
+        let fits_key_limit = state.unresolved_keys + keys.len() <= CACHE_UNRESOLVED_KEYS_MAX;
+        if fits_write_limit && fits_key_limit {
             state.unresolved_keys += keys.len();
             state.unresolved.push(UnresolvedWrite { keys, protection, until });
         } else {
-            state.untracked_until = state.untracked_until.max(Some(until));
+            let latest = state.untracked_until.map_or(until, |earlier| earlier.max(until));
+            state.untracked_until = Some(latest);
         }
     }
 
+    /// Records this node's agreement to open the fence, unless one of its writes prevents that.
     pub(super) fn agree(&self, agreement: &FenceAgreement, now: BootInstant) -> AgreementResult {
         let mut state = self.state.lock();
 
@@ -291,9 +297,13 @@ impl FenceTracker {
     /// Records that the markers of these unresolved writes are now in `instance`.
     pub(super) fn record_marked_again(&self, marked: &[UnresolvedWrite], instance: &Arc<str>) {
         let mut state = self.state.lock();
-        let marked: HashSet<*const Key> = marked.iter().map(|write| write.keys.as_ptr()).collect();
+
+        // `marked` contains clones, which share their key lists with the originals. The address of
+        // a key list therefore identifies a write.
+        let marked_addresses: HashSet<*const Key> =
+            marked.iter().map(|write| write.keys.as_ptr()).collect();
         for write in &mut state.unresolved {
-            if marked.contains(&write.keys.as_ptr()) {
+            if marked_addresses.contains(&write.keys.as_ptr()) {
                 write.protection = ProtectionKind::Marked(Arc::clone(instance));
             }
         }
@@ -312,6 +322,13 @@ impl FenceTracker {
 }
 
 impl FencingState {
+    /// Returns whether this node has agreed to open the fence with an instance other than
+    /// `instance`, in `epoch` or later.
+    fn has_agreed_to_other_instance(&self, epoch: u64, instance: &str) -> bool {
+        let Some(agreed) = &self.agreed else { return false };
+        agreed.epoch >= epoch && agreed.instance != instance
+    }
+
     /// Removes the unresolved writes that can no longer take effect.
     fn prune_expired(&mut self, now: BootInstant) {
         let mut pruned_keys = 0;

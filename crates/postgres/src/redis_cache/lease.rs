@@ -1,5 +1,6 @@
 //! Defines `FenceLease`, this node's latest reading of the fence, which is valid for a limited
-//! time.
+//! time. The fence is the record in the backing store that tells all nodes whether they may use the
+//! cache, and with which Redis instance. Its epoch increases whenever it opens or closes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -97,13 +98,17 @@ impl LastLease {
     /// `joins` is true if the operation that returned the reading registered this node.
     pub(super) fn update(&self, fence: &Fence, requested_at: BootInstant, joins: bool) {
         self.0.rcu(|last| {
-            let has_joined = match last {
-                Some(last) if last.is_newer_than(fence, requested_at) => {
-                    return Some(Arc::clone(last));
-                }
-                Some(last) if last.fence.server == fence.server => joins || last.has_joined,
-                _ => joins,
-            };
+            if let Some(last) = last
+                && last.is_newer_than(fence, requested_at)
+            {
+                return Some(Arc::clone(last));
+            }
+
+            // An earlier join counts only if it was on the same server.
+            let had_joined = last
+                .as_ref()
+                .is_some_and(|last| last.has_joined && last.fence.server == fence.server);
+            let has_joined = joins || had_joined;
             Some(Arc::new(FenceLease { fence: fence.clone(), requested_at, has_joined }))
         });
     }

@@ -57,7 +57,10 @@ pub(super) fn encode(
 
     let value_len = entry.map_or(0, |(_, value)| value.len());
     let mut out = Vec::with_capacity(PREFIX_BYTES + METADATA_BYTES_ESTIMATE + value_len);
-    out.extend_from_slice(&[FORMAT, 0, 0, 0, 0, kind]);
+    out.push(FORMAT);
+    // The checksum is filled in below, once the bytes that it covers are complete.
+    out.extend_from_slice(&[0; 4]);
+    out.push(kind);
     out.extend_from_slice(&store.to_le_bytes());
     out.extend_from_slice(&epoch.to_le_bytes());
 
@@ -73,9 +76,9 @@ pub(super) fn encode(
     }
 
     // The prefix was written above, so both offsets are within `out`.
-    let (start, checked) = out.split_at_mut(KIND_OFFSET);
-    let (_, sum) = start.split_at_mut(CRC_OFFSET);
-    sum.copy_from_slice(&checksum(key, checked).to_le_bytes());
+    let (format_and_crc, covered) = out.split_at_mut(KIND_OFFSET);
+    let (_, crc) = format_and_crc.split_at_mut(CRC_OFFSET);
+    crc.copy_from_slice(&checksum(key, covered).to_le_bytes());
     out
 }
 

@@ -45,6 +45,8 @@ fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
             Client::build_with_tls(info, certificates).map_err(|error| error.to_string())
         }
         (ConnectionAddr::TcpTls { .. }, None) => {
+            // Only check that the system has CA certificates, so that their absence is reported
+            // now.
             tls::load_system_roots()?;
             Client::open(info).map_err(|error| error.to_string())
         }
@@ -55,6 +57,8 @@ fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
     }
 }
 
+/// The values of `Reconnector::last_logged`, which keeps a cache state from being logged
+/// repeatedly.
 const LOGGED_NOTHING: u8 = 0;
 const LOGGED_OFF: u8 = 1;
 const LOGGED_ON: u8 = 2;
@@ -154,28 +158,29 @@ impl Reconnector {
         }
     }
 
+    /// Keeps a connection open and checks its health, until the task is aborted.
     pub(super) async fn run(self: Arc<Self>) {
         let Some(client) = &self.client else { return };
-        let mut wait = Duration::from_millis(CACHE_RETRY_MS_MIN);
+        let mut backoff = Duration::from_millis(CACHE_RETRY_MS_MIN);
 
         loop {
             let Some(connection) = self.current() else {
                 match self.connect(client).await {
-                    Ok(()) => wait = Duration::from_millis(CACHE_RETRY_MS_MIN),
+                    Ok(()) => backoff = Duration::from_millis(CACHE_RETRY_MS_MIN),
                     Err(error) => {
                         self.metrics.errors.increment(1);
                         self.log_cache_off(&error.to_string());
-                        tokio::time::sleep(wait).await;
-                        wait = (wait * 2).min(Duration::from_millis(CACHE_RETRY_MS_MAX));
+                        tokio::time::sleep(backoff).await;
+                        backoff = (backoff * 2).min(Duration::from_millis(CACHE_RETRY_MS_MAX));
                     }
                 }
                 continue;
             };
 
             let ping_interval = Duration::from_millis(CACHE_PING_MS);
-            let disconnected =
-                tokio::time::timeout(ping_interval, self.disconnected.notified()).await;
-            if disconnected.is_err() {
+            let disconnect = tokio::time::timeout(ping_interval, self.disconnected.notified());
+            let is_still_connected = disconnect.await.is_err();
+            if is_still_connected {
                 self.health_check(&connection).await;
             }
         }

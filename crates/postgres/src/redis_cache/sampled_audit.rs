@@ -11,6 +11,7 @@ use super::{background_ops::CacheTask, payload::CachePayload, write_guard::Cache
 
 /// Counts cache hits and selects the ones to verify.
 pub(super) struct SampledAudit {
+    /// One in this many hits is verified. Zero disables the audit.
     one_in: u64,
     hits: AtomicU64,
 }
@@ -51,11 +52,14 @@ async fn compare(coordinator: Arc<CacheCoordinator>, key: Key, payload: CachePay
         return;
     }
 
-    // The key may have been written after the hit, so this is only a bug if the cache still serves
-    // the old revision.
+    // With different revisions, the key may just have been written after the hit. That is only a
+    // bug if the cache still serves the old revision. Different data at the same revision is always
+    // a bug.
     let cached_revision = revision_of(payload.entry.as_ref());
     let stored_revision = revision_of(stored.as_ref());
-    if stored_revision != cached_revision && !is_still_served(&coordinator, &key, &payload).await {
+    let is_bug =
+        stored_revision == cached_revision || is_still_served(&coordinator, &key, &payload).await;
+    if !is_bug {
         return;
     }
 

@@ -6,7 +6,6 @@
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use bytes::Bytes;
 use kvstore_storage::{
     BackingStore, Budget, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store,
     StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, reserve_for_entry,
@@ -84,29 +83,27 @@ impl CachedStore {
         &*self.coordinator.backing_store
     }
 
-    /// Looks up the payload for `key`. A corrupt payload is evicted and treated as a miss.
-    async fn look_up(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<CacheLookup> {
+    /// Returns the cached payload for `key`, or `None` after a miss or a Redis error. A corrupt
+    /// payload is evicted and treated as a miss.
+    async fn look_up(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<CachePayload> {
         let reply = connection.get(key).await;
-        let Some(bytes) = self.coordinator.reconnector.check_reply(connection, reply)? else {
-            return Some(CacheLookup::Miss);
-        };
+        let cached = self.coordinator.reconnector.check_reply(connection, reply)?;
+        let bytes = cached?;
 
-        match CachePayload::decode(key, &bytes) {
-            // If the memory budget is exhausted, treat this as a miss and let the backing store
-            // report the error.
-            Ok(CachePayload { entry, store, epoch }) => {
-                match entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose() {
-                    Ok(entry) => Some(CacheLookup::Payload(CachePayload { entry, store, epoch })),
-                    Err(_) => Some(CacheLookup::Miss),
-                }
-            }
+        let CachePayload { entry, store, epoch } = match CachePayload::decode(key, &bytes) {
+            Ok(payload) => payload,
             Err(error) => {
                 self.coordinator.metrics.errors.increment(1);
                 tracing::debug!(%error, key = ?key, "a cached entry is unusable");
                 self.coordinator.background_ops.enqueue(CacheTask::Evict(key.clone()));
-                Some(CacheLookup::Miss)
+                return None;
             }
-        }
+        };
+
+        // If the memory budget is exhausted, treat this as a miss and let the backing store report
+        // the error.
+        let reserved = entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose();
+        Some(CachePayload { entry: reserved.ok()?, store, epoch })
     }
 
     async fn read_through(
@@ -121,9 +118,8 @@ impl CachedStore {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         }
 
-        // Check the lease again once the reply has arrived, instead of relying on the earlier
-        // check.
-        if let Some(CacheLookup::Payload(payload)) = self.look_up(connection, key).await
+        // `is_current` checks the lease again, because it may have expired while Redis replied.
+        if let Some(payload) = self.look_up(connection, key).await
             && self.coordinator.is_current(&payload, connection)
         {
             metrics.hits.increment(1);
@@ -135,7 +131,7 @@ impl CachedStore {
 
         // Read the epoch before requesting the token, and request the token before reading the
         // entry. This ensures that a fill never claims a later epoch than the one in which its data
-        // was read.
+        // was read. A read without the value cannot fill the cache.
         let (Some(fill_lease), Projection::Full) = (lease.get(), projection) else {
             return self.backing_store().read(key, projection, Consistency::Linearizable).await;
         };
@@ -171,19 +167,21 @@ impl CachedStore {
         }
     }
 
+    /// Queues the caching of an entry, or of the fact that `key` is missing. Large values are not
+    /// cached.
     fn fill(&self, key: &Key, lease: &FenceLease, entry: Option<&Entry>, token: String) {
-        let found: Option<(_, &Bytes)> = match entry {
-            None => None,
-            Some(entry @ Entry { value: Some(value), .. })
-                if value.len() <= CACHE_VALUE_BYTES_MAX =>
-            {
-                Some((entry, value))
+        let mut found = None;
+        if let Some(entry) = entry {
+            let Some(value) = &entry.value else { return };
+            if value.len() > CACHE_VALUE_BYTES_MAX {
+                return;
             }
-            Some(_) => return,
-        };
+            found = Some((entry, value));
+        }
 
         let expires_at = found.and_then(|(entry, _)| entry.header.expires_at);
         let ttl = lease.cache_ttl(expires_at, BootInstant::now());
+        // The TTL is sent in whole milliseconds, and Redis rejects a TTL of zero.
         if ttl < Duration::from_millis(1) {
             return;
         }
@@ -212,11 +210,6 @@ impl CachedStore {
             task.abort();
         }
     }
-}
-
-enum CacheLookup {
-    Miss,
-    Payload(CachePayload),
 }
 
 fn project(entry: Option<Entry>, projection: Projection) -> Option<Entry> {

@@ -1,5 +1,9 @@
 //! Cache invalidation for writes. This module sets markers in Redis before a write, closes the
 //! fence if that fails, and maintains the lease.
+//!
+//! A *marker* keeps a key out of the cache while it is being written. The *fence* is a record in
+//! the backing store, and nodes may use the cache only while it is open. A *lease* is a reading of
+//! the fence that a node trusts for a limited time. `mod.rs` describes the protocol.
 
 use std::{
     sync::{
@@ -95,8 +99,11 @@ impl CacheCoordinator {
             // server, it stored an agreement that was meant for the previous server, and that could
             // let the fence open too early. In that case, the node does not count as joined until a
             // later heartbeat has withdrawn the agreement.
-            FenceOperation::Heartbeat { .. } => !is_other_server,
-            _ => false,
+            FenceOperation::Heartbeat { agreed: Some(_) } => !is_other_server,
+            FenceOperation::Read
+            | FenceOperation::Open(_)
+            | FenceOperation::Remove { .. }
+            | FenceOperation::Leave => false,
         };
         if has_joined {
             self.record_heartbeat(requested_at);
@@ -216,10 +223,12 @@ impl CacheCoordinator {
             return self.prepare_without_markers(keys).await;
         };
 
-        let mark: Arc<str> = self.ids.next().into();
-        let mut pending_write = self.pending_write(write, keys, Some(Arc::clone(&mark)));
-        let is_marked = self.mark(&connection, &pending_write.keys, &mark).await;
+        let marker: Arc<str> = self.ids.next().into();
+        let mut pending_write = self.pending_write(write, keys, Some(Arc::clone(&marker)));
+        let is_marked = self.mark(&connection, &pending_write.keys, &marker).await;
         if is_marked {
+            // `closed_since` is set if other nodes may still be reading from a previous Redis
+            // instance, where the marker has no effect.
             if let Some(closed_since) = closed_since {
                 self.wait_for_leases(closed_since).await;
             }
@@ -247,13 +256,13 @@ impl CacheCoordinator {
         self: &Arc<Self>,
         write: WriteId,
         keys: Arc<[Key]>,
-        mark: Option<Arc<str>>,
+        marker: Option<Arc<str>>,
     ) -> PendingCacheWrite {
         PendingCacheWrite {
             coordinator: Arc::clone(self),
             write,
             keys,
-            mark,
+            marker,
             created_at: BootInstant::now(),
             may_take_effect: AtomicBool::new(false),
         }
@@ -270,24 +279,35 @@ impl CacheCoordinator {
             return Ok(registered);
         }
 
+        // Another write may have closed the fence while this write waited for the lock.
         let _lock = self.lock_fence().await?;
         if let Some(registered) = self.fencing.register_unprotected(write) {
             return Ok(registered);
         }
 
-        // A node that has not joined cannot rely on another node having closed the fence.
-        if let Some(lease) = self.lease.get()
-            && lease.has_joined
-            && self.since_heartbeat().is_some()
-            && let Some(registered) =
-                self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
-        {
+        if let Some(registered) = self.register_if_closed_by_others(write) {
             return Ok(registered);
         }
 
         let closed = self.run_fence_operation(FenceOperation::Close).await?;
         self.metrics.closings.increment(1);
         Ok(self.fencing.record_closed(write, closed.epoch, BootInstant::now()))
+    }
+
+    /// Registers a write as unprotected if the latest lease shows that the fence is closed already.
+    fn register_if_closed_by_others(
+        &self,
+        write: Option<WriteId>,
+    ) -> Option<(WriteId, BootInstant)> {
+        let lease = self.lease.get()?;
+
+        // A node that has not joined cannot rely on another node having closed the fence. The last
+        // heartbeat is forgotten when the node leaves or finds a new server.
+        let is_member = lease.has_joined && self.since_heartbeat().is_some();
+        if !is_member {
+            return None;
+        }
+        self.fencing.register_if_closed(write, &lease.fence, BootInstant::now())
     }
 
     /// Waits until every lease that was granted before the fence was closed has expired.
@@ -308,10 +328,10 @@ impl CacheCoordinator {
         &self,
         connection: &Arc<CacheConnection>,
         keys: &[Key],
-        mark: &str,
+        marker: &str,
     ) -> bool {
         for chunk in keys.chunks(CACHE_MARK_KEYS_MAX) {
-            let reply = connection.mark(chunk, mark, self.times.marker_ttl).await;
+            let reply = connection.mark(chunk, marker, self.times.marker_ttl).await;
             match self.reconnector.check_reply(connection, reply) {
                 Some(ScriptReply::Done) => {}
                 Some(ScriptReply::Rejected) => {
@@ -331,12 +351,14 @@ impl CacheCoordinator {
     }
 }
 
+/// The protection of one write, which ends when this is dropped. If the write may still take effect
+/// by then, its markers are left to expire.
 pub(super) struct PendingCacheWrite {
     coordinator: Arc<CacheCoordinator>,
     write: WriteId,
     keys: Arc<[Key]>,
     /// The marker that was set or may have been set.
-    mark: Option<Arc<str>>,
+    marker: Option<Arc<str>>,
     created_at: BootInstant,
     /// Whether the write may take effect.
     may_take_effect: AtomicBool,
@@ -375,8 +397,8 @@ impl Drop for PendingCacheWrite {
         }
 
         fencing.record_finished(self.write);
-        if let Some(mark) = self.mark.take() {
-            background_ops.unmark(Arc::clone(&self.keys), mark);
+        if let Some(marker) = self.marker.take() {
+            background_ops.unmark(Arc::clone(&self.keys), marker);
         }
     }
 }

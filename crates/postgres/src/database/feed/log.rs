@@ -21,6 +21,13 @@ const IS_EXPIRY: usize = AFTER_HEADER;
 const POSITION: usize = AFTER_HEADER + 1;
 const VALUE: usize = AFTER_HEADER + 2;
 
+/// The columns of `feed_values.sql` that identify a put, in addition to its key.
+const PUT_REVISION: usize = 3;
+const PUT_POSITION: usize = 4;
+
+/// The column of `feed_commits.sql` that has the position. The commit's timestamp follows it.
+const COMMIT_POSITION: usize = 0;
+
 /// The columns of `feed_advance.sql`. The commit's timestamp follows its position.
 const END_IS_ON: usize = 0;
 const END_POSITION: usize = 1;
@@ -60,9 +67,9 @@ impl PutId {
     /// Reads the ID from a row of `feed_values.sql`.
     fn from_row(row: &Row) -> Result<Self, StoreError> {
         Ok(Self {
-            position: rows::number(row, 4)?,
+            position: rows::number(row, PUT_POSITION)?,
             key: rows::key(row)?,
-            revision: rows::number(row, 3)?,
+            revision: rows::number(row, PUT_REVISION)?,
         })
     }
 }
@@ -105,6 +112,7 @@ impl PostgresState {
             return Err(self.no_feed_error());
         }
 
+        // A read-only database that has never numbered a commit has no position to return.
         if rows::column::<Option<i64>>(&row, END_POSITION)?.is_none() {
             return Err(RejectionReason::DatabaseReadOnly.into());
         }
@@ -138,6 +146,8 @@ impl PostgresState {
         until: u64,
         value_prefixes: &[Box<str>],
     ) -> Result<Segment, StoreError> {
+        // `record` is the position of the last commit that was read completely. In this backend,
+        // `changes` is the revision up to which the following commit has been read.
         let FeedCursor { record, changes: revision, .. } = query.after;
         let after = bigint(record);
         let until = bigint(until);
@@ -195,6 +205,7 @@ impl PostgresState {
     }
 }
 
+/// Reads a commit's position from `column` and its timestamp from the next column.
 fn commit_id(row: &Row, column: usize) -> Result<CommitId, StoreError> {
     Ok(CommitId { position: rows::number(row, column)?, stamp: rows::number(row, column + 1)? })
 }
@@ -217,7 +228,8 @@ fn build_segment(
 
     // If the limit was reached, the changes of later commits have not been read.
     if change_rows.len() >= query.limit {
-        segment.commits.truncate(last_index + 1);
+        let read_count = last_index + 1;
+        segment.commits.truncate(read_count);
     }
 
     for commit in &mut segment.commits {
@@ -233,27 +245,36 @@ fn commit_index(position: u64, start: u64) -> Result<usize, StoreError> {
             "the change log returned commit {position} instead of one after {start}"
         )));
     }
-    Ok(usize::try_from(position - start - 1).unwrap_or(usize::MAX))
+    let first_position = start + 1;
+    Ok(usize::try_from(position - first_position).unwrap_or(usize::MAX))
 }
 
 /// Builds a segment without changes from the rows of `feed_commits.sql`, which must be consecutive
-/// and begin at position `start`.
+/// and begin at position `start`. A gap means that commits have been trimmed or lost.
 fn empty_segment(rows: &[Row], start: u64) -> Result<Segment, StoreError> {
-    let mut ids = rows.iter().zip(0..).map(|(row, offset)| {
-        let id = commit_id(row, 0)?;
-        if id.position - offset == start { Ok(id) } else { Err(StoreError::Purged) }
-    });
+    let Some((start_row, later_rows)) = rows.split_first() else { return Err(StoreError::Purged) };
+    let start_id = commit_id(start_row, COMMIT_POSITION)?;
+    if start_id.position != start {
+        return Err(StoreError::Purged);
+    }
 
-    let start = ids.next().ok_or(StoreError::Purged)??;
-    let commits = ids.map(|id| id.map(|id| Commit { id, changes: Vec::new() }));
-    Ok(Segment { start, commits: commits.collect::<Result<_, _>>()? })
+    let mut commits = Vec::with_capacity(later_rows.len());
+    for (row, expected_position) in later_rows.iter().zip(start + 1..) {
+        let id = commit_id(row, COMMIT_POSITION)?;
+        if id.position != expected_position {
+            return Err(StoreError::Purged);
+        }
+        commits.push(Commit { id, changes: Vec::new() });
+    }
+
+    Ok(Segment { start: start_id, commits })
 }
 
 fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
     let key = rows::key(row)?;
-    let is_removal = rows::column(row, 1)?;
+    let is_removal = rows::column(row, rows::IS_TOMBSTONE)?;
     if is_removal {
-        let revision = Revision(rows::number(row, 3)?);
+        let revision = Revision(rows::number(row, rows::REVISION)?);
         let event = if rows::column(row, IS_EXPIRY)? {
             ChangeEvent::Expired { key, revision }
         } else {

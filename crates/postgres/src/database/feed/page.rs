@@ -36,17 +36,23 @@ impl<'a> FeedPageBuilder<'a> {
     pub(super) fn add(&mut self, commits: &[Commit]) -> Result<bool, StoreError> {
         let prefix = &*self.query.prefix;
         for commit in commits {
-            // The changes of a batch share a revision.
+            // The changes of a batch share a revision. A page contains all of them or none.
             for batch in commit.changes.chunk_by(|left, right| left.revision() == right.revision())
             {
-                let read_up_to = self.next.changes;
+                // In this backend, `changes` is the last revision that was read from the commit.
+                let last_read_revision = self.next.changes;
                 let matching = batch.iter().filter(|change| {
-                    change.revision().0 > read_up_to
+                    change.revision().0 > last_read_revision
                         && change.event.key().as_str().starts_with(prefix)
                 });
                 let Some(first) = matching.clone().next() else { continue };
 
-                if self.is_full() || !self.reserve(matching.clone()) {
+                if self.is_full() {
+                    return Ok(false);
+                }
+
+                let is_reserved = self.reserve(matching.clone());
+                if !is_reserved {
                     if self.changes.is_empty() {
                         return Err(RejectionReason::MemoryFull.into());
                     }
@@ -57,7 +63,7 @@ impl<'a> FeedPageBuilder<'a> {
                 self.changes.extend(matching.map(|change| (commit.id, change.clone())));
             }
 
-            self.next = commit.id.end();
+            self.next = commit.id.cursor_after();
         }
         Ok(true)
     }
@@ -89,6 +95,8 @@ impl<'a> FeedPageBuilder<'a> {
         ReservedRead { value, reservation: self.reservation }
     }
 
+    /// Returns whether the page has reached a limit. An empty page is never full, so that the
+    /// reader always makes progress.
     fn is_full(&self) -> bool {
         let bytes_max = (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8);
         let is_at_limit =

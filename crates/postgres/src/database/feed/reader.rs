@@ -12,7 +12,7 @@ use tokio::{
 
 use super::{
     page::FeedPageBuilder,
-    tail::{RecentChanges, RecentSegment},
+    tail::{CallNumber, RecentChanges, RecentSegment},
 };
 use crate::database::{
     background::BackgroundTask,
@@ -38,6 +38,17 @@ pub(in crate::database) struct ChangeFeed {
 struct PageRead {
     page: ReservedRead<FeedPage>,
     has_more: bool,
+}
+
+/// Whether a read that has found no changes may wait for some.
+enum ReadPhase {
+    Waiting,
+    /// The read ends as soon as it has reached the end of the log. `numbering` is the result of the
+    /// call that numbered the latest commits. Its error is reported only if the page is empty,
+    /// because the commits that were numbered before can still be served.
+    Finishing {
+        numbering: Result<(), StoreError>,
+    },
 }
 
 impl ChangeFeed {
@@ -68,7 +79,8 @@ impl ChangeFeed {
     }
 
     pub(in crate::database) async fn end(&self) -> Result<FeedCursor, StoreError> {
-        Ok(self.tail.end(self.tail.next_call()).await?.id.end())
+        let log_end = self.tail.end(self.tail.next_call()).await?;
+        Ok(log_end.id.cursor_after())
     }
 
     /// Reads the changes after a cursor. A read that does not wait sees every write that was
@@ -82,9 +94,12 @@ impl ChangeFeed {
         let call = self.tail.next_call();
         let _follower = if wait.is_zero() { None } else { Some(self.tail.follow(&query)) };
 
-        // If numbering fails, the commits that were numbered before can still be served.
-        let mut numbered =
-            if wait.is_zero() { Some(self.tail.end(call).await.map(drop)) } else { None };
+        // A commit can only be read once a call of `kv_advance()` has numbered it (`mod.rs`).
+        let mut phase = if wait.is_zero() {
+            ReadPhase::Finishing { numbering: self.tail.end(call).await.map(drop) }
+        } else {
+            ReadPhase::Waiting
+        };
 
         let mut recent = self.tail.recent.subscribe();
         loop {
@@ -102,16 +117,25 @@ impl ChangeFeed {
             if has_more {
                 continue;
             }
-            if let Some(numbered) = numbered {
-                return numbered.map(|()| page);
+            if let ReadPhase::Finishing { numbering } = phase {
+                return numbering.map(|()| page);
             }
 
             let deadline = started_at + wait;
-            if Instant::now() >= deadline || timeout_at(deadline, recent.changed()).await.is_err() {
-                // If `wait` was very short, the call of `kv_advance()` may not have finished yet.
-                let end = timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.end(call));
-                numbered = Some(end.await.map_or(Ok(()), |end| end.map(drop)));
+            let has_new_commits =
+                Instant::now() < deadline && timeout_at(deadline, recent.changed()).await.is_ok();
+            if !has_new_commits {
+                phase = ReadPhase::Finishing { numbering: self.wait_for_numbering(call).await };
             }
+        }
+    }
+
+    /// Waits briefly for a call of `kv_advance()`, which may not have finished yet if the reader's
+    /// own wait was very short. A call that takes longer does not fail the read.
+    async fn wait_for_numbering(&self, call: CallNumber) -> Result<(), StoreError> {
+        match timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.end(call)).await {
+            Ok(log_end) => log_end.map(drop),
+            Err(_) => Ok(()),
         }
     }
 
@@ -140,20 +164,25 @@ impl ChangeFeed {
     ) -> Result<Option<FeedPageBuilder<'a>>, StoreError> {
         let segments: Vec<Arc<RecentSegment>> = {
             let segments = &self.tail.recent.borrow().segments;
-            let started = segments
+            // The cursor points into the last segment that starts at or before it.
+            let started_count = segments
                 .partition_point(|recent| recent.segment.start.position <= query.after.record);
-            let Some(first) = started.checked_sub(1) else {
+            let Some(cursor_segment) = started_count.checked_sub(1) else {
                 return Ok(None);
             };
-            segments.range(first..).cloned().collect()
+            segments.range(cursor_segment..).cloned().collect()
         };
 
         let mut page = FeedPageBuilder::new(query, &self.budget);
         for recent in &segments {
             let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
             if !recent.has_prefix(&query.prefix) {
-                page.next = recent.segment.end().end();
-            } else if !page.add(commits)? {
+                page.next = recent.segment.end().cursor_after();
+                continue;
+            }
+
+            let has_added_all = page.add(commits)?;
+            if !has_added_all {
                 break;
             }
         }
@@ -169,7 +198,8 @@ impl ChangeFeed {
     ) -> Result<(FeedPageBuilder<'a>, bool), StoreError> {
         let _permit = self.query_permit().await?;
         let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
-        let segment = self.shared.read_segment(query, until, &[]).await?;
+        let no_value_prefixes = &[];
+        let segment = self.shared.read_segment(query, until, no_value_prefixes).await?;
 
         let mut page = FeedPageBuilder::new(query, &self.budget);
         let commits = segment.after(&query.after).ok_or(StoreError::Purged)?;

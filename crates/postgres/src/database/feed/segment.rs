@@ -1,5 +1,11 @@
 //! Defines `Segment`, a run of consecutive commits from the change log, and the cursors that point
 //! into the log.
+//!
+//! The fields of `FeedCursor` have these meanings in this backend:
+//!
+//! - `record` and `run` are the position and timestamp of the last commit that was read completely.
+//! - `changes` is the last revision that was read from the following commit, or 0 if there is none.
+//! - `place.0` is the timestamp of that following commit, if part of it has been read.
 
 use kvstore_types::{ChangeEvent, FeedCursor, Revision};
 
@@ -18,7 +24,7 @@ impl CommitId {
     }
 
     /// Returns the cursor that follows this commit.
-    pub(super) fn end(self) -> FeedCursor {
+    pub(super) fn cursor_after(self) -> FeedCursor {
         FeedCursor { record: self.position, run: self.stamp, ..FeedCursor::default() }
     }
 
@@ -33,8 +39,13 @@ impl CommitId {
     /// preceding commit. A cursor that points into the middle of a commit must have this commit's
     /// timestamp, because otherwise it belongs to another commit at the same position.
     pub(super) const fn continues(self, cursor: &FeedCursor) -> bool {
-        cursor.changes == 0 || cursor.place.0 == self.stamp
+        !is_inside_commit(cursor) || cursor.place.0 == self.stamp
     }
+}
+
+/// Returns whether the cursor points into a commit of which only a part has been read.
+const fn is_inside_commit(cursor: &FeedCursor) -> bool {
+    cursor.changes != 0
 }
 
 #[derive(Debug, Clone)]
@@ -57,7 +68,8 @@ impl LoggedChange {
     /// Returns the key by which the changes of a commit are ordered. An expiry has the revision of
     /// the expired entry, so it precedes any later change of that key.
     pub(super) fn order(&self) -> impl Ord {
-        (self.revision(), matches!(self.event, ChangeEvent::Expired { .. }), self.event.key())
+        let is_expiry = matches!(self.event, ChangeEvent::Expired { .. });
+        (self.revision(), is_expiry, self.event.key())
     }
 }
 
@@ -86,7 +98,7 @@ impl Segment {
         let last_read = read.last().map_or(self.start, |commit| commit.id);
         let can_resume = match unread.first() {
             Some(next) => next.id.continues(cursor),
-            None => cursor.changes == 0,
+            None => !is_inside_commit(cursor),
         };
 
         let is_same_history = last_read == CommitId::before(cursor) && can_resume;

@@ -164,24 +164,31 @@ impl RecentChanges {
     }
 
     async fn result_of(&self, call: CallNumber) -> Result<LogEnd, StoreError> {
-        if self.next_call() <= call {
+        let has_started = call < self.next_call();
+        if !has_started {
             self.call_requested.notify_one();
         }
 
         let mut last_call = self.last_call.subscribe();
         let finished = last_call.wait_for(|(number, _)| *number >= call);
         match timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), finished).await {
-            Ok(Ok(finished)) => finished.1.clone(),
+            Ok(Ok(finished)) => {
+                let (_, result) = &*finished;
+                result.clone()
+            }
             Ok(Err(_)) | Err(_) => Err(response_timeout_error()),
         }
     }
 
+    /// Registers a reader that waits for changes. The task polls the log until the guard is
+    /// dropped.
     pub(super) fn follow(&self, query: &FeedQuery) -> WaitingReaderGuard<'_> {
         // PostgreSQL rejects strings with a NUL character, and no key has one.
         let wants_values = query.projection == Projection::Full && !query.prefix.contains('\0');
         let prefix = wants_values.then(|| query.prefix.clone());
 
         let mut waiting_readers = self.waiting_readers.lock();
+        // The task does not poll while there are no readers, so the first reader must wake it.
         if waiting_readers.is_empty() {
             self.call_requested.notify_one();
         }
@@ -197,6 +204,8 @@ impl RecentChanges {
         !waiting_readers.is_empty()
     }
 
+    /// Returns the prefixes of the keys whose values the waiting readers want. Too many prefixes
+    /// are replaced by the empty prefix, which matches every key.
     fn value_prefixes(&self) -> Vec<Box<str>> {
         let waiting_readers = self.waiting_readers.lock();
         if waiting_readers.len() > FEED_VALUE_PREFIXES_MAX {
@@ -208,6 +217,7 @@ impl RecentChanges {
     /// Ends all current and future waits.
     pub(super) fn stop(&self) {
         let result = Err(RejectionReason::ShuttingDown.into());
+        // The highest call number satisfies every waiter, and no later result can replace it.
         self.last_call.send_modify(|last| *last = (CallNumber(u64::MAX), result));
         self.recent.send_modify(|recent| recent.is_stopped = true);
     }
@@ -225,24 +235,44 @@ impl RecentChanges {
             extended_timeout = next_timeout(extended_timeout, started_at.elapsed(), &result);
 
             let is_polling = self.has_readers();
-            match result {
-                Ok(end) if is_polling => {
-                    if loaded != Some(end) {
-                        self.load(shared, loaded, end).await;
-                    }
-                    loaded = Some(end);
-                }
-                // The recent commits stay valid while the database is unavailable.
-                Err(StoreError::Rejected(_)) if is_polling => {}
-                _ => {
-                    loaded = None;
-                    self.recent.send_modify(|recent| recent.segments.clear());
-                }
+            if is_polling {
+                loaded = self.update_recent(shared, loaded, &result).await;
+            } else {
+                loaded = None;
+                self.clear_recent();
             }
 
             self.publish_result(call, result);
             self.wait_for_next_call(started_at, is_polling).await;
         }
+    }
+
+    /// Brings the commits in memory, which end at `loaded`, up to the end of the log that a call
+    /// has found. Returns their new end.
+    async fn update_recent(
+        &self,
+        shared: &PostgresState,
+        loaded: Option<LogEnd>,
+        result: &Result<LogEnd, StoreError>,
+    ) -> Option<LogEnd> {
+        match *result {
+            Ok(end) => {
+                if loaded != Some(end) {
+                    self.load(shared, loaded, end).await;
+                }
+                Some(end)
+            }
+            // The recent commits stay valid while the database is unavailable.
+            Err(StoreError::Rejected(_)) => loaded,
+            Err(_) => {
+                self.clear_recent();
+                None
+            }
+        }
+    }
+
+    fn clear_recent(&self) {
+        self.recent.send_modify(|recent| recent.segments.clear());
     }
 
     /// Passes the result of a call to those who wait for it, unless the task has been stopped.
@@ -301,7 +331,8 @@ fn next_timeout<T>(
     result: &Result<T, StoreError>,
 ) -> Option<Duration> {
     let limit = extended.unwrap_or(Duration::from_millis(DATABASE_RESPONSE_MS_MAX));
-    let error = result.as_ref().err()?;
+    // A successful call restores the usual timeout.
+    let Err(error) = result else { return None };
     if elapsed < limit {
         // The call may have failed because another node is working on the same backlog.
         return extended;
@@ -321,11 +352,12 @@ async fn read_recent(
     end: LogEnd,
     value_prefixes: &[Box<str>],
 ) -> Option<RecentSegment> {
-    let is_small = end.total_bytes.checked_sub(from.total_bytes)? <= FEED_RECENT_BYTES_MAX;
+    let new_bytes = end.total_bytes.checked_sub(from.total_bytes)?;
+    let is_small = new_bytes <= FEED_RECENT_BYTES_MAX;
     let value_prefixes = if is_small { value_prefixes } else { &[] };
 
     let query = FeedQuery {
-        after: from.id.end(),
+        after: from.id.cursor_after(),
         prefix: "".into(),
         limit: FEED_POLL_CHANGES_MAX,
         projection: Projection::Header,

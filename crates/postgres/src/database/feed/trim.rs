@@ -23,12 +23,17 @@ use crate::database::{
 /// has not grown, because its commits may have exceeded the age limit.
 const ROUNDS_PER_FULL_CHECK: u32 = 15;
 
+/// The columns of `feed_trim.sql`.
+const FIRST_KEPT: usize = 0;
+const HAS_MORE: usize = 1;
+
 pub(in crate::database) struct FeedTrimmer {
     shared: Arc<PostgresState>,
     tail: Arc<RecentChanges>,
     retention: FeedRetention,
     rounds: u32,
-    /// The last position when the log was last trimmed.
+    /// The position of the end of the log when it was last trimmed, or 0 if that trim did not
+    /// finish.
     trimmed_end: u64,
     /// The first position that was kept. The next trim starts there, so that it does not scan the
     /// index entries of deleted rows. Vacuum cannot remove those while a long transaction is open.
@@ -61,8 +66,8 @@ impl FeedTrimmer {
         ))?;
         let Some(row) = row else { return Ok(false) };
 
-        self.first_kept = rows::column(&row, 0)?;
-        rows::column(&row, 1)
+        self.first_kept = rows::column(&row, FIRST_KEPT)?;
+        rows::column(&row, HAS_MORE)
     }
 
     async fn publish_age(&self) -> Result<(), StoreError> {
@@ -81,8 +86,10 @@ impl PeriodicJob for FeedTrimmer {
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
         let end = match self.tail.end(self.tail.next_call()).await {
+            Ok(log_end) => log_end.id.position,
+            // The change feed is off.
             Err(StoreError::NotSupported(_)) => return Ok(()),
-            end => end?.id.position,
+            Err(error) => return Err(error),
         };
 
         let is_full_check = self.rounds.is_multiple_of(ROUNDS_PER_FULL_CHECK);
@@ -98,7 +105,10 @@ impl PeriodicJob for FeedTrimmer {
         if is_due && !self.shared.pool.availability().is_read_only() {
             // After a failure, the next round tries again even if the log has not grown.
             self.trimmed_end = 0;
-            while self.trim().await? {}
+            let mut has_more = true;
+            while has_more {
+                has_more = self.trim().await?;
+            }
             self.trimmed_end = end;
         }
 
