@@ -66,6 +66,7 @@ impl BenchPlan {
             PROGRESS_INTERVAL,
         );
         let mut last_tick = Instant::now();
+
         loop {
             tokio::select! {
                 () = stop.cancelled(), if !stop.is_cancelled() => pacer.stop(),
