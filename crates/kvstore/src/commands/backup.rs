@@ -90,7 +90,7 @@ impl BackupCommand {
             ProgressTotal::Unknown,
             ProgressAmount::default(),
         );
-        let (manifest, position) = receive(stream, partial.0.path(), progress).await?;
+        let (manifest, position) = receive(stream, partial.path(), progress).await?;
         partial.publish(&self.dir)?;
 
         self.print_summary(&manifest, position, started)?;
@@ -131,20 +131,27 @@ impl BackupCommand {
 
 /// Rejects a target directory that is not empty or cannot be replaced by a rename.
 fn check_target(dir: &Path) -> Result<(), FatalError> {
-    let reason = match kvstore_storage::describe_entries(dir, &[]) {
-        Err(error) => format!("cannot use {}: {error}; specify a new directory", dir.display()),
-        Ok(None) if dir.exists() && is_symlink_or_mount_point(dir) => format!(
+    let entries = kvstore_storage::describe_entries(dir, &[]).map_err(|error| {
+        let message = format!("cannot use {}: {error}; specify a new directory", dir.display());
+        FatalError::new(Exit::DataDir, message)
+    })?;
+    if let Some(found) = entries {
+        let message = format!(
+            "{} is not empty, because it contains {found}; specify a new directory for each backup",
+            dir.display()
+        );
+        return Err(FatalError::new(Exit::DataDir, message));
+    }
+
+    if dir.exists() && is_symlink_or_mount_point(dir) {
+        let message = format!(
             "{0} is a symbolic link or a mount point, so a backup cannot replace it; specify a \
              new directory inside it, such as {0}/backup",
             dir.display()
-        ),
-        Ok(None) => return Ok(()),
-        Ok(Some(found)) => format!(
-            "{} is not empty, because it contains {found}; specify a new directory for each backup",
-            dir.display()
-        ),
-    };
-    Err(FatalError::new(Exit::DataDir, reason))
+        );
+        return Err(FatalError::new(Exit::DataDir, message));
+    }
+    Ok(())
 }
 
 /// Rejects a directory that is inside a data directory or a backup.
@@ -167,8 +174,11 @@ pub(super) fn check_not_nested(dir: &Path) -> Result<(), FatalError> {
 /// Returns whether `dir` is a symbolic link or a mount point. In both cases, a sibling directory
 /// cannot be renamed to replace it.
 fn is_symlink_or_mount_point(dir: &Path) -> bool {
-    let Some(own_device) = device_of(dir) else { return true };
-    device_of(&dir.join("..")) != Some(own_device)
+    let Some(device) = device_of(dir) else { return true };
+
+    // A mount point is on another device than its parent.
+    let parent_device = device_of(&dir.join(".."));
+    parent_device != Some(device)
 }
 
 /// Returns the device that contains `path`, or `None` if `path` is a symbolic link or cannot be
@@ -190,6 +200,7 @@ async fn receive(
     let unpacking = tokio::task::spawn_blocking(move || unpack_and_verify(chunks, &dir, progress));
 
     let forwarded = forward_chunks(&mut stream, &sender).await;
+    // Closing the channel tells the unpacking thread that the stream has ended.
     drop(sender);
     let unpacked = unpacking.await.context("the thread that writes the backup was interrupted")?;
 
@@ -272,16 +283,27 @@ impl PartialBackupDir {
         let partial = dir.with_file_name(name);
 
         // Restrict access to the owner, because the backup contains all of the store's data.
-        let message = match fs::DirBuilder::new().mode(0o700).create(&partial) {
-            Ok(()) => return Ok(Self(TemporaryDir::adopt(partial))),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => format!(
+        match fs::DirBuilder::new().mode(0o700).create(&partial) {
+            Ok(()) => Ok(Self(TemporaryDir::adopt(partial))),
+            Err(error) => Err(Self::creation_error(&partial, &error)),
+        }
+    }
+
+    fn creation_error(partial: &Path, error: &io::Error) -> FatalError {
+        let message = if error.kind() == io::ErrorKind::AlreadyExists {
+            format!(
                 "{} already exists, so another backup is in progress or was interrupted; if no \
                  backup is running, remove it and try again",
                 partial.display()
-            ),
-            Err(error) => format!("cannot create {}: {error}", partial.display()),
+            )
+        } else {
+            format!("cannot create {}: {error}", partial.display())
         };
-        Err(FatalError::new(Exit::DataDir, message))
+        FatalError::new(Exit::DataDir, message)
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
     }
 
     /// Syncs the directory entries and renames the directory to its final name.

@@ -112,6 +112,7 @@ impl BatchCommand {
             )?;
         }
 
+        // Read one byte more than the limit, to detect input that exceeds the limit.
         let mut bytes = Vec::new();
         let limit = BODY_BYTES_MAX_DEFAULT;
         reader
@@ -130,9 +131,10 @@ impl BatchCommand {
 fn encode_items(raw: &[&RawValue]) -> EncodedItems {
     let mut items = EncodedItems::default();
     for item in raw {
-        // Only `kvstore import` uses the `paged` field of an exported hash.
+        // `kvstore export` ends the line of a large hash with a `paged` field. Only
+        // `kvstore import` uses that field, so remove the field and close the object again.
         match item.get().strip_suffix(",\"paged\":true}") {
-            Some(unmarked) => items.push(format!("{unmarked}}}").as_bytes()),
+            Some(unclosed) => items.push((unclosed.to_owned() + "}").as_bytes()),
             None => items.push(item.get().as_bytes()),
         }
     }
@@ -155,6 +157,7 @@ fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
         }
     }
 
+    // With a single error, the summary describes that error, so the summary needs the key too.
     if let [ValidationError { pointer: Some(pointer), detail }] = &problem.errors[..] {
         problem.detail = format!("{pointer}: {detail}");
     }
@@ -168,17 +171,19 @@ fn key_at(pointer: &str, items: &[&RawValue]) -> Option<String> {
         key: String,
     }
 
-    let index: usize = pointer.strip_prefix("/items/")?.split('/').next()?.parse().ok()?;
+    let index_text = pointer.strip_prefix("/items/")?.split('/').next()?;
+    let index: usize = index_text.parse().ok()?;
     let item: BatchItemKey = serde_json::from_str(items.get(index)?.get()).ok()?;
     Some(item.key)
 }
 
-/// Returns an error for the first syntax error in the input, if its cause is well known.
+/// Returns an error for the first syntax error in the input, if the cause is stray text or a number
+/// such as `NaN`.
 fn stray_text_error(text: &str) -> Option<anyhow::Error> {
-    let error =
-        serde_json::Deserializer::from_str(text).into_iter::<&RawValue>().find_map(Result::err)?;
-    let cause = explain_syntax_error(text, &error, |before: &str| {
-        format!("column {}", before.chars().count() + 1)
+    let mut documents = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
+    let error = documents.find_map(Result::err)?;
+    let cause = explain_syntax_error(text, &error, |line_before_error: &str| {
+        format!("column {}", line_before_error.chars().count() + 1)
     })?;
     Some(anyhow!("line {}: invalid JSON: {cause}", error.line()))
 }

@@ -12,7 +12,7 @@ use std::{
 
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_archive::{CheckedArchive, is_archive};
+use kvstore_archive::CheckedArchive;
 use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
 use kvstore_objects::ArchiveLocation;
 use kvstore_storage::{
@@ -77,9 +77,14 @@ pub(super) struct CheckCommand {
 impl CheckCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
         let started = Instant::now();
+        // Clap requires at least one of the two arguments.
         let dir = self.dir.or(self.data_dir).unwrap_or_default();
         let location = parse_location(&dir)?;
-        let is_archive = location.directory().is_none_or(is_archive);
+        let is_archive = match location.directory() {
+            Some(local_dir) => kvstore_archive::is_archive(local_dir),
+            // Object storage can only hold an archive.
+            None => true,
+        };
 
         let unit = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
         let progress = TerminalProgress::start(
@@ -153,14 +158,13 @@ fn check_directory(
 }
 
 fn explain_open_error(dir: &Path, error: OpenError) -> FatalError {
-    match error {
-        OpenError::NotADataDir { .. } | OpenError::Unusable { .. }
-            if !dir.join("IDENTITY").exists() =>
-        {
-            wrong_directory::error_for(dir, "data directory, backup or archive")
-        }
-        error => FatalError::from(error),
+    let is_rejected = matches!(error, OpenError::NotADataDir { .. } | OpenError::Unusable { .. });
+
+    // Every data directory has an IDENTITY file, so without that file the path is probably wrong.
+    if is_rejected && !dir.join("IDENTITY").exists() {
+        return wrong_directory::error_for(dir, "data directory, backup or archive");
     }
+    FatalError::from(error)
 }
 
 /// Checks all objects in an archive and reports the restorable ranges.
@@ -210,6 +214,8 @@ fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<Che
             if fatal.exit() != Exit::Corrupt {
                 return Err(fatal.into());
             }
+
+            // Corrupt metadata is a finding. No file can be verified without it, so the check ends.
             observer.finding(backup_finding(fatal.to_string()));
             return Ok(CheckSummary::default());
         }

@@ -132,26 +132,22 @@ impl ClusterStatusCommand {
         };
 
         let has_leader = cluster.has_leader != Some(false);
-        let mut is_healthy = cluster.problem.is_none();
-        for node in cluster.members {
-            let problem = node_problem(&node, has_leader);
-            is_healthy &= problem.is_none();
-            print_member(node, problem)?;
-        }
+        let has_member_problem =
+            cluster.members.iter().any(|node| node_problem(node, has_leader).is_some());
+        let is_healthy = !has_member_problem && cluster.problem.is_none();
+        let tolerates_failure = cluster.nodes_to_spare != Some(0);
+        print_cluster(cluster, has_leader)?;
 
-        if let Some(problem) = cluster.problem {
-            writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
-        }
-        if self.check && is_healthy && cluster.nodes_to_spare == Some(0) {
+        if self.check && is_healthy && !tolerates_failure {
             writeln!(
                 io::stderr(),
                 "the cluster cannot tolerate a node failure; it needs at least three members for \
                  that"
             )?;
-            is_healthy = false;
         }
 
-        let is_ok = has_leader && (is_healthy || !self.check);
+        let is_safe_to_restart = has_leader && is_healthy && tolerates_failure;
+        let is_ok = if self.check { is_safe_to_restart } else { has_leader };
         Ok(if is_ok { Exit::Ok } else { Exit::NotFoundOrUnhealthy })
     }
 }
@@ -159,7 +155,8 @@ impl ClusterStatusCommand {
 impl ClusterAddCommand {
     async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        client.add_member(&self.node, None).await.map_err(explain)?;
+        let replaced_id = None;
+        client.add_member(&self.node, replaced_id).await.map_err(explain)?;
         warn_about_unreachable_members(&client).await?;
         print_result(&format!("{} is a part of the cluster", self.node))
     }
@@ -193,6 +190,19 @@ fn print_result(message: &str) -> anyhow::Result<Exit> {
     Ok(Exit::Ok)
 }
 
+/// Prints the members to stdout, and any problem of the whole cluster to stderr.
+fn print_cluster(cluster: ClusterHealth, has_leader: bool) -> io::Result<()> {
+    for node in cluster.members {
+        let problem = node_problem(&node, has_leader);
+        print_member(node, problem)?;
+    }
+
+    if let Some(problem) = cluster.problem {
+        writeln!(io::stderr(), "{}", escape(problem.as_bytes()))?;
+    }
+    Ok(())
+}
+
 fn print_member(node: MemberHealth, problem: Option<String>) -> io::Result<()> {
     let member = node.member;
     let fields = [
@@ -219,18 +229,27 @@ async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<Cl
         let waited = started.elapsed();
         let mut cluster = client.cluster_health().await.map_err(explain)?;
 
-        let is_awaiting_member = cluster
-            .members
-            .iter()
-            .any(|node| is_silent_for(node, waited) && node.reachable != Some(false));
+        let is_awaiting_member = cluster.members.iter().any(|node| may_still_respond(node, waited));
         if waited > CONTACT_TIMEOUT || !is_awaiting_member {
-            for node in cluster.members.iter_mut().filter(|node| is_silent_for(node, waited)) {
-                node.problem.get_or_insert_with(|| "it does not answer".to_owned());
-            }
+            mark_silent_members(&mut cluster, waited);
             return Ok(cluster);
         }
 
         tokio::time::sleep(CONTACT_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether the node has been silent during the wait, but is not known to be unreachable.
+fn may_still_respond(node: &MemberHealth, waited: Duration) -> bool {
+    is_silent_for(node, waited) && node.reachable != Some(false)
+}
+
+/// Reports a problem for each member that has been silent during the wait and has no problem yet.
+fn mark_silent_members(cluster: &mut ClusterHealth, waited: Duration) {
+    for node in &mut cluster.members {
+        if is_silent_for(node, waited) && node.problem.is_none() {
+            node.problem = Some("it does not answer".to_owned());
+        }
     }
 }
 
@@ -241,18 +260,25 @@ fn is_silent_for(node: &MemberHealth, duration: Duration) -> bool {
 
 /// Describes the node's problem, if it has one.
 fn node_problem(node: &MemberHealth, has_leader: bool) -> Option<String> {
-    node.problem.clone().or_else(|| match (node.member.role.as_str(), node.member.lag) {
-        _ if !has_leader => Some("cut off from a majority".to_owned()),
-        ("learner", _) => Some("it is given the data".to_owned()),
-        (_, Some(0)) => None,
-        _ => Some("it is catching up".to_owned()),
-    })
+    if let Some(problem) = &node.problem {
+        return Some(problem.clone());
+    }
+    if !has_leader {
+        return Some("cut off from a majority".to_owned());
+    }
+    if node.member.role == "learner" {
+        return Some("it is given the data".to_owned());
+    }
+
+    let is_up_to_date = node.member.lag == Some(0);
+    if is_up_to_date { None } else { Some("it is catching up".to_owned()) }
 }
 
 /// Resolves a member's URL to its ID. Any other argument is returned unchanged for the server to
 /// validate.
 async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String> {
-    if !name.contains(':') {
+    let is_url = name.contains(':');
+    if !is_url {
         return Ok(name.to_owned());
     }
 
@@ -273,10 +299,9 @@ fn address_of(url: &str) -> &str {
 /// Warns about unreachable members, because a lost voter increases the quorum size without
 /// contributing to it.
 async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
+    // The membership change has already succeeded, so a failed request only skips the warnings.
     let members = client.cluster_health().await.map(|cluster| cluster.members).unwrap_or_default();
-    let unreachable = members
-        .into_iter()
-        .filter(|node| node.reachable == Some(false) && node.member.last_contact_ms.is_some());
+    let unreachable = members.into_iter().filter(has_stopped_responding);
 
     for MemberHealth { member, .. } in unreachable {
         let effect = if member.role == "learner" {
@@ -294,6 +319,11 @@ async fn warn_about_unreachable_members(client: &Client) -> io::Result<()> {
     Ok(())
 }
 
+fn has_stopped_responding(node: &MemberHealth) -> bool {
+    let has_ever_responded = node.member.last_contact_ms.is_some();
+    has_ever_responded && node.reachable == Some(false)
+}
+
 /// The configuration of a stopped node.
 struct OfflineNode {
     settings: ServerSettings,
@@ -305,9 +335,11 @@ struct OfflineNode {
 impl OfflineNode {
     fn resolve(args: SettingsArgs) -> anyhow::Result<Self> {
         let settings: ServerSettings = args.resolve()?;
+        // Builds for mutation testing can switch on a deliberate bug.
         #[cfg(feature = "mutants")]
         settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
 
+        // The client is only created to validate and normalize the URL.
         let url = match &settings.node_url {
             Some(url) => {
                 let client = Client::with_options(url, &settings.client_options())
@@ -330,14 +362,7 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
 
     let url = match url {
         Some(url) => url,
-        None if settings.listen.ip().is_unspecified() => {
-            bail!(
-                "specify the URL at which other nodes can reach this node: --node-url \
-                 {}://<name>:<port>",
-                settings.scheme()
-            )
-        }
-        None => format!("{}://{}", settings.scheme(), local_client_address(settings.listen)),
+        None => url_from_listen_address(&settings)?,
     };
 
     kvstore_cluster::bootstrap_cluster(&config, &url).map_err(FatalError::from)?;
@@ -345,6 +370,18 @@ fn init(args: SettingsArgs) -> anyhow::Result<Exit> {
         "{}: it is the first node of a cluster, at {url}; start it with REPLICA_NODES",
         settings.data_dir.display()
     ))
+}
+
+/// Fails for a wildcard address such as 0.0.0.0, which other nodes cannot connect to.
+fn url_from_listen_address(settings: &ServerSettings) -> anyhow::Result<String> {
+    let scheme = settings.scheme();
+    if settings.listen.ip().is_unspecified() {
+        bail!(
+            "specify the URL at which other nodes can reach this node: --node-url \
+             {scheme}://<name>:<port>"
+        );
+    }
+    Ok(format!("{scheme}://{}", local_client_address(settings.listen)))
 }
 
 fn recover(args: SettingsArgs) -> anyhow::Result<Exit> {

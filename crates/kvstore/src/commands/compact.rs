@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context as _, bail};
 use clap::Args;
 use indicatif::HumanBytes;
-use kvstore_client::Client;
+use kvstore_client::{Client, Compaction};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde_json::json;
 
@@ -22,7 +22,8 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Health measures the data directory once per second, so it shows a change within this time.
+/// The server measures its data directory once per second, so the health response shows a change
+/// within this time.
 const MEASUREMENT_DELAY: Duration = Duration::from_millis(1_500);
 
 /// Reclaim the disk space of deleted and expired data
@@ -46,31 +47,15 @@ pub(super) struct CompactCommand {
 impl CompactCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        let mut compaction = client.start_compaction().await.map_err(explain)?;
+        let started = client.start_compaction().await.map_err(explain)?;
         let before = used_bytes(&client).await?;
 
-        let mut done = ProgressAmount::default();
-        let mut progress = TerminalProgress::start(
-            self.progress,
-            ProgressUnit::BytesOnly,
-            ProgressTotal::Unknown,
-            done,
-        );
-        while compaction.state == "running" {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            compaction = client.compaction().await.map_err(explain)?;
-            if compaction.total_bytes > 0 {
-                progress.set_total(ProgressTotal::Bytes(compaction.total_bytes));
-            }
-            done.bytes = compaction.done_bytes;
-            progress.update(done);
-        }
-        progress.end(done);
-
-        if let Some(problem) = compaction.problem {
+        let ended = self.wait_with_progress(&client, started).await?;
+        if let Some(problem) = ended.problem {
             bail!("{problem}");
         }
-        if compaction.state != "done" {
+        // The remaining state is "none", which means that the node knows of no such request.
+        if ended.state != "done" {
             bail!(
                 "the server restarted, or another node responded; run the command again with the \
                  --url of one node"
@@ -93,6 +78,36 @@ impl CompactCommand {
             )?;
         }
         Ok(Exit::Ok)
+    }
+
+    /// Polls the compaction until it is no longer running, and returns its last state.
+    async fn wait_with_progress(
+        &self,
+        client: &Client,
+        mut compaction: Compaction,
+    ) -> anyhow::Result<Compaction> {
+        let mut done = ProgressAmount::default();
+        let mut progress = TerminalProgress::start(
+            self.progress,
+            ProgressUnit::BytesOnly,
+            ProgressTotal::Unknown,
+            done,
+        );
+
+        while compaction.state == "running" {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            compaction = client.compaction().await.map_err(explain)?;
+
+            let is_total_known = compaction.total_bytes > 0;
+            if is_total_known {
+                progress.set_total(ProgressTotal::Bytes(compaction.total_bytes));
+            }
+            done.bytes = compaction.done_bytes;
+            progress.update(done);
+        }
+
+        progress.end(done);
+        Ok(compaction)
     }
 }
 

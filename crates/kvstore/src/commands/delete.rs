@@ -63,27 +63,29 @@ impl DeleteCommand {
             return self.delete_prefix(&client, prefix).await;
         }
 
-        let mut keys = self.syntax.keys(&self.keys)?;
-        let mut seen = HashSet::new();
-        keys.retain(|key| seen.insert(key.clone()));
-
+        let keys = without_duplicates(self.syntax.keys(&self.keys)?);
         let results = self.delete_keys(&client, &keys).await?;
 
         let mut missing = Vec::new();
         for (key, existed) in keys.iter().zip(results) {
-            if !existed {
-                missing.push(key);
-            } else if self.output_args.is_json() {
-                output::print_json_line(
-                    &serde_json::json!({"key": key.as_str(), "deleted": true}),
-                )?;
+            if existed {
+                self.print_deleted(key)?;
             } else {
-                output::print_message(&format!("deleted {key:?}"))?;
+                missing.push(key);
             }
         }
 
         self.syntax.ensure_found(&missing)?;
         Ok(Exit::Ok)
+    }
+
+    fn print_deleted(&self, key: &Key) -> anyhow::Result<()> {
+        if self.output_args.is_json() {
+            output::print_json_line(&serde_json::json!({"key": key.as_str(), "deleted": true}))?;
+        } else {
+            output::print_message(&format!("deleted {key:?}"))?;
+        }
+        Ok(())
     }
 
     /// Deletes the keys, and returns for each one whether it existed.
@@ -115,8 +117,8 @@ impl DeleteCommand {
         );
 
         let total = count_keys(client, prefix).await?;
-        let needs_confirmation = total > 0 && !self.yes;
-        if needs_confirmation && !confirm_deletion(total, prefix)? {
+        let is_confirmed = total == 0 || self.yes || confirm_deletion(total, prefix)?;
+        if !is_confirmed {
             writeln!(io::stdout(), "nothing deleted")?;
             return Ok(Exit::Ok);
         }
@@ -134,6 +136,13 @@ impl DeleteCommand {
         }
         Ok(Exit::Ok)
     }
+}
+
+/// Keeps the first occurrence of each key.
+fn without_duplicates(mut keys: Vec<Key>) -> Vec<Key> {
+    let mut seen = HashSet::new();
+    keys.retain(|key| seen.insert(key.clone()));
+    keys
 }
 
 async fn count_keys(client: &Client, prefix: &str) -> anyhow::Result<u64> {

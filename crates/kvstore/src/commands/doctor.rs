@@ -32,6 +32,9 @@ use crate::{
 const HELP: &str = "Exit codes: 0 no problems were found, although there may be warnings; 1 at \
     least one problem was found; 2 invalid usage.";
 
+/// The width of the level and the name of the check. Advice is indented by this width.
+const HEADING_COLUMNS: usize = 8 + 1 + 10;
+
 /// Check this machine and the server settings for problems
 ///
 /// Use the same settings as for `kvstore serve`. The checks leave no changes behind and do not
@@ -90,6 +93,7 @@ fn count_level(diagnoses: &[Diagnosis], level: DiagnosisLevel) -> usize {
     diagnoses.iter().filter(|diagnosis| diagnosis.level == level).count()
 }
 
+/// Returns the settings, and the names of the `KVSTORE_*` variables that are not recognized.
 fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)> {
     let unknown_variables = settings::find_unknown_variables()?;
     Ok((given.resolve()?, unknown_variables))
@@ -138,6 +142,7 @@ fn diagnose_settings(settings: &ServerSettings, unknown_variables: &[String]) ->
     }
 
     for warning in settings.warnings() {
+        // The text after the last semicolon of a warning is its advice.
         let (detail, advice) = warning.rsplit_once("; ").unwrap_or((&warning, "correct it"));
         diagnoses.push(Diagnosis::warning("settings", detail, advice));
     }
@@ -156,9 +161,11 @@ fn format_diagnosis(diagnosis: &Diagnosis) -> String {
     };
 
     let detail = escape(diagnosis.detail.as_bytes());
-    let mut lines = format!("{level:8} {:10} {detail}\n", diagnosis.check);
+    let heading = format!("{level:8} {:10}", diagnosis.check);
+    let mut lines = format!("{heading} {detail}\n");
     if let Some(advice) = &diagnosis.advice {
-        lines.push_str(&format!("{:19} -> {}\n", "", escape(advice.as_bytes())));
+        let advice = escape(advice.as_bytes());
+        lines.push_str(&format!("{:HEADING_COLUMNS$} -> {advice}\n", ""));
     }
     lines
 }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
 use futures_util::{StreamExt as _, stream};
-use kvstore_client::{Client, Entry, PageQuery, PatchOptions};
+use kvstore_client::{Client, ClientError, Entry, PageQuery, PatchOptions};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use kvstore_types::{Condition, Edit, Expiry};
 
@@ -23,6 +23,8 @@ use crate::{
 
 const USAGE: &str = "kvstore expire [OPTIONS] <KEY> <DURATION>
        kvstore expire [OPTIONS] --prefix <PREFIX> <DURATION>";
+const NOT_FOUND: u16 = 404;
+const PRECONDITION_FAILED: u16 = 412;
 
 /// Set or remove the TTL of a key, or of all keys with a prefix
 #[derive(Debug, Args)]
@@ -53,23 +55,51 @@ pub(super) struct ExpireCommand {
 }
 
 /// The numbers of keys that a change to a prefix has affected.
+#[derive(Default)]
 struct ExpireTotals {
     changed: u64,
     /// The keys that another client wrote after they were listed.
     skipped: u64,
 }
 
-impl ExpireCommand {
-    pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        let (Some(key), Some(ttl)) = (&self.key, self.ttl) else {
-            // With `--prefix`, the first argument is the duration.
-            let text =
-                self.key.as_deref().context("the duration is missing; add one such as 1h")?;
-            let ttl = parse_expiry(text)
-                .map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))?;
-            return self.expire_prefix(ttl).await;
+impl ExpireTotals {
+    /// Counts the outcome of one request. Fails for an error that concerns more than that key.
+    fn count(&mut self, result: Result<(), ClientError>) -> anyhow::Result<()> {
+        let Err(error) = result else {
+            self.changed += 1;
+            return Ok(());
         };
 
+        match error.status() {
+            // The key was deleted or expired after it was listed.
+            Some(NOT_FOUND) => {}
+            Some(PRECONDITION_FAILED) => self.skipped += 1,
+            _ => return Err(explain(error)),
+        }
+        Ok(())
+    }
+
+    fn progress(&self) -> ProgressAmount {
+        ProgressAmount { entries: self.changed, bytes: 0 }
+    }
+}
+
+impl ExpireCommand {
+    pub(super) async fn run(self) -> anyhow::Result<Exit> {
+        if let Some(key) = &self.key
+            && let Some(ttl) = self.ttl
+        {
+            return self.expire_key(key, ttl).await;
+        }
+
+        // With `--prefix`, the duration is the first argument, so clap stores it in `key`.
+        let text = self.key.as_deref().context("the duration is missing; add one such as 1h")?;
+        let ttl = parse_expiry(text)
+            .map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))?;
+        self.expire_prefix(ttl).await
+    }
+
+    async fn expire_key(&self, key: &str, ttl: Expiry) -> anyhow::Result<Exit> {
         let entry = self.request.send(key, &Edit::Keep, ttl).await?;
         if self.request.output_args.is_json() {
             output::print_json_line(&Entry { value: None, ..entry })?;
@@ -93,8 +123,8 @@ impl ExpireCommand {
         let query =
             PageQuery { prefix: Some(prefix.clone()), keys_only: true, ..PageQuery::default() };
         let total = self.count_selected(&client, &query).await?;
-        let needs_confirmation = total > 0 && !self.yes;
-        if needs_confirmation && !confirm_change(total, &prefix)? {
+        let is_confirmed = total == 0 || self.yes || confirm_change(total, &prefix)?;
+        if !is_confirmed {
             writeln!(io::stdout(), "nothing changed")?;
             return Ok(Exit::Ok);
         }
@@ -120,7 +150,7 @@ impl ExpireCommand {
     }
 
     const fn selects(&self, entry: &Entry) -> bool {
-        !self.if_no_ttl || entry.expires_at.is_none()
+        if self.if_no_ttl { entry.expires_at.is_none() } else { true }
     }
 
     async fn count_selected(&self, client: &Client, query: &PageQuery) -> anyhow::Result<u64> {
@@ -142,36 +172,42 @@ impl ExpireCommand {
         total: u64,
     ) -> anyhow::Result<ExpireTotals> {
         let mut pages = client.pages(query);
-        let mut done = ProgressAmount::default();
-        let mut skipped = 0;
+        let mut totals = ExpireTotals::default();
         let mut progress = TerminalProgress::start(
             ProgressMode::Auto,
             ProgressUnit::Entries,
             ProgressTotal::Items(total),
-            done,
+            totals.progress(),
         );
 
         while let Some(page) = pages.next_page().await.map_err(explain)? {
-            let requests = page.iter().filter(|entry| self.selects(entry)).map(async |entry| {
-                let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
-                let options = PatchOptions { condition, idempotency: None };
-                client.patch(&entry.key, &Edit::Keep, ttl, &options).await
-            });
+            let selected = page.iter().filter(|entry| self.selects(entry));
+            let requests = selected.map(|entry| self.change_one(client, entry, ttl));
 
             let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
             while let Some(result) = results.next().await {
-                match result {
-                    Ok(_) => done.entries += 1,
-                    Err(error) if error.status() == Some(404) => {}
-                    Err(error) if error.status() == Some(412) => skipped += 1,
-                    Err(error) => return Err(explain(error)),
-                }
-                progress.update(done);
+                totals.count(result)?;
+                progress.update(totals.progress());
             }
         }
 
-        progress.end(done);
-        Ok(ExpireTotals { changed: done.entries, skipped })
+        progress.end(totals.progress());
+        Ok(totals)
+    }
+
+    async fn change_one(
+        &self,
+        client: &Client,
+        entry: &Entry,
+        ttl: Expiry,
+    ) -> Result<(), ClientError> {
+        // Another client may have set a TTL since the key was listed, and `--if-no-ttl` must not
+        // replace that TTL.
+        let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
+        let options = PatchOptions { condition, idempotency: None };
+
+        client.patch(&entry.key, &Edit::Keep, ttl, &options).await?;
+        Ok(())
     }
 }
 

@@ -23,6 +23,9 @@ use crate::{
     terminal::{output, progress::ProgressMode},
 };
 
+/// The status with which the server reports data that it cannot read.
+const INTERNAL_SERVER_ERROR: u16 = 500;
+
 /// Export entries as NDJSON, CSV or Redis commands
 ///
 /// Each NDJSON line has a `key` and a `value`, plus `expires_at` for entries that expire. A binary
@@ -146,10 +149,9 @@ impl ExportCommand {
         let client = self.server.client()?;
         check_connection(&client).await?;
 
-        let open_destination = export.open_destination(client.url())?;
-        let after = open_destination.resume_key()?;
-        if let Some(after) = &after {
-            writeln!(io::stderr(), "resuming after the key {after:?}")?;
+        let destination = export.open_destination(client.url())?;
+        if let Some(resume_key) = destination.resume_key()? {
+            writeln!(io::stderr(), "resuming after the key {resume_key:?}")?;
         } else if self.resume {
             writeln!(
                 io::stderr(),
@@ -158,7 +160,7 @@ impl ExportCommand {
         }
 
         let frontend = TerminalFrontend(self.progress_mode(&export));
-        let (result, exported) = export.run(open_destination, client, &frontend).await?;
+        let (result, exported) = export.run(destination, client, &frontend).await?;
         self.finish(result, &exported, &export)
     }
 
@@ -186,6 +188,7 @@ impl ExportCommand {
         }
     }
 
+    /// Publishes a complete export and prints its summary, or suspends an incomplete export.
     fn finish(
         &self,
         result: anyhow::Result<PassOutcome>,
@@ -235,11 +238,15 @@ impl ExportCommand {
     }
 }
 
-/// Suspends a failed export and adds its state to the error. A closed pipe is only passed on.
+/// Suspends a failed export and adds its state to the error. An error about a closed pipe is
+/// returned without that addition.
 fn suspend_after_error(error: anyhow::Error, exported: &ExportOutput) -> anyhow::Error {
     let status = error.downcast_ref().and_then(ClientError::status);
-    let advice =
-        if status == Some(500) { ". To save all readable data, add --skip-unreadable" } else { "" };
+    let advice = if status == Some(INTERNAL_SERVER_ERROR) {
+        ". To save all readable data, add --skip-unreadable"
+    } else {
+        ""
+    };
 
     let error = explain_transfer(error);
     if is_closed_pipe(&error) {

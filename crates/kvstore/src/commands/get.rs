@@ -4,12 +4,12 @@
 use std::{
     fs::File,
     io::{self, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_client::{Client, CollectionSummary};
+use kvstore_client::{Client, CollectionSummary, ElementsResponse};
 use kvstore_text::{escape_json, escape_lines};
 use kvstore_transfer::write_error_message;
 use kvstore_types::{
@@ -118,11 +118,12 @@ impl GetCommand {
         let entry = client.get_raw(key).await.map_err(explain)?;
         let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
 
-        if self.output.is_none() && self.is_collection(client, key, &entry.value).await? {
+        let has_default_format = self.output.is_none();
+        if has_default_format && self.is_collection(client, key, &entry.value).await? {
             self.write_elements(client, key).await?;
         } else if let Some(file) = &self.file {
             std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
-        } else if output::stdout_is_terminal() && self.output.is_none() {
+        } else if has_default_format && output::stdout_is_terminal() {
             output::print(format_for_terminal(&entry.value).as_bytes())?;
         } else {
             output::print(&entry.value)?;
@@ -139,8 +140,11 @@ impl GetCommand {
         key: &Key,
         value: &[u8],
     ) -> anyhow::Result<bool> {
-        let any_collection = CollectionKind::List.media_type();
-        if CollectionSummary::of(Some(any_collection.as_str()), value).is_none() {
+        // The values of all kinds of collections have the same shape, so any kind works here.
+        let assumed_type = CollectionKind::List.media_type();
+        let looks_like_collection =
+            CollectionSummary::of(Some(assumed_type.as_str()), value).is_some();
+        if !looks_like_collection {
             return Ok(false);
         }
 
@@ -151,49 +155,71 @@ impl GetCommand {
 
     /// Writes one line for each element of the collection.
     async fn write_elements(&self, client: &Client, key: &Key) -> anyhow::Result<()> {
-        let mut file = match &self.file {
-            Some(path) => {
-                Some((File::create(path).with_context(|| write_error_message(path))?, path))
-            }
-            None => None,
-        };
+        let mut destination = ElementDestination::open(self.file.as_deref())?;
 
-        let mut cursor = None;
-        let mut first_page = None;
-        loop {
-            let page = client.read_elements(key, cursor.as_deref(), ELEMENTS_MAX).await;
-            let page = page.map_err(explain)?.ok_or_else(|| self.syntax.not_found(key))?;
-            let (kind, revision) = *first_page.get_or_insert((page.kind, page.revision));
+        let mut page = self.read_page(client, key, None).await?;
+        let kind = page.kind;
+        let first_revision = page.revision;
+        destination.write(&page)?;
+
+        while let Some(cursor) = page.next_cursor {
+            page = self.read_page(client, key, Some(&cursor)).await?;
             ensure!(
-                page.continues(kind, revision),
+                page.continues(kind, first_revision),
                 "the collection {key:?} changed while it was being read, so the output is \
                  incomplete; run the command again"
             );
-
-            let lines: String =
-                page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
-            match &mut file {
-                Some((file, path)) => {
-                    file.write_all(lines.as_bytes()).with_context(|| write_error_message(path))?;
-                }
-                None if output::stdout_is_terminal() => {
-                    output::print(show_binary(escape_json(&lines)).as_bytes())?
-                }
-                None => output::print(lines.as_bytes())?,
-            }
-
-            cursor = page.next_cursor;
-            if cursor.is_none() {
-                return Ok(());
-            }
+            destination.write(&page)?;
         }
+        Ok(())
+    }
+
+    async fn read_page(
+        &self,
+        client: &Client,
+        key: &Key,
+        cursor: Option<&str>,
+    ) -> anyhow::Result<ElementsResponse> {
+        let page = client.read_elements(key, cursor, ELEMENTS_MAX).await.map_err(explain)?;
+        Ok(page.ok_or_else(|| self.syntax.not_found(key))?)
+    }
+}
+
+/// Where the elements of a collection are written.
+enum ElementDestination<'a> {
+    File { file: File, path: &'a Path },
+    Terminal,
+    RedirectedStdout,
+}
+
+impl<'a> ElementDestination<'a> {
+    fn open(path: Option<&'a Path>) -> anyhow::Result<Self> {
+        if let Some(path) = path {
+            let file = File::create(path).with_context(|| write_error_message(path))?;
+            return Ok(Self::File { file, path });
+        }
+        Ok(if output::stdout_is_terminal() { Self::Terminal } else { Self::RedirectedStdout })
+    }
+
+    fn write(&mut self, page: &ElementsResponse) -> anyhow::Result<()> {
+        let lines: String =
+            page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
+        match self {
+            Self::File { file, path } => {
+                file.write_all(lines.as_bytes()).with_context(|| write_error_message(path))?;
+            }
+            Self::Terminal => output::print(show_binary(escape_json(&lines)).as_bytes())?,
+            Self::RedirectedStdout => output::print(lines.as_bytes())?,
+        }
+        Ok(())
     }
 }
 
 /// Escapes control characters and binary bytes, and ends the text with a line break.
 fn format_for_terminal(value: &[u8]) -> String {
     let mut text = escape_lines(value);
-    // A hash is stored as a JSON object.
+    // A Redis hash is stored as a JSON object, in which private-use characters stand for binary
+    // bytes.
     if text.starts_with('{') {
         text = show_binary(text);
     }

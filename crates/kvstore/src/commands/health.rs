@@ -67,9 +67,11 @@ impl HealthCommand {
             Err(error) => error,
         };
 
-        let is_tls_error =
-            matches!(error, ClientError::Untrusted { .. }) || error.status() == Some(400);
+        // A TLS port responds to a plain HTTP request with status 400.
+        let may_require_tls = error.status() == Some(400);
+        let is_tls_error = may_require_tls || matches!(error, ClientError::Untrusted { .. });
         if is_tls_error && let Some(local_client) = self.server.unverified_local_client() {
+            // If the retry fails too, report the error of the request that the user asked for.
             return local_client.health().await.map_err(|_| explain(error));
         }
         Err(explain(error))
@@ -89,20 +91,21 @@ fn format_lines(document: &Value) -> String {
         .join("\n")
 }
 
-fn flatten_into(value: &Value, name: &str, lines: &mut Vec<(String, String)>) {
+/// Appends the dotted path and the text of each scalar in `value`, which is located at `path`.
+fn flatten_into(value: &Value, path: &str, lines: &mut Vec<(String, String)>) {
     match value {
         Value::Object(fields) => {
-            for (field, value) in fields {
-                flatten_into(value, &child_path(name, &escape(field.as_bytes())), lines);
+            for (field, child) in fields {
+                flatten_into(child, &child_path(path, &escape(field.as_bytes())), lines);
             }
         }
         Value::Array(elements) => {
-            for (index, value) in elements.iter().enumerate() {
-                flatten_into(value, &child_path(name, &index.to_string()), lines);
+            for (index, child) in elements.iter().enumerate() {
+                flatten_into(child, &child_path(path, &index.to_string()), lines);
             }
         }
-        Value::String(text) => lines.push((name.to_owned(), escape(text.as_bytes()))),
-        other => lines.push((name.to_owned(), other.to_string())),
+        Value::String(text) => lines.push((path.to_owned(), escape(text.as_bytes()))),
+        other => lines.push((path.to_owned(), other.to_string())),
     }
 }
 

@@ -237,6 +237,7 @@ impl ImportCommand {
     fn report_interrupted(&self, totals: ImportTotals, retry_hint: &str) -> anyhow::Result<Exit> {
         let stored = entries_were(totals.entries);
         let message = format!("interrupted after {stored} stored; {retry_hint}");
+        // With JSON output, an error is printed as a JSON document.
         if self.output_args.is_json() {
             return Err(FatalError::new(Exit::Interrupted, message).into());
         }

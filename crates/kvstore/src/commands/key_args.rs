@@ -77,17 +77,7 @@ impl KeySyntaxArgs {
 
     /// Returns a hint if the argument looks like a pattern or contains escapes.
     pub(super) fn literal_hint(&self, argument: &str) -> Option<String> {
-        let prefix = argument.trim_end_matches('*');
-        let advice = match self.escape_hint(argument) {
-            Some(advice) => advice.to_owned(),
-            None if prefix.contains(WILDCARDS) => {
-                "patterns are not supported, but `kvstore list --contains TEXT` searches within keys"
-                    .to_owned()
-            }
-            None if prefix != argument => "patterns are not supported, so omit the *".to_owned(),
-            None => return None,
-        };
-
+        let advice = self.escape_hint(argument).or_else(|| pattern_hint(argument))?;
         Some(escape_for_terminal(&format!("'{argument}' is matched literally; {advice}")))
     }
 
@@ -102,6 +92,19 @@ impl KeySyntaxArgs {
 
     pub(super) fn optional_text(&self, argument: Option<&str>) -> anyhow::Result<Option<String>> {
         argument.map(|argument| self.text(argument)).transpose()
+    }
+}
+
+/// Returns advice if the argument looks like a Redis pattern.
+fn pattern_hint(argument: &str) -> Option<&'static str> {
+    // A pattern whose only wildcards are trailing stars, such as `user:*`, is simply a prefix.
+    let without_trailing_stars = argument.trim_end_matches('*');
+    if without_trailing_stars.contains(WILDCARDS) {
+        Some("patterns are not supported, but `kvstore list --contains TEXT` searches within keys")
+    } else if argument.ends_with('*') {
+        Some("patterns are not supported, so omit the *")
+    } else {
+        None
     }
 }
 
@@ -145,8 +148,9 @@ impl KeyRangeArgs {
         let end = self.syntax.optional_key(self.end.as_deref()).context("--end is invalid")?;
 
         // Check this here, so that the error refers to the flags instead of the API parameters.
+        let is_reversed = matches!((&start, &end), (Some(start), Some(end)) if start > end);
         ensure!(
-            start.is_none() || end.is_none() || start <= end,
+            !is_reversed,
             "--start is greater than --end; swap them, and use `list --reverse` to read the range \
              backward"
         );

@@ -103,20 +103,21 @@ impl ListCommand {
 async fn print_lines(
     mut pages: Pages,
     limit: usize,
-    line: impl Fn(&mut BufWriter<io::StdoutLock<'static>>, &Entry) -> io::Result<()>,
+    write_line: impl Fn(&mut BufWriter<io::StdoutLock<'static>>, &Entry) -> io::Result<()>,
 ) -> anyhow::Result<usize> {
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut remaining = limit;
-    while remaining > 0
-        && let Some(entries) = pages.next_page().await.map_err(explain)?
-    {
-        for entry in entries.iter().take(remaining) {
-            line(&mut out, entry)?;
+    let mut shown = 0;
+    while shown < limit {
+        let Some(mut entries) = pages.next_page().await.map_err(explain)? else { break };
+        entries.truncate(limit - shown);
+
+        for entry in &entries {
+            write_line(&mut out, entry)?;
         }
-        remaining = remaining.saturating_sub(entries.len());
         out.flush()?;
+        shown += entries.len();
     }
-    Ok(limit - remaining)
+    Ok(shown)
 }
 
 fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io::Result<()> {
@@ -129,10 +130,10 @@ fn json_line(out: &mut BufWriter<io::StdoutLock<'static>>, entry: &Entry) -> io:
 /// Prints a table with the given `columns`, followed by the metadata columns. Returns the number of
 /// rows.
 async fn print_table(mut pages: Pages, limit: usize, columns: &[&str]) -> anyhow::Result<usize> {
+    // Read past the limit to find out whether there are more entries.
     let mut rows = Vec::new();
-    while rows.len() <= limit
-        && let Some(entries) = pages.next_page().await.map_err(explain)?
-    {
+    while rows.len() <= limit {
+        let Some(entries) = pages.next_page().await.map_err(explain)? else { break };
         rows.extend(entries.iter().map(row));
     }
 
@@ -162,7 +163,8 @@ fn build_table(columns: &[&str], rows: Vec<Row>) -> Table {
         ColumnConstraint::LowerBoundary(Width::Fixed(TABLE_VALUE_CHARS_MIN)),
     ]);
 
-    for column in table.column_iter_mut().skip(columns.len()) {
+    let metadata_columns = table.column_iter_mut().skip(columns.len());
+    for column in metadata_columns {
         column.set_constraint(ColumnConstraint::ContentWidth);
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -171,15 +173,16 @@ fn build_table(columns: &[&str], rows: Vec<Row>) -> Table {
 
 /// Formats an entry as a table row that is exactly one line high.
 fn row(entry: &Entry) -> Row {
-    let cells = [
-        Some(Audience::Person.key(&entry.key)),
-        entry.value.as_deref().map(|value| value_cell(entry, value)),
-        Some(entry.version.to_string()),
-        Some(entry.revision.to_string()),
-        Some(escape(strip_fractional_seconds(&entry.updated_at).as_bytes())),
-    ];
+    let mut cells = vec![Audience::Person.key(&entry.key)];
+    // With `--keys-only`, entries have no value and the table has no column for it.
+    if let Some(value) = &entry.value {
+        cells.push(value_cell(entry, value));
+    }
+    cells.push(entry.version.to_string());
+    cells.push(entry.revision.to_string());
+    cells.push(escape(strip_fractional_seconds(&entry.updated_at).as_bytes()));
 
-    let mut row = Row::from(cells.into_iter().flatten());
+    let mut row = Row::from(cells);
     row.max_height(1);
     row
 }
@@ -190,15 +193,17 @@ fn value_cell(entry: &Entry, value: &[u8]) -> String {
     }
 
     // Escape only the start of a large value, because the rest is truncated anyway.
-    let head = value.get(..TABLE_VALUE_CHARS * char::MAX.len_utf8()).unwrap_or(value);
+    let shown_bytes_max = TABLE_VALUE_CHARS * char::MAX.len_utf8();
+    let head = value.get(..shown_bytes_max).unwrap_or(value);
     output::shorten(&Audience::Person.value(entry, head), TABLE_VALUE_CHARS)
 }
 
 /// Removes the fractional seconds from a timestamp.
 fn strip_fractional_seconds(time: &str) -> String {
     match time.split_once('.') {
-        Some((seconds, rest)) => {
-            format!("{seconds}{}", rest.trim_start_matches(|digit: char| digit.is_ascii_digit()))
+        Some((seconds, fraction_and_zone)) => {
+            let zone = fraction_and_zone.trim_start_matches(|digit: char| digit.is_ascii_digit());
+            format!("{seconds}{zone}")
         }
         None => time.to_owned(),
     }

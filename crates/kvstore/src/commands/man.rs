@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Context;
-use clap::{Args, Command};
+use clap::{Arg, Args, Command};
 use clap_mangen::{
     Man as Page,
     roff::{Roff, bold, roman},
@@ -19,6 +19,10 @@ use crate::exit::Exit;
 const EXIT_CODES: &str = "Exit codes: ";
 /// The prefix of a help line that contains an example.
 const EXAMPLE: &str = "For example: ";
+/// The roff macro that starts a section.
+const SECTION_HEADING: &str = "SH";
+/// The roff macro for a term that is followed by an indented description.
+const TAGGED_PARAGRAPH: &str = "TP";
 
 /// Write the man pages to a directory
 ///
@@ -77,48 +81,62 @@ fn write(command: &Command, dir: &Path) -> io::Result<()> {
 
 /// Adds the ENVIRONMENT section, which lists the variables that correspond to flags.
 fn add_environment_section(command: &Command, roff: &mut Roff) {
-    let variables =
-        command.get_arguments().filter_map(|argument| Some((argument.get_env()?, argument)));
-    for (index, (name, argument)) in variables.enumerate() {
-        if index == 0 {
-            roff.control("SH", ["ENVIRONMENT"]);
-        }
+    let variables: Vec<_> = command
+        .get_arguments()
+        .filter_map(|argument| Some((argument.get_env()?, argument)))
+        .collect();
+    if variables.is_empty() {
+        return;
+    }
 
-        roff.control("TP", []);
-        roff.text([bold(name.to_string_lossy())]);
-        let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
-        let flag = argument
-            .get_long()
-            .map(|flag| format!("; --{flag} takes precedence"))
-            .unwrap_or_default();
-        roff.text([roman(format!("{help}{flag}"))]);
+    roff.control(SECTION_HEADING, ["ENVIRONMENT"]);
+    for (name, argument) in variables {
+        add_definition(&name.to_string_lossy(), &describe_variable(argument), roff);
+    }
+}
+
+fn describe_variable(argument: &Arg) -> String {
+    let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
+    match argument.get_long() {
+        Some(flag) => format!("{help}; --{flag} takes precedence"),
+        None => help,
     }
 }
 
 /// Converts parts of the help text to the standard EXIT STATUS, NOTES and EXAMPLES sections.
 fn add_sections_from_help(command: &Command, roff: &mut Roff) {
-    let after = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    let (codes, notes): (Vec<_>, Vec<_>) =
-        after.lines().partition(|line| line.starts_with(EXIT_CODES));
+    let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let (exit_code_lines, notes): (Vec<_>, Vec<_>) =
+        after_help.lines().partition(|line| line.starts_with(EXIT_CODES));
 
-    for line in codes {
-        roff.control("SH", ["EXIT STATUS"]);
-        let meanings = line.trim_start_matches(EXIT_CODES).trim_end_matches('.').split("; ");
-        for (code, meaning) in meanings.filter_map(|meaning| meaning.split_once(' ')) {
-            roff.control("TP", []);
-            roff.text([bold(code)]);
-            roff.text([roman(meaning)]);
-        }
+    for line in exit_code_lines {
+        add_exit_status_section(line, roff);
     }
 
     if !notes.is_empty() {
-        roff.control("SH", ["NOTES"]);
+        roff.control(SECTION_HEADING, ["NOTES"]);
         roff.text([roman(notes.join("\n"))]);
     }
 
     let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
     for example in about.lines().filter_map(|line| line.strip_prefix(EXAMPLE)) {
-        roff.control("SH", ["EXAMPLES"]);
+        roff.control(SECTION_HEADING, ["EXAMPLES"]);
         roff.text([bold(example)]);
     }
+}
+
+/// Converts a line such as `Exit codes: 0 success; 2 invalid usage.` to a section.
+fn add_exit_status_section(line: &str, roff: &mut Roff) {
+    roff.control(SECTION_HEADING, ["EXIT STATUS"]);
+
+    let items = line.trim_start_matches(EXIT_CODES).trim_end_matches('.').split("; ");
+    for (code, meaning) in items.filter_map(|item| item.split_once(' ')) {
+        add_definition(code, meaning, roff);
+    }
+}
+
+fn add_definition(term: &str, description: &str, roff: &mut Roff) {
+    roff.control(TAGGED_PARAGRAPH, []);
+    roff.text([bold(term)]);
+    roff.text([roman(description)]);
 }

@@ -7,7 +7,7 @@ use kvstore_postgres::DistributeOutcome;
 use crate::{
     exit::Exit,
     serve::database,
-    settings::{self, SettingsArgs, StorageBackend},
+    settings::{SettingsArgs, StorageBackend},
     terminal::output,
 };
 
@@ -52,7 +52,6 @@ enum FeedState {
 
 impl MigrateCommand {
     pub(super) fn run(self) -> anyhow::Result<Exit> {
-        settings::find_unknown_variables()?;
         let settings = self.settings_args.resolve()?;
         match settings.storage {
             StorageBackend::Embedded => anyhow::bail!(
@@ -62,19 +61,19 @@ impl MigrateCommand {
             StorageBackend::Postgres => {}
         }
 
-        let (ran, distributed) = if self.distribute {
-            let (ran, distributed) = database::distribute(&settings)?;
-            (ran, Some(distributed))
+        let (migrations_run, distributed) = if self.distribute {
+            let (migrations_run, outcome) = database::distribute(&settings)?;
+            (migrations_run, Some(outcome))
         } else if self.enable_field_ttls {
             (database::enable_field_ttls(&settings)?, None)
         } else {
             (database::migrate(&settings)?, None)
         };
 
-        let summary = match ran {
+        let summary = match migrations_run {
             0 => "the tables are up to date\n".to_owned(),
             1 => "1 migration ran\n".to_owned(),
-            ran => format!("{ran} migrations ran\n"),
+            count => format!("{count} migrations ran\n"),
         };
         let distribution_note = match distributed {
             None => "",

@@ -119,13 +119,18 @@ enum CliSubcommand {
 
 /// Returns whether JSON output was requested, in which case errors are also printed as JSON.
 pub(crate) fn wants_json(matches: &ArgMatches) -> bool {
+    // For `archive`, the options belong to a nested subcommand such as `archive status`.
     let parent = matches.subcommand_matches("archive").unwrap_or(matches);
     let Some((_, subcommand)) = parent.subcommand() else { return false };
 
-    let format =
-        subcommand.try_get_raw("output").ok().flatten().and_then(|mut formats| formats.next());
+    // The type of `--output` differs between subcommands, so compare the unparsed text. Both
+    // lookups fail for a subcommand that lacks the option.
+    let has_json_format = match subcommand.try_get_raw("output") {
+        Ok(Some(mut formats)) => formats.next().is_some_and(|format| format == "json"),
+        Ok(None) | Err(_) => false,
+    };
     let has_json_flag = matches!(subcommand.try_get_one::<bool>("json"), Ok(Some(true)));
-    format.is_some_and(|format| format == "json") || has_json_flag
+    has_json_format || has_json_flag
 }
 
 /// Builds the command-line parser for the current environment. It ignores variables that are empty
@@ -137,11 +142,15 @@ pub(crate) fn command() -> Command {
 
 fn adapt_to_environment(command: Command) -> Command {
     let local_url = SettingsArgs::server_in_environment().map(|server| server.url.as_str());
-    command.mut_subcommands(adapt_to_environment).mut_args(|argument| match local_url {
-        Some(url) if argument.get_id() == "url" => {
-            settings::without_ignored_variable(argument).default_value(url)
+    command.mut_subcommands(adapt_to_environment).mut_args(|argument| {
+        let argument = settings::without_ignored_variable(argument);
+        if argument.get_id() == "url"
+            && let Some(url) = local_url
+        {
+            argument.default_value(url)
+        } else {
+            argument
         }
-        _ => settings::without_ignored_variable(argument),
     })
 }
 
@@ -187,8 +196,8 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
 }
 
 impl Cli {
-    /// Returns `None` if the command has its own signal handlers, or if their default action is
-    /// enough.
+    /// Returns how the command reacts to a signal. Returns `None` if the command has its own signal
+    /// handlers, or if the default action of the signals is enough.
     pub(crate) fn interruption(&self) -> Option<Interruption> {
         let resume = "run it again, with --resume if it has left a state file";
         Some(match &self.command {

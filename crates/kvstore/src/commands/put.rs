@@ -111,33 +111,43 @@ pub(super) fn print_write(action: &str, entry: &Entry) -> io::Result<()> {
 
 /// Returns the contents of the file, the argument, or stdin if the argument is `-` or missing.
 pub(super) fn read_value(argument: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
-    match (argument, file) {
-        (_, Some(file)) => {
-            let reader = std::fs::File::open(file).with_context(|| read_error_message(file))?;
-            read_to_end(reader).with_context(|| read_error_message(file))
-        }
-        (Some(text), None) if text != "-" => Ok(text.to_owned().into()),
-        (value, None) => {
-            ensure!(
-                value.is_some() || !io::stdin().is_terminal(),
-                "no value was given; pass it after the key, with --file, or through a pipe \
-                     (`kvstore put KEY -` reads from the terminal)"
-            );
+    if let Some(file) = file {
+        let reader = std::fs::File::open(file).with_context(|| read_error_message(file))?;
+        return read_to_end(reader).with_context(|| read_error_message(file));
+    }
 
-            let bytes = read_to_end(io::stdin().lock()).context("cannot read stdin")?;
-            // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be
-            // stored as an empty one.
-            ensure!(
-                value.is_some() || !bytes.is_empty(),
-                "no value was given and stdin is empty; to store an empty value, use `kvstore \
-                     put KEY ''`, or pass `-` to read stdin explicitly"
-            );
-            Ok(bytes)
-        }
+    match argument {
+        Some("-") => read_stdin(),
+        Some(text) => Ok(text.to_owned().into()),
+        None => read_omitted_value(),
     }
 }
 
+/// Reads stdin although the user did not ask for it, so a forgotten value must be detected.
+fn read_omitted_value() -> anyhow::Result<Bytes> {
+    ensure!(
+        !io::stdin().is_terminal(),
+        "no value was given; pass it after the key, with --file, or through a pipe \
+         (`kvstore put KEY -` reads from the terminal)"
+    );
+
+    let bytes = read_stdin()?;
+    // Under cron or systemd, stdin is empty, so a forgotten value would otherwise be stored as an
+    // empty one.
+    ensure!(
+        !bytes.is_empty(),
+        "no value was given and stdin is empty; to store an empty value, use `kvstore \
+         put KEY ''`, or pass `-` to read stdin explicitly"
+    );
+    Ok(bytes)
+}
+
+fn read_stdin() -> anyhow::Result<Bytes> {
+    read_to_end(io::stdin().lock()).context("cannot read stdin")
+}
+
 fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
+    // Read one byte more than the limit, to detect input that exceeds the limit.
     let mut bytes = Vec::new();
     reader.take(limits::CLIENT_ANSWER_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     ensure!(
@@ -153,11 +163,13 @@ fn read_to_end(reader: impl Read) -> anyhow::Result<Bytes> {
 /// specify its character encoding.
 fn guess_media_type(file: &Path, value: &[u8]) -> Option<MediaType> {
     let guess = mime_guess::from_path(file).first_raw()?;
-    let is_text =
-        str::from_utf8(value).is_ok() && !guess.starts_with("image/") && guess != "application/pdf";
-    let is_generic = guess.starts_with("text/")
-        || [MediaType::JSON, "application/octet-stream"].contains(&guess);
-    if is_text || is_generic {
+
+    // An SVG image or a PDF file can be valid UTF-8, but still needs its type to be displayed.
+    let is_image_or_pdf = guess.starts_with("image/") || guess == "application/pdf";
+    let is_text = str::from_utf8(value).is_ok() && !is_image_or_pdf;
+    let is_text_type = guess.starts_with("text/") || guess == MediaType::JSON;
+    let is_generic_type = guess == "application/octet-stream";
+    if is_text || is_text_type || is_generic_type {
         return None;
     }
 

@@ -127,24 +127,28 @@ impl RestoreCommand {
 
         check_not_nested(&self.data_dir)?;
 
+        let Some(dir) = location.directory() else {
+            return block_on_multi_thread(self.restore_archive(&location));
+        };
+
         let has_restore_target = self.at.is_some() || self.history.is_some();
-        let expects_archive = has_restore_target || self.if_new;
-        match location.directory() {
-            Some(dir) if BackupDir::is_backup(dir) => {
-                ensure!(
-                    !has_restore_target,
-                    "{location} is a backup, which contains a single point in time; --at and \
-                     --history only apply to archives"
-                );
-                self.restore_backup()
-            }
-            // An empty directory may be an archive that has not been written to yet.
-            Some(dir) if is_archive(dir) || (expects_archive && is_effectively_empty(dir)) => {
-                block_on_multi_thread(self.restore_archive(&location))
-            }
-            Some(dir) => Err(wrong_directory::error_for(dir, "backup or archive").into()),
-            None => block_on_multi_thread(self.restore_archive(&location)),
+        if BackupDir::is_backup(dir) {
+            ensure!(
+                !has_restore_target,
+                "{location} is a backup, which contains a single point in time; --at and \
+                 --history only apply to archives"
+            );
+            return self.restore_backup();
         }
+
+        // An empty directory may be an archive that has not been written to yet.
+        let expects_archive = has_restore_target || self.if_new;
+        let is_unwritten_archive = expects_archive && is_effectively_empty(dir);
+        if is_archive(dir) || is_unwritten_archive {
+            return block_on_multi_thread(self.restore_archive(&location));
+        }
+
+        Err(wrong_directory::error_for(dir, "backup or archive").into())
     }
 
     const fn token_policy(&self) -> TokenPolicy {
@@ -160,17 +164,21 @@ impl RestoreCommand {
     /// Fails if the archive has writes that the existing store lacks. A failed comparison only
     /// causes a warning.
     async fn ensure_not_stale(&self, location: &ArchiveLocation) -> anyhow::Result<()> {
-        let Some(end) = last_record(&self.data_dir) else { return Ok(()) };
+        // A cluster node, or a directory that is in use or unreadable, cannot be compared.
+        let Some(local_end) = last_record(&self.data_dir) else { return Ok(()) };
         if location.directory().is_some_and(|dir| !is_archive(dir)) {
             return Ok(());
         }
 
+        // The store's own name comes before the names of the stores that it was restored from.
         let names = archive_names(&self.data_dir);
         let Some(store) = names.first() else { return Ok(()) };
 
         let comparison = async {
             let archive = archive::open_for_reading(location)?;
-            anyhow::Ok(writes_after(&archive, store, end, restore_point(&self.data_dir)).await?)
+            anyhow::Ok(
+                writes_after(&archive, store, local_end, restore_point(&self.data_dir)).await?,
+            )
         };
         let compared = tokio::time::timeout(STALENESS_CHECK_MAX, comparison)
             .await
@@ -210,13 +218,9 @@ impl RestoreCommand {
 
         let revision = restored.position.revision;
         let description = format!("revision {revision} ({files} files, {})", HumanBytes(bytes));
-        self.report_success(
-            &description,
-            json!({"revision": revision.0, "files": files, "bytes": bytes}),
-            &restored,
-            &backup.manifest().identity,
-            None,
-        )
+        let fields = json!({"revision": revision.0, "files": files, "bytes": bytes});
+        let archive = None;
+        self.report_success(&description, fields, &restored, &backup.manifest().identity, archive)
     }
 
     async fn restore_archive(&self, location: &ArchiveLocation) -> anyhow::Result<Exit> {
@@ -227,7 +231,9 @@ impl RestoreCommand {
             ProgressAmount::default(),
         );
         let request = RestoreRequest { at: self.at, history: self.history, replays_from: None };
-        let result = download(location, request, &[], &self.data_dir, &mut progress).await?;
+        let omitted_deletions = [];
+        let result =
+            download(location, request, &omitted_deletions, &self.data_dir, &mut progress).await?;
 
         let downloaded = match result {
             Err(ArchiveError::Empty(location)) if self.if_new => {
@@ -270,7 +276,8 @@ impl RestoreCommand {
         Ok(Exit::Ok)
     }
 
-    /// Reports the result of the restore as text or as JSON.
+    /// Reports the result of the restore as text or as JSON. `description` and the JSON object
+    /// `fields` contain the details that differ between a backup and an archive.
     fn report_success(
         &self,
         description: &str,
@@ -319,12 +326,12 @@ impl RestoreCommand {
     fn print_start_instructions(&self, archive: Option<&ArchiveLocation>) -> io::Result<()> {
         let is_owner = fs::metadata(&self.data_dir)?.uid() == geteuid().as_raw();
         if is_owner {
-            let archive = archive
+            let archive_option = archive
                 .map(|location| format!(" --archive {}", shell_quote(&location.to_string())))
                 .unwrap_or_default();
             writeln!(
                 io::stdout(),
-                "start it with: kvstore serve --data-dir {}{archive}",
+                "start it with: kvstore serve --data-dir {}{archive_option}",
                 shell_quote(&self.data_dir.display().to_string())
             )?;
         } else {
@@ -349,6 +356,8 @@ impl RestoreCommand {
 /// Downloads the requested point in time from an archive into a data directory. The caller must
 /// complete the restore by calling `finish` on the returned sink. Archive errors are returned in
 /// the inner `Result`, and all other errors in the outer one.
+///
+/// The deletions with the revisions in `omitted_deletions` are not replayed, so their keys survive.
 pub(super) async fn download(
     location: &ArchiveLocation,
     wanted: RestoreRequest,
@@ -380,7 +389,10 @@ pub(super) async fn download(
 
     match restored {
         Ok(outcome) => Ok(Ok(outcome)),
-        Err(error) => error.downcast::<ArchiveError>().map(Err),
+        Err(error) => match error.downcast::<ArchiveError>() {
+            Ok(archive_error) => Ok(Err(archive_error)),
+            Err(other_error) => Err(other_error),
+        },
     }
 }
 
@@ -393,29 +405,28 @@ pub(super) fn warn_about_point<S>(
     for error in avoided_errors {
         warn(&format!("{error}; the restore did not need that object, and no data is missing"))?;
     }
-    for missing in missing {
+    for writes in missing {
         warn(&format!(
-            "the restored store does not contain {missing}; to restore that history instead, \
-                 use --history"
+            "the restored store does not contain {writes}; to restore that history instead, \
+             use --history"
         ))?;
     }
 
     let revision = point.position.revision;
     let time = format_time(point.position.stamp);
-    match at {
-        Some(PointInTime::Time(at)) if point.abandoned.is_none() && at > point.position.stamp => {
-            warn(&format!(
-                "the archive ends at {time}, before --at; if the store was written after \
-                     that, those writes are missing"
-            ))?;
-        }
-        Some(PointInTime::Revision(at)) if at != revision => {
-            warn(&format!(
-                "revision {at} is not a restorable point, so the closest earlier revision was \
-                     restored"
-            ))?;
-        }
-        _ => {}
+    if ends_before_requested_time(at, outcome) {
+        warn(&format!(
+            "the archive ends at {time}, before --at; if the store was written after that, those \
+             writes are missing"
+        ))?;
+    }
+    if let Some(PointInTime::Revision(requested)) = at
+        && requested != revision
+    {
+        warn(&format!(
+            "revision {requested} is not a restorable point, so the closest earlier revision was \
+             restored"
+        ))?;
     }
 
     if let Some(doubt) = &outcome.clock_doubt {
@@ -426,6 +437,18 @@ pub(super) fn warn_about_point<S>(
         ))?;
     }
     Ok(())
+}
+
+/// Returns whether `at` is a time after the last write of the restored history.
+pub(super) fn ends_before_requested_time<S>(
+    at: Option<PointInTime>,
+    outcome: &ArchiveRestoreOutcome<S>,
+) -> bool {
+    let Some(PointInTime::Time(requested)) = at else { return false };
+
+    // A restore that stops before the end of the history abandons the later records.
+    let has_reached_end = outcome.point.abandoned.is_none();
+    has_reached_end && requested > outcome.point.position.stamp
 }
 
 pub(super) fn warn(message: &str) -> io::Result<()> {
@@ -457,5 +480,6 @@ fn is_ignorable(entry: &fs::DirEntry) -> bool {
     // The archive's marker file and its probe objects are regular files whose names start with
     // `kvstore-`. A directory with that prefix is a scheduled backup.
     let is_kvstore_file = name.starts_with("kvstore-") && entry.path().is_file();
+    // `files` is the directory in which an archive stores the data files.
     name.starts_with('.') || is_kvstore_file || ["lost+found", "files"].contains(&name)
 }

@@ -53,11 +53,10 @@ impl SlowLogCommand {
 }
 
 fn row(entry: SlowLogEntry) -> [String; 7] {
-    let others = if entry.commands > 1 {
-        format!(" and {} more", entry.commands - 1)
-    } else {
-        String::new()
-    };
+    // An entry can cover several pipelined commands, of which `operation` names only one.
+    let other_commands = entry.commands.saturating_sub(1);
+    let others =
+        if other_commands > 0 { format!(" and {other_commands} more") } else { String::new() };
 
     let cells = [
         entry.time,

@@ -21,8 +21,13 @@ impl TemporaryDir {
         let mut builder = tempfile::Builder::new();
         builder.prefix(prefix);
 
-        match parent.map_or_else(|| builder.tempdir(), |parent| builder.tempdir_in(parent)) {
-            Ok(created) => Ok(Self::adopt(created.keep())),
+        let created = match parent {
+            Some(parent) => builder.tempdir_in(parent),
+            None => builder.tempdir(),
+        };
+        match created {
+            // `Cleanup` replaces the removal by `tempfile`, which would not run after a signal.
+            Ok(dir) => Ok(Self::adopt(dir.keep())),
             Err(error) => {
                 let message = format!("cannot create a directory: {error}; set --temp-dir");
                 Err(FatalError::new(Exit::DataDir, message))

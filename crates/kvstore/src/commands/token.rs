@@ -149,6 +149,7 @@ async fn list_tokens(server: &ServerArgs) -> anyhow::Result<()> {
     let tokens = server.client()?.tokens().await.map_err(explain)?;
 
     for token in tokens {
+        // A server that predates grants reports only the permissions and prefixes.
         let grants = if token.grants.is_empty() {
             vec![Grant { rights: token.rights, prefixes: token.prefixes }]
         } else {
@@ -187,7 +188,8 @@ fn parse_grant(text: &str) -> Result<Grant, String> {
 }
 
 fn parse_permission(name: &str) -> Result<String, String> {
-    match PermissionArg::from_str(name, false) {
+    let ignore_case = false;
+    match PermissionArg::from_str(name, ignore_case) {
         Ok(permission) => Ok(permission.name()),
         Err(_) => Err(format!(
             "{name:?} is not one of read, write, admin, metrics or reserve; a grant looks like \
@@ -204,11 +206,14 @@ fn format_token(
     expires_at: Option<String>,
     rate: Option<u32>,
 ) -> String {
-    let mut grants = grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
-    let [rights, prefixes] = grants.next().unwrap_or_default();
+    let mut grant_fields =
+        grants.iter().map(|grant| [grant.rights.join(","), grant.prefixes.join(",")]);
+    let [rights, prefixes] = grant_fields.next().unwrap_or_default();
+    let additional_grants = grant_fields.flatten();
+
     let expires_at = expires_at.unwrap_or_else(|| "-".to_owned());
     let rate = rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string());
 
-    let fields = [name, rights, prefixes, expires_at, rate].into_iter().chain(grants.flatten());
+    let fields = [name, rights, prefixes, expires_at, rate].into_iter().chain(additional_grants);
     fields.map(|field| escape(field.as_bytes())).collect::<Vec<_>>().join("\t")
 }

@@ -33,7 +33,7 @@ use self::{
 };
 use super::{
     key_args::KeySyntaxArgs,
-    restore::{download, parse_location, warn, warn_about_point},
+    restore::{download, ends_before_requested_time, parse_location, warn, warn_about_point},
     temporary_dir::TemporaryDir,
     wrong_directory,
 };
@@ -131,34 +131,38 @@ impl UndoCommand {
         let mut selection = UndoSelection::new(&prefix, into.as_deref(), self.database)?;
 
         // Report a wrong URL or token before the download.
-        let probe = PageQuery {
-            prefix: Some(selection.into.clone()),
-            page_entries_max: Some(1),
-            keys_only: true,
-            ..PageQuery::default()
-        };
-        client.pages(&probe).next_page().await.map_err(explain)?;
+        check_read_access(&client, &selection.into).await?;
 
         let temporary = TemporaryDir::create("kvstore-undo-", self.temp_dir.as_deref())?;
         let restored = self.restore(temporary.path(), &mut selection).await?;
-        let before_deletion =
-            self.deleted_at.iter().max().map(|last| Revision(last.saturating_sub(1)));
-        let revision = before_deletion.unwrap_or(restored.position.revision);
 
         let config = EmbeddedConfig::new(temporary.path());
         let store =
             open_embedded(&config, Arc::new(SystemClock::default())).map_err(FatalError::from)?;
-        // With this limit, a paged hash is listed as a collection instead of as a JSON object.
+        // The service presents a large hash as one JSON object if the hash fits in a value. A limit
+        // of zero prevents that, so the hash is copied page by page like any other collection.
         let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
         let service = Service::new(Arc::clone(&store), config.budget, limits);
 
-        let source = Position { revision, ..restored.position };
+        let source = self.reported_position(&restored);
         let report = self.copy(&service, &client, &selection).await;
         let exit = report.and_then(|report| self.report(source, &report));
 
         // The temporary store is deleted next, so a failure to flush it does not matter.
         let _ = store.shutdown().await;
         exit
+    }
+
+    /// Returns the point in time that the report names as the source of the copy. With
+    /// `--deleted-at`, that is the revision just before the last deletion.
+    fn reported_position(&self, restored: &RestoredStore) -> Position {
+        match self.deleted_at.iter().max() {
+            Some(last_deletion) => Position {
+                revision: Revision(last_deletion.saturating_sub(1)),
+                ..restored.position
+            },
+            None => restored.position,
+        }
     }
 
     fn start_progress(&self, unit: ProgressUnit) -> TerminalProgress {
@@ -170,34 +174,36 @@ impl UndoCommand {
         )
     }
 
+    /// Restores the backup or the archive into `data_dir`.
     async fn restore(
         &self,
-        into: &Path,
+        data_dir: &Path,
         selection: &mut UndoSelection,
     ) -> anyhow::Result<RestoredStore> {
         let location = parse_location(&self.from)?;
-        match location.directory() {
-            Some(dir) if BackupDir::is_backup(dir) => {
+        if let Some(dir) = location.directory() {
+            if BackupDir::is_backup(dir) {
                 ensure!(
                     self.at.is_none() && self.deleted_at.is_empty() && self.history.is_none(),
                     "{location} is a backup, which contains a single point in time; omit --at, \
                      --deleted-at and --history"
                 );
-                self.restore_backup(dir, into)
+                return self.restore_backup(dir, data_dir);
             }
-            Some(dir) if !is_archive(dir) => {
-                Err(wrong_directory::error_for(dir, "backup or archive").into())
+            if !is_archive(dir) {
+                return Err(wrong_directory::error_for(dir, "backup or archive").into());
             }
-            _ => self.restore_archive(&location, into, selection).await,
         }
+
+        self.restore_archive(&location, data_dir, selection).await
     }
 
-    fn restore_backup(&self, dir: &Path, into: &Path) -> anyhow::Result<RestoredStore> {
-        let backup = BackupDir::open(dir).map_err(FatalError::from)?;
+    fn restore_backup(&self, backup_dir: &Path, data_dir: &Path) -> anyhow::Result<RestoredStore> {
+        let backup = BackupDir::open(backup_dir).map_err(FatalError::from)?;
 
         let mut progress = self.start_progress(ProgressUnit::BytesOnly);
         let mut copied = ProgressAmount::default();
-        let restored = restore_embedded(&backup, into, TokenPolicy::Drop, &mut |bytes| {
+        let restored = restore_embedded(&backup, data_dir, TokenPolicy::Drop, &mut |bytes| {
             copied.bytes += bytes;
             progress.update(copied);
         });
@@ -210,7 +216,7 @@ impl UndoCommand {
     async fn restore_archive(
         &self,
         location: &ArchiveLocation,
-        into: &Path,
+        data_dir: &Path,
         selection: &mut UndoSelection,
     ) -> anyhow::Result<RestoredStore> {
         ensure!(
@@ -219,6 +225,8 @@ impl UndoCommand {
              with the revisions that the server logged as `deleted_at`"
         );
 
+        // With `--deleted-at`, replay the log from the first to the last deletion, but leave out
+        // the deletions themselves. Each deleted key then still has its last value.
         let deletions = Vec::from_iter(self.deleted_at.iter().copied().map(Revision));
         let last_deletion = deletions.iter().max().copied();
         let wanted = RestoreRequest {
@@ -227,15 +235,13 @@ impl UndoCommand {
             replays_from: deletions.iter().min().copied(),
         };
         let mut progress = self.start_progress(ProgressUnit::BytesOnly);
-        let downloaded = download(location, wanted, &deletions, into, &mut progress).await?;
+        let downloaded = download(location, wanted, &deletions, data_dir, &mut progress).await?;
         let mut outcome = downloaded.map_err(FatalError::from)?;
 
         // Stale values would be hard to repair, because a second run keeps existing keys.
         let end = outcome.point.position;
-        let ends_too_early = outcome.point.abandoned.is_none()
-            && matches!(self.at, Some(PointInTime::Time(at)) if at > end.stamp);
         ensure!(
-            !ends_too_early,
+            !ends_before_requested_time(self.at, &outcome),
             "the archive ends at {}, before --at, so nothing was copied. Wait for the next upload \
              (--archive-every) and try again, or use --at {} to copy its last state. If the \
              server's clock was behind, give --at a revision instead",
@@ -257,10 +263,12 @@ impl UndoCommand {
         target: &Client,
         selection: &UndoSelection,
     ) -> anyhow::Result<UndoReport> {
+        // The restore dropped the tokens, so a caller without a token has full access.
         service.reload_tokens(Consistency::Linearizable).await;
+        let token = None;
         let caller = service
             .token_cache()
-            .caller(None)
+            .caller(token)
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
 
         let mut copy = PrefixCopy {
@@ -276,13 +284,15 @@ impl UndoCommand {
         }
 
         let result = copy.run(&mut self.start_progress(ProgressUnit::Entries)).await;
-        if result.is_err() && copy.report.copied > 0 && !self.dry_run {
+        let has_written = !self.dry_run && copy.report.copied > 0;
+        if result.is_err() && has_written {
             warn(INCOMPLETE)?;
         }
         result.map(|()| copy.report)
     }
 
-    /// Counts the keys that the copy would overwrite in a dry run, and then resets its report.
+    /// Uses a dry run to count the keys that `copy` would overwrite, and warns about them. Leaves
+    /// `copy` with an empty report for the real run.
     async fn warn_about_overwrites(&self, copy: &mut PrefixCopy<'_>) -> anyhow::Result<()> {
         copy.mode.is_dry_run = true;
         copy.run(&mut self.start_progress(ProgressUnit::Entries)).await?;
@@ -337,4 +347,16 @@ impl UndoCommand {
         );
         FatalError::new(Exit::NotFoundOrUnhealthy, message)
     }
+}
+
+/// Requests one key with the prefix, which fails if the URL or the token is wrong.
+async fn check_read_access(client: &Client, prefix: &str) -> anyhow::Result<()> {
+    let probe = PageQuery {
+        prefix: Some(prefix.to_owned()),
+        page_entries_max: Some(1),
+        keys_only: true,
+        ..PageQuery::default()
+    };
+    client.pages(&probe).next_page().await.map_err(explain)?;
+    Ok(())
 }

@@ -1,4 +1,5 @@
 //! `kvstore usage`: adds up the server's usage pages, and keeps only the largest folders and keys.
+//! A folder is a key prefix that ends with a delimiter, such as `user:`.
 
 use std::{
     cmp::Reverse,
@@ -8,7 +9,7 @@ use std::{
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount};
-use kvstore_client::{Client, KeyUsage, UsagePage, UsageTotals};
+use kvstore_client::{Client, FolderUsage, KeyUsage, UsagePage, UsageTotals};
 use kvstore_service::USAGE_RANKED_KEYS_MAX;
 use kvstore_text::escape;
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
@@ -99,9 +100,10 @@ impl UsageCommand {
         );
 
         let exit = loop {
-            let page = client.usage(prefix, self.delimiter.as_deref(), sum.next_cursor.as_deref());
+            let request =
+                client.usage(prefix, self.delimiter.as_deref(), sum.next_cursor.as_deref());
             let page = tokio::select! {
-                page = page => page.map_err(explain)?,
+                response = request => response.map_err(explain)?,
                 _ = signals.next() => break Exit::Interrupted,
             };
 
@@ -122,16 +124,7 @@ impl UsageCommand {
         sum.next_cursor = page.next_cursor;
 
         for folder in page.folders {
-            match sum.folders.last_mut() {
-                Some(last) if last.prefix == folder.prefix => last.totals += folder.totals,
-                _ => {
-                    // The earlier folders are complete, because folders arrive in key order.
-                    if sum.folders.len() / 2 > self.limit {
-                        keep_largest(&mut sum.folders, self.limit, |folder| folder.totals.bytes);
-                    }
-                    sum.folders.push(folder);
-                }
-            }
+            self.add_folder(&mut sum.folders, folder);
         }
 
         sum.largest.extend(page.largest);
@@ -141,8 +134,26 @@ impl UsageCommand {
         sum.active.extend(page.active);
         keep_highest_of_each_type(&mut sum.active, |key| key.updated_at.clone());
     }
+
+    /// Folders arrive in key order, so only the last folder can continue on the next page.
+    fn add_folder(&self, folders: &mut Vec<FolderUsage>, folder: FolderUsage) {
+        if let Some(last) = folders.last_mut()
+            && last.prefix == folder.prefix
+        {
+            last.totals += folder.totals;
+            return;
+        }
+
+        // All earlier folders are complete now, so the small ones can be dropped to save memory.
+        // Waiting until there are twice as many as needed avoids a sort for every folder.
+        if folders.len() / 2 > self.limit {
+            keep_largest(folders, self.limit, |folder| folder.totals.bytes);
+        }
+        folders.push(folder);
+    }
 }
 
+/// Sorts by descending `measure`, and keeps the first `USAGE_RANKED_KEYS_MAX` keys of each type.
 fn keep_highest_of_each_type<T: Ord>(keys: &mut Vec<KeyUsage>, measure: fn(&KeyUsage) -> T) {
     keys.sort_by_key(|key| Reverse(measure(key)));
 
@@ -160,30 +171,37 @@ fn keep_largest<T>(items: &mut Vec<T>, count: usize, measure: fn(&T) -> u64) {
 }
 
 fn print_folders(sum: &UsagePage) -> io::Result<()> {
-    let mut rest = sum.totals;
-    let mut folders: Vec<(&str, UsageTotals)> = Vec::new();
-    for folder in &sum.folders {
-        rest.keys -= folder.totals.keys;
-        rest.bytes -= folder.totals.bytes;
-        rest.keys_without_ttl -= folder.totals.keys_without_ttl;
-        folders.push((&folder.prefix, folder.totals));
-    }
-
-    if rest.keys > 0 && !folders.is_empty() {
-        folders.push(("(other keys)", rest));
+    let mut folders: Vec<(&str, UsageTotals)> =
+        sum.folders.iter().map(|folder| (folder.prefix.as_str(), folder.totals)).collect();
+    let other = totals_outside_folders(sum);
+    if other.keys > 0 && !folders.is_empty() {
+        folders.push(("(other keys)", other));
     }
     folders.push(("(total)", sum.totals));
 
+    // The minimum prevents a division by zero.
+    let total_bytes = sum.totals.bytes.max(1) as f64;
     let rows = folders.into_iter().map(|(name, totals)| {
         [
             show_binary(escape(name.as_bytes())),
             HumanBytes(totals.bytes).to_string(),
-            format!("{:.1}%", 100.0 * totals.bytes as f64 / sum.totals.bytes.max(1) as f64),
+            format!("{:.1}%", 100.0 * totals.bytes as f64 / total_bytes),
             HumanCount(totals.keys).to_string(),
             HumanCount(totals.keys_without_ttl).to_string(),
         ]
     });
     output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)
+}
+
+/// Returns the totals of the keys that are in none of the listed folders.
+fn totals_outside_folders(sum: &UsagePage) -> UsageTotals {
+    let mut totals = sum.totals;
+    for folder in &sum.folders {
+        totals.keys -= folder.totals.keys;
+        totals.bytes -= folder.totals.bytes;
+        totals.keys_without_ttl -= folder.totals.keys_without_ttl;
+    }
+    totals
 }
 
 fn print_rankings(sum: &UsagePage) -> io::Result<()> {

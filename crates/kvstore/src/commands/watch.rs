@@ -15,6 +15,9 @@ use crate::{
     terminal::{entry_text::Audience, output},
 };
 
+/// The status for a cursor that the change feed can no longer continue from.
+const GONE: u16 = 410;
+
 /// Print changes as they happen
 ///
 /// The command runs until you stop it, and it does not remember its position between runs. To
@@ -51,38 +54,52 @@ enum WatchFormat {
     Json,
 }
 
+struct ReceivedBatch {
+    batch: Vec<Change>,
+    /// Whether the batch is the first one after an outage.
+    has_reconnected: bool,
+}
+
 impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let mut changes = self.open_feed()?;
         let audience = Audience::of_stdout();
 
-        let mut is_disconnected = false;
         loop {
-            let next = tokio::select! {
-                next = changes.next() => next,
-                closed = output::closed() => return Err(closed.into()),
+            let ReceivedBatch { batch, has_reconnected } = self.receive(&mut changes).await?;
+
+            if changes.is_reset() {
+                let detail = "some changes were missed; listing all entries again";
+                self.output.notice("reset", detail)?;
+            }
+            if has_reconnected {
+                self.output.notice_reconnection(&changes)?;
+            }
+            self.output.print(&batch, audience)?;
+        }
+    }
+
+    /// Waits for the next batch of changes. Retries during an outage, and reports the outage once.
+    async fn receive(&self, changes: &mut Changes) -> anyhow::Result<ReceivedBatch> {
+        let mut was_disconnected = false;
+        loop {
+            // Exit as soon as the reader of stdout is gone, even if no key changes.
+            let response = tokio::select! {
+                            response = changes.next() => response,
+                            closed = output::closed() => return Err(closed.into()),
+            };
+            let error = match response {
+                Ok(batch) => return Ok(ReceivedBatch { batch, has_reconnected: was_disconnected }),
+                Err(error) => error,
             };
 
-            match next {
-                Ok(batch) => {
-                    if changes.is_reset() {
-                        let detail = "some changes were missed; listing all entries again";
-                        self.output.notice("reset", detail)?;
-                    }
-                    if is_disconnected {
-                        is_disconnected = false;
-                        self.output.notice_reconnection(&changes)?;
-                    }
-                    self.output.print(&batch, audience)?;
-                }
-                Err(error) if should_retry(&changes, &error) => {
-                    if !is_disconnected {
-                        is_disconnected = true;
-                        let detail = format!("{error}; retrying until the server responds");
-                        self.output.notice("disconnected", &detail)?;
-                    }
-                }
-                Err(error) => return Err(explain_feed_error(error)),
+            if !should_retry(changes, &error) {
+                return Err(explain_feed_error(error));
+            }
+            if !was_disconnected {
+                was_disconnected = true;
+                let detail = format!("{error}; retrying until the server responds");
+                self.output.notice("disconnected", &detail)?;
             }
         }
     }
@@ -102,7 +119,8 @@ impl WatchCommand {
         // Disable retries so that every failure can be reported here. After a failure, the next
         // call backs off automatically.
         let client = self.server.client()?.with_retries(Retries::AtMost(0));
-        let changes = client.changes(prefix, self.keys_only, None);
+        let cursor = None;
+        let changes = client.changes(prefix, self.keys_only, cursor);
         Ok(if self.initial { changes.from_beginning() } else { changes })
     }
 }
@@ -144,7 +162,7 @@ fn should_retry(changes: &Changes, error: &ClientError) -> bool {
 }
 
 fn explain_feed_error(error: ClientError) -> anyhow::Error {
-    if error.status() != Some(410) {
+    if error.status() != Some(GONE) {
         return explain(error);
     }
 
@@ -169,7 +187,10 @@ fn plain_line(change: &Change, audience: Audience) -> String {
 
 fn json_line(change: &Change) -> serde_json::Result<String> {
     let line = match change {
-        Change::Put(entry) => serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1),
+        Change::Put(entry) => {
+            // Insert `type` as the first field of the entry's JSON object.
+            serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1)
+        }
         Change::Deleted(key, revision) => removal_json("delete", key, *revision)?,
         Change::Expired(key, revision) => removal_json("expire", key, *revision)?,
     };

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    io::ErrorKind,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -22,25 +22,20 @@ const DEPTH_MAX: usize = 2;
 /// Returns the error for `dir`. `expected` describes what the subcommand reads, such as "backup or
 /// archive".
 pub(super) fn error_for(dir: &Path, expected: &str) -> FatalError {
-    let reason = match fs::read_dir(dir) {
-Ok(entries) => {
-let paths: Vec<_> = entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect();
-hint(dir, &paths)
-}
-        Err(error) => match error.kind() {
-            ErrorKind::PermissionDenied => {
-                return permissions::permission_error(dir, dir.to_owned()).into();
-            }
-            ErrorKind::NotFound => {
-                "the directory does not exist; check the path, or mount the directory".into()
-            }
-            ErrorKind::NotADirectory => {
-                "it is a file; specify a directory. If it is a backup in a tar file, extract it with \
-                 `tar -xf FILE -C DIRECTORY` first"
-                    .into()
-            }
-            _ => format!("cannot list it: {error}"),
-        },
+    let listing = fs::read_dir(dir);
+    if let Err(error) = &listing
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        return permissions::permission_error(dir, dir.to_owned()).into();
+    }
+
+    let reason = match listing {
+        Ok(entries) => {
+            let paths: Vec<_> =
+                entries.flatten().take(ENTRIES_MAX).map(|entry| entry.path()).collect();
+            hint(dir, &paths)
+        }
+        Err(error) => explain_listing_error(&error),
     };
 
     FatalError::new(
@@ -49,36 +44,58 @@ hint(dir, &paths)
     )
 }
 
+fn explain_listing_error(error: &io::Error) -> String {
+    match error.kind() {
+        ErrorKind::NotFound => {
+            "the directory does not exist; check the path, or mount the directory".into()
+        }
+        ErrorKind::NotADirectory => {
+            "it is a file; specify a directory. If it is a backup in a tar file, extract it with \
+             `tar -xf FILE -C DIRECTORY` first"
+                .into()
+        }
+        _ => format!("cannot list it: {error}"),
+    }
+}
+
+/// Suggests a backup or archive that contains `dir`, or else those among its `entries`.
 fn hint(dir: &Path, entries: &[PathBuf]) -> String {
-    let real = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
-    let mut parents = real.ancestors().skip(1).take(DEPTH_MAX);
+    let canonical = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
+    // The first ancestor is the directory itself.
+    let mut parents = canonical.ancestors().skip(1).take(DEPTH_MAX);
     if let Some(root) = parents.find(|parent| is_restorable(parent)) {
         return format!("it is inside a backup or archive; specify {} instead", root.display());
     }
 
-    let mut inside: Vec<_> = entries
+    let mut candidates: Vec<_> = entries
         .iter()
         .filter(|entry| is_restorable(entry))
         .map(|entry| entry.display().to_string())
         .collect();
-    // Scheduled backups are named by timestamp, so this puts the newest first.
-    inside.sort_by(|one, other| other.cmp(one));
+    if candidates.is_empty() {
+        return describe_contents(dir);
+    }
 
-    match inside.len() {
-        0 => match describe_entries(dir, &[]).ok().flatten() {
-            None => "it is empty; check the path, or mount the directory".into(),
-            Some(found) => format!(
-                "it contains {found}; specify the directory that `kvstore backup` created, or the \
-                 one that was passed to `serve --archive`"
-            ),
-        },
-        1..=NAMES_MAX => {
-            format!("specify one of the backups or archives inside it: {}", inside.join(", "))
-        }
-        count => format!(
-            "specify one of the {count} backups or archives inside it: {}, …",
-            inside.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ")
+    // Scheduled backups are named by timestamp, so descending order puts the newest first.
+    candidates.sort_by(|one, other| other.cmp(one));
+    let count = candidates.len();
+    candidates.truncate(NAMES_MAX);
+    let names = candidates.join(", ");
+
+    if count <= NAMES_MAX {
+        format!("specify one of the backups or archives inside it: {names}")
+    } else {
+        format!("specify one of the {count} backups or archives inside it: {names}, …")
+    }
+}
+
+fn describe_contents(dir: &Path) -> String {
+    match describe_entries(dir, &[]) {
+        Ok(Some(found)) => format!(
+            "it contains {found}; specify the directory that `kvstore backup` created, or the \
+             one that was passed to `serve --archive`"
         ),
+        Ok(None) | Err(_) => "it is empty; check the path, or mount the directory".into(),
     }
 }
 

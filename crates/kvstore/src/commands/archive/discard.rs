@@ -1,4 +1,5 @@
-//! `kvstore archive discard`: deletes one history from an archive after a confirmation.
+//! `kvstore archive discard`: deletes one history from an archive after a confirmation. A history
+//! is one timeline of writes, and an archive can hold several.
 
 use std::io::{self, Write as _};
 

@@ -46,15 +46,24 @@ struct ArchiveSnapshotHealth {
     problem_kinds: Vec<String>,
 }
 
+impl ArchiveSnapshotHealth {
+    fn is_blocked(&self) -> bool {
+        self.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str()))
+    }
+}
+
 impl ArchiveSnapshotCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
-        let previous = archive_health(&client).await?.last_snapshot_at;
+        let previous_snapshot_at = archive_health(&client).await?.last_snapshot_at;
 
         client.request_archive_snapshot().await.map_err(explain)?;
         let health = self.wait_for_snapshot(&client).await?;
 
-        let new_snapshot = health.last_snapshot_at.filter(|taken| Some(taken) != previous.as_ref());
+        // The request is also no longer pending if the server has forgotten it, so only a new
+        // timestamp proves that the snapshot was taken.
+        let new_snapshot =
+            health.last_snapshot_at.filter(|taken| Some(taken) != previous_snapshot_at.as_ref());
         let Some(taken) = new_snapshot else {
             bail!(
                 "the server restarted or lost its leadership before the snapshot was complete; \
@@ -80,9 +89,7 @@ impl ArchiveSnapshotCommand {
                 return Ok(health);
             }
 
-            let is_blocked =
-                health.problem_kinds.iter().any(|kind| BLOCKING_PROBLEMS.contains(&kind.as_str()));
-            if !is_blocked {
+            if !health.is_blocked() {
                 last_seen_unblocked = Instant::now();
             } else if last_seen_unblocked.elapsed() >= self.server.timeout() {
                 let problem = health.problem.unwrap_or_default();

@@ -1,4 +1,5 @@
-//! `kvstore archive status`: lists the histories of an archive and their restorable ranges.
+//! `kvstore archive status`: lists the histories (timelines of writes) of an archive and their
+//! restorable ranges.
 
 use std::io::{self, Write as _};
 
@@ -45,6 +46,7 @@ impl ArchiveStatusCommand {
             print_histories(&histories)?;
         }
 
+        // The histories are sorted from newest to oldest.
         let is_restorable = histories.first().is_some_and(|newest| newest.is_end_restorable);
         Ok(if is_restorable { Exit::Ok } else { Exit::Corrupt })
     }

@@ -8,6 +8,7 @@ use tokio::sync::mpsc::Receiver;
 /// A blocking reader that reaches the end of the file when the sender is dropped.
 pub(super) struct ChunkReader {
     chunks: Receiver<Bytes>,
+    /// The unread part of the latest chunk.
     chunk: Bytes,
 }
 
@@ -26,6 +27,7 @@ impl Read for ChunkReader {
             }
         }
 
+        // Reading removes the copied bytes from the front of the chunk.
         (&mut self.chunk).reader().read(buffer)
     }
 }

@@ -53,6 +53,7 @@ pub(super) fn unpack(
 struct BackupUnpacker<'a, R: Read> {
     entries: Entries<'a, R>,
     dir: &'a Path,
+    /// The checksums of the files that have been unpacked so far.
     sums: ChecksumList,
 }
 
@@ -70,13 +71,15 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
 
     /// Unpacks the server's checksums and compares them with those of the received files.
     fn unpack_and_verify_checksums(&mut self, manifest: &Manifest) -> Result<(), FatalError> {
-        let received = self.sums.clone();
+        let computed = self.sums.clone();
         let bytes = self.unpack_metadata_file(SUMS)?;
-        let sent = ChecksumList::parse(&bytes).map_err(|error| corrupt(error.to_string()))?;
+        let expected = ChecksumList::parse(&bytes).map_err(|error| corrupt(error.to_string()))?;
 
         let paths = manifest.files.iter().map(|file| file.path()).chain([MANIFEST.to_owned()]);
         for path in paths {
-            if sent.get(&path).is_none() || sent.get(&path) != received.get(&path) {
+            let expected_sum = expected.get(&path);
+            let is_intact = expected_sum.is_some() && expected_sum == computed.get(&path);
+            if !is_intact {
                 return Err(corrupt(format!(
                     "the checksum of {path} does not match the one sent by the server"
                 )));
@@ -86,7 +89,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
     }
 
     /// Returns the next entry, which must be a regular file named `path`.
-    fn next(&mut self, path: &str) -> Result<Entry<'a, R>, FatalError> {
+    fn expect_entry(&mut self, path: &str) -> Result<Entry<'a, R>, FatalError> {
         let entry = match self.entries.next() {
             Some(entry) => entry.map_err(interrupted)?,
             None => return Err(interrupted(io::ErrorKind::UnexpectedEof.into())),
@@ -102,7 +105,7 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
     /// Reads a metadata file (the manifest or the checksums), writes it to disk and returns its
     /// contents.
     fn unpack_metadata_file(&mut self, path: &str) -> Result<Vec<u8>, FatalError> {
-        let mut entry = self.next(path)?;
+        let mut entry = self.expect_entry(path)?;
         if entry.size() > BACKUP_LIST_BYTES_MAX {
             return Err(corrupt(format!(
                 "{path} has {} bytes; the limit is {BACKUP_LIST_BYTES_MAX}",
@@ -125,13 +128,13 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
     fn unpack_file(
         &mut self,
         path: &str,
-        bytes: u64,
+        expected_size: u64,
         on_progress: &mut dyn FnMut(UnpackProgress),
     ) -> Result<(), FatalError> {
-        let mut entry = self.next(path)?;
-        if entry.size() != bytes {
+        let mut entry = self.expect_entry(path)?;
+        if entry.size() != expected_size {
             return Err(corrupt(format!(
-                "{path} has {} bytes, but the manifest lists {bytes}",
+                "{path} has {} bytes, but the manifest lists {expected_size}",
                 entry.size()
             )));
         }
@@ -139,25 +142,36 @@ impl<'a, R: Read> BackupUnpacker<'a, R> {
         let target = self.dir.join(path);
         let mut file = File::create_new(&target).map_err(|error| write_error(&target, &error))?;
         let mut hasher = ChecksumHasher::default();
-        let mut buffer = vec![0; BACKUP_PIECE_BYTES];
-        loop {
-            let length = entry.read(&mut buffer).map_err(interrupted)?;
-            if length == 0 {
-                break;
-            }
-
-            let part = buffer.get(..length).ok_or_else(|| {
-                interrupted(io::Error::other("a read returned more bytes than were requested"))
-            })?;
-            hasher.update(part);
-            file.write_all(part).map_err(|error| write_error(&target, &error))?;
-            on_progress(UnpackProgress::Received(length as u64));
-        }
+        for_each_block(&mut entry, |block| {
+            hasher.update(block);
+            file.write_all(block).map_err(|error| write_error(&target, &error))?;
+            on_progress(UnpackProgress::Received(block.len() as u64));
+            Ok(())
+        })?;
         self.sums.add(path, hasher.finish());
 
         // Sync each file separately, because one large sync at the end would starve other users of
         // the disk.
         file.sync_all().map_err(|error| write_error(&target, &error))
+    }
+}
+
+/// Reads `reader` to its end, and passes the bytes of each read to `on_block`.
+fn for_each_block(
+    reader: &mut impl Read,
+    mut on_block: impl FnMut(&[u8]) -> Result<(), FatalError>,
+) -> Result<(), FatalError> {
+    let mut buffer = vec![0; BACKUP_PIECE_BYTES];
+    loop {
+        let length = reader.read(&mut buffer).map_err(interrupted)?;
+        if length == 0 {
+            return Ok(());
+        }
+
+        let block = buffer.get(..length).ok_or_else(|| {
+            interrupted(io::Error::other("a read returned more bytes than were requested"))
+        })?;
+        on_block(block)?;
     }
 }
 

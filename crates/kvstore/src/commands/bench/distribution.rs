@@ -70,7 +70,11 @@ impl KeyChooser {
         match &self.sampler {
             RecordSampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,
             RecordSampler::Uniform => random.random_range(0..self.records),
-            RecordSampler::Latest(zipfian) => count.max(self.records) - 1 - zipfian.draw(random),
+            RecordSampler::Latest(zipfian) => {
+                // Rank 0, which is the most likely rank, selects the newest record.
+                let newest = count.max(self.records) - 1;
+                newest - zipfian.draw(random)
+            }
         }
     }
 }
@@ -80,7 +84,9 @@ impl KeyChooser {
 #[derive(Debug, Clone)]
 struct Zipfian {
     items: u64,
+    /// The sum of the weights of all ranks, which turns a weight into a probability.
     zeta: f64,
+    /// The constant of the same name in Gray's formula for the ranks after the first two.
     eta: f64,
 }
 
@@ -93,6 +99,8 @@ impl Zipfian {
 
     fn draw(&self, random: &mut impl Rng) -> u64 {
         let uniform: f64 = random.random();
+
+        // The first two ranks are drawn exactly. Their cumulative weights are 1 and `zeta_of_two`.
         let scaled = uniform * self.zeta;
         if scaled < 1.0 || self.items == 1 {
             return 0;
@@ -101,12 +109,14 @@ impl Zipfian {
             return 1;
         }
 
+        // The other ranks use Gray's approximation of the inverse cumulative distribution.
         let rank =
             self.items as f64 * (self.eta * uniform - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
         (rank as u64).min(self.items - 1)
     }
 }
 
+/// Returns the sum of the weights of the first two ranks.
 fn zeta_of_two() -> f64 {
     1.0 + 0.5_f64.powf(THETA)
 }

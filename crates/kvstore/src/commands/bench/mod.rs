@@ -137,17 +137,19 @@ pub(super) struct BenchCommand {
 }
 
 fn parse_prefix(text: &str) -> Result<String, String> {
-    match text.chars().count() {
-        0 => {
-            Err("the prefix must not be empty, because it would match every key in the store"
-                .into())
-        }
-        1..=PREFIX_CHARS_MAX if !text.contains('\0') => Ok(text.to_owned()),
-        1..=PREFIX_CHARS_MAX => {
-            Err("the prefix contains U+0000, which is not allowed in keys".into())
-        }
-        chars => Err(format!("the prefix has {chars} characters; the limit is {PREFIX_CHARS_MAX}")),
+    let chars = text.chars().count();
+    if chars == 0 {
+        return Err(
+            "the prefix must not be empty, because it would match every key in the store".into()
+        );
     }
+    if chars > PREFIX_CHARS_MAX {
+        return Err(format!("the prefix has {chars} characters; the limit is {PREFIX_CHARS_MAX}"));
+    }
+    if text.contains('\0') {
+        return Err("the prefix contains U+0000, which is not allowed in keys".into());
+    }
+    Ok(text.to_owned())
 }
 
 struct BenchSession {
@@ -156,7 +158,9 @@ struct BenchSession {
     stop: CancellationToken,
     /// Set by the second signal, which skips all remaining work, including the cleanup.
     aborted: bool,
+    /// The client for the checks and the cleanup.
     client: Client,
+    /// One client for each connection of the load phase and the workload.
     clients: Vec<Client>,
     records: Arc<BenchRecords>,
 }
@@ -173,6 +177,7 @@ impl BenchCommand {
         let measured = self.measure(&mut session).await;
         let cleanup = self.clean_up(&mut session).await;
 
+        // If both steps failed, return the error of the measurement and only print the other error.
         match measured {
             Ok(measured) => {
                 let exit = self.print_report(&session, measured)?;
@@ -377,18 +382,21 @@ impl BenchSession {
         loop {
             tokio::select! {
                 biased;
-                _ = self.signals.next() => {
-                    if self.stop.is_cancelled() {
-                        self.aborted = true;
-                        let message = "aborted by a second signal";
-                        return Err(FatalError::new(Exit::Interrupted, message).into());
-                    }
-
-                    self.stop.cancel();
-                    super::restore::warn("stopping; send a second signal to skip the cleanup")?;
-                }
+                _ = self.signals.next() => self.handle_signal()?,
                 done = &mut work => return done,
             }
         }
+    }
+
+    /// Stops the work gracefully after the first signal, and fails after the second signal.
+    fn handle_signal(&mut self) -> anyhow::Result<()> {
+        if self.stop.is_cancelled() {
+            self.aborted = true;
+            return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
+        }
+
+        self.stop.cancel();
+        super::restore::warn("stopping; send a second signal to skip the cleanup")?;
+        Ok(())
     }
 }

@@ -15,7 +15,9 @@ const ATTEMPTS_MAX: u64 = 100;
 /// The counters of a successful operation.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct OperationCounts {
+    /// The number of read-modify-write retries caused by conflicting writes.
     pub(super) retries: u64,
+    /// The number of entries that a scan returned.
     pub(super) entries: u64,
 }
 
@@ -73,7 +75,7 @@ async fn read_modify_write(
     records: &BenchRecords,
     random: &mut impl Rng,
 ) -> Result<OperationCounts, OperationFailure> {
-    let mut retries = RetryCounter(0);
+    let mut retries = RetryCounter::default();
     loop {
         let attempt = attempt(client, key, records.value(random)).await;
         if let Some(result) = retries.record_attempt(attempt) {
@@ -106,7 +108,10 @@ async fn attempt(
 }
 
 /// Counts the retries caused by conflicting writes.
-struct RetryCounter(u64);
+#[derive(Default)]
+struct RetryCounter {
+    retries: u64,
+}
 
 impl RetryCounter {
     /// Returns the result of the operation after an attempt, or `None` if it should be retried.
@@ -114,31 +119,33 @@ impl RetryCounter {
         &mut self,
         attempt: Result<ReadModifyWriteOutcome, OperationFailure>,
     ) -> Option<Result<OperationCounts, OperationFailure>> {
+        let retries = self.retries;
+        let attempts = retries + 1;
+
         match attempt {
             Ok(ReadModifyWriteOutcome::Succeeded) => {
-                Some(Ok(OperationCounts { retries: self.0, entries: 0 }))
-            }
-            Ok(ReadModifyWriteOutcome::Conflict) if self.0 + 1 < ATTEMPTS_MAX => {
-                self.0 += 1;
-                None
+                Some(Ok(OperationCounts { retries, entries: 0 }))
             }
             Ok(ReadModifyWriteOutcome::Conflict) => {
-                let text = format!(
-                    "gave up after {ATTEMPTS_MAX} write conflicts; use fewer connections or more \
-                     records"
-                );
-                Some(Err(OperationFailure {
-                    kind: "condition failed".into(),
-                    text,
-                    retries: self.0,
-                }))
+                if attempts >= ATTEMPTS_MAX {
+                    return Some(Err(OperationFailure::too_many_conflicts(retries)));
+                }
+                self.retries += 1;
+                None
             }
-            Err(failure) => Some(Err(OperationFailure { retries: self.0, ..failure })),
+            Err(failure) => Some(Err(OperationFailure { retries, ..failure })),
         }
     }
 }
 
 impl OperationFailure {
+    fn too_many_conflicts(retries: u64) -> Self {
+        let text = format!(
+            "gave up after {ATTEMPTS_MAX} write conflicts; use fewer connections or more records"
+        );
+        Self { kind: "condition failed".into(), text, retries }
+    }
+
     fn not_found(key: &Key) -> Self {
         let text = format!(
             "the record {:?} does not exist; it was deleted, or fewer records were loaded than \
@@ -151,11 +158,14 @@ impl OperationFailure {
 
 impl From<ClientError> for OperationFailure {
     fn from(error: ClientError) -> Self {
-        let kind = match (&error, error.status()) {
-            (_, Some(status)) => format!("HTTP {status}"),
-            (ClientError::Connect { .. }, _) => "no connection".to_owned(),
-            (ClientError::Interrupted { .. }, _) => "connection broke".to_owned(),
-            (_, None) => "wrong answer".to_owned(),
+        let kind = if let Some(status) = error.status() {
+            format!("HTTP {status}")
+        } else {
+            match error {
+                ClientError::Connect { .. } => "no connection".to_owned(),
+                ClientError::Interrupted { .. } => "connection broke".to_owned(),
+                _ => "wrong answer".to_owned(),
+            }
         };
         Self { kind, text: error.to_string(), retries: 0 }
     }
@@ -168,7 +178,7 @@ mod tests {
     fn run(
         mut outcomes: impl FnMut(u64) -> Result<ReadModifyWriteOutcome, OperationFailure>,
     ) -> Result<OperationCounts, OperationFailure> {
-        let mut retries = RetryCounter(0);
+        let mut retries = RetryCounter::default();
         (1..)
             .find_map(|attempt| retries.record_attempt(outcomes(attempt)))
             .expect("the retries terminate")

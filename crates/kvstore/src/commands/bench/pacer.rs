@@ -34,10 +34,12 @@ pub(super) enum RunLimit {
 pub(super) struct Pacer {
     start: Instant,
     limit: RunLimit,
-    /// Operations per second in an open loop.
+    /// Operations per second in an open loop, or `None` in a closed loop.
     rate: Option<f64>,
-    next: AtomicU64,
-    /// In an open loop, has one permit for each operation that is due but has not started.
+    /// The number of the next operation, counting from 0.
+    next_number: AtomicU64,
+    /// In an open loop, has one permit for each operation that is due but has not started. In both
+    /// kinds of loop, a closed semaphore means that the run has been stopped.
     due: Semaphore,
     /// The number of operations that have become due.
     released: AtomicU64,
@@ -57,7 +59,7 @@ impl Pacer {
             start: Instant::now(),
             limit,
             rate,
-            next: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             due: Semaphore::new(0),
             released: AtomicU64::new(0),
             started: AtomicU64::new(0),
@@ -76,21 +78,31 @@ impl Pacer {
     /// Waits for the next operation and returns the time from which its latency is measured.
     /// Returns `None` when the run is over.
     pub(super) async fn next(&self) -> Option<Instant> {
-        let Some(rate) = self.rate else {
-            let number = self.next.fetch_add(1, Ordering::Relaxed);
-            let is_over = self.is_over(number, self.start.elapsed());
-            return if is_over { None } else { Some(Instant::now()) };
-        };
+        match self.rate {
+            Some(rate) => self.next_in_open_loop(rate).await,
+            None => self.next_in_closed_loop(),
+        }
+    }
 
-        self.due.acquire().await.ok()?.forget();
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let due = due_time(number, rate);
-        if self.is_over(number, due) || self.is_past_grace_period() {
+    fn next_in_closed_loop(&self) -> Option<Instant> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let is_over = self.is_over(number, self.start.elapsed());
+        if is_over { None } else { Some(Instant::now()) }
+    }
+
+    async fn next_in_open_loop(&self, rate: f64) -> Option<Instant> {
+        // A permit stands for one operation, so it must not return to the semaphore.
+        let permit = self.due.acquire().await.ok()?;
+        permit.forget();
+
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let due_after = due_time(number, rate);
+        if self.is_over(number, due_after) || self.is_past_grace_period() {
             return None;
         }
 
         self.started.fetch_add(1, Ordering::Relaxed);
-        Some(self.start + due)
+        Some(self.start + due_after)
     }
 
     /// Prevents any further operations from starting.
@@ -107,12 +119,15 @@ impl Pacer {
         self.start.elapsed()
     }
 
+    /// Returns whether the run ends before the operation with this number, which would start
+    /// `offset` after the start of the run.
     fn is_over(&self, number: u64, offset: Duration) -> bool {
-        self.due.is_closed()
-            || match self.limit {
-                RunLimit::Operations(operations) => number >= operations,
-                RunLimit::Time(time) => offset >= time,
-            }
+        let is_stopped = self.due.is_closed();
+        let has_reached_limit = match self.limit {
+            RunLimit::Operations(operations) => number >= operations,
+            RunLimit::Time(time) => offset >= time,
+        };
+        is_stopped || has_reached_limit
     }
 
     fn is_past_grace_period(&self) -> bool {
@@ -122,23 +137,33 @@ impl Pacer {
     /// Releases each operation when it is due. At the end, wakes all workers so that they can exit.
     fn release(&self, rate: f64, workers: usize) {
         let mut number = 0;
-        while !self.is_over(number, due_time(number, rate)) {
-            let remaining = due_time(number, rate).saturating_sub(self.start.elapsed());
-            if remaining.is_zero() {
-                self.released.fetch_add(1, Ordering::Relaxed);
-                self.due.add_permits(1);
-                number += 1;
-            } else {
-                // The loop handles spurious wakeups. The cap on the sleep ensures that a stop is
-                // noticed promptly.
-                thread::park_timeout(remaining.min(SLEEP_MAX));
-            }
+        while self.wait_until_due(number, rate) {
+            self.released.fetch_add(1, Ordering::Relaxed);
+            self.due.add_permits(1);
+            number += 1;
         }
 
         self.due.add_permits(workers);
     }
+
+    /// Sleeps until the operation with this number is due. Returns `false` if the run ends first.
+    fn wait_until_due(&self, number: u64, rate: f64) -> bool {
+        let due_after = due_time(number, rate);
+        while !self.is_over(number, due_after) {
+            let remaining = due_after.saturating_sub(self.start.elapsed());
+            if remaining.is_zero() {
+                return true;
+            }
+
+            // The loop handles spurious wakeups. The cap on the sleep ensures that a stop is
+            // noticed promptly.
+            thread::park_timeout(remaining.min(SLEEP_MAX));
+        }
+        false
+    }
 }
 
+/// Returns how long after the start of the run the operation with this number is due.
 fn due_time(number: u64, rate: f64) -> Duration {
     Duration::from_secs_f64(number as f64 / rate)
 }

@@ -38,10 +38,12 @@ const ATTEMPTS_MAX: u32 = 5;
 #[derive(Debug)]
 pub(super) struct BenchRecords {
     prefix: String,
+    /// The number of records that exist before the workload starts.
     loaded: u64,
     /// The current number of records, including inserts that are still in flight.
     count: AtomicU64,
     value_bytes: usize,
+    /// The buffer that all values are slices of.
     random_bytes: Bytes,
 }
 
@@ -109,6 +111,7 @@ impl BenchRecords {
         })
     }
 
+    /// Returns the query that lists all keys under the prefix.
     fn query(&self) -> PageQuery {
         PageQuery {
             prefix: Some(self.prefix.clone()),
@@ -136,7 +139,8 @@ impl BenchRecords {
 
     /// Checks that the first and last records exist.
     pub(super) async fn check_loaded(&self, client: &Client) -> anyhow::Result<()> {
-        let keys = [self.key(0)?, self.key(self.loaded.saturating_sub(1))?];
+        let last_number = self.loaded.saturating_sub(1);
+        let keys = [self.key(0)?, self.key(last_number)?];
         let entries = client.read_many(&keys).await.map_err(explain)?;
         if entries.iter().any(Option::is_none) {
             bail!(
@@ -156,19 +160,19 @@ impl BenchRecords {
         bar: &ProgressBar,
         stop: &CancellationToken,
     ) -> anyhow::Result<u64> {
-        let batch_size = (IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1))
-            .clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
-        let next = Arc::new(AtomicU64::new(0));
+        let values_per_batch = IMPORT_BATCH_BYTES_MAX / self.value_bytes.max(1);
+        let batch_size = values_per_batch.clamp(1, IMPORT_BATCH_ITEMS_MAX) as u64;
+        let first_unclaimed = Arc::new(AtomicU64::new(0));
 
         let mut loaders = JoinSet::new();
         for client in clients.iter().take(BATCHES_IN_FLIGHT_MAX) {
             let client = client.clone();
             let records = Arc::clone(self);
-            let next = Arc::clone(&next);
+            let first_unclaimed = Arc::clone(&first_unclaimed);
             let bar = bar.clone();
             let stop = stop.clone();
             loaders.spawn(async move {
-                records.load_batches(&client, &next, batch_size, &bar, &stop).await
+                records.load_batches(&client, &first_unclaimed, batch_size, &bar, &stop).await
             });
         }
 
@@ -176,18 +180,18 @@ impl BenchRecords {
     }
 
     /// Claims and writes batches until none is left, and returns the number of records written.
-    /// All loaders share `next`, which is the number of the first unclaimed record.
+    /// All loaders share `first_unclaimed`, which is a record number.
     async fn load_batches(
         &self,
         client: &Client,
-        next: &AtomicU64,
+        first_unclaimed: &AtomicU64,
         batch_size: u64,
         bar: &ProgressBar,
         stop: &CancellationToken,
     ) -> anyhow::Result<u64> {
         let mut stored = 0;
         while !stop.is_cancelled() {
-            let from = next.fetch_add(batch_size, Ordering::Relaxed);
+            let from = first_unclaimed.fetch_add(batch_size, Ordering::Relaxed);
             let to = self.loaded.min(from.saturating_add(batch_size));
             if from >= to {
                 break;
@@ -200,6 +204,7 @@ impl BenchRecords {
         Ok(stored)
     }
 
+    /// Writes the records with the numbers `from..to` in one batch.
     async fn store(&self, client: &Client, from: u64, to: u64) -> anyhow::Result<()> {
         let mut random = StdRng::seed_from_u64(from);
         let mut items = Vec::new();
@@ -239,6 +244,7 @@ fn random_letter(random: &mut impl Rng) -> u8 {
     ALPHABET.get(index).copied().unwrap_or_default()
 }
 
+/// Like [`with_retries`], whose closure cannot return a future that borrows `pages` mutably.
 async fn next_page_with_retries(
     pages: &mut kvstore_client::Pages,
 ) -> anyhow::Result<Option<Vec<kvstore_client::Entry>>> {
@@ -275,6 +281,7 @@ fn backoff(attempt: u32) -> Duration {
     Duration::from_millis(100) * 2_u32.saturating_pow(attempt.saturating_sub(1))
 }
 
+/// Waits for all workers and adds up their results.
 async fn sum(mut workers: JoinSet<anyhow::Result<u64>>) -> anyhow::Result<u64> {
     let mut total = 0;
     while let Some(done) = workers.join_next().await {

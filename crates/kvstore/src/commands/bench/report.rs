@@ -19,7 +19,7 @@ const BAR_COLUMNS: u64 = 40;
 #[derive(Debug, Serialize)]
 pub(super) struct WorkloadReport {
     #[serde(flatten)]
-    head: ReportHeader,
+    header: ReportHeader,
     seconds: f64,
     operations: u64,
     per_second: f64,
@@ -110,22 +110,22 @@ impl LoadReport {
 }
 
 impl WorkloadReport {
-    pub(super) fn new(head: ReportHeader, outcome: &BenchOutcome) -> Self {
-        let BenchOutcome { stats: tally, elapsed, unsent } = outcome;
-        let kinds = tally
+    pub(super) fn new(header: ReportHeader, outcome: &BenchOutcome) -> Self {
+        let BenchOutcome { stats, elapsed, unsent } = outcome;
+        let kinds = stats
             .by_kind()
-            .map(|(kind, stats)| (kind.name(), KindReport::new(kind, stats, *elapsed)))
+            .map(|(kind, kind_stats)| (kind.name(), KindReport::new(kind, kind_stats, *elapsed)))
             .collect();
 
         Self {
-            head,
+            header,
             seconds: rounded(elapsed.as_secs_f64()),
-            operations: tally.succeeded(),
-            per_second: per_second(tally.succeeded(), *elapsed),
-            errors: tally.failed(),
+            operations: stats.succeeded(),
+            per_second: per_second(stats.succeeded(), *elapsed),
+            errors: stats.failed(),
             unsent: *unsent,
             kinds,
-            first_errors: describe_first_errors(tally),
+            first_errors: describe_first_errors(stats),
         }
     }
 
@@ -136,7 +136,7 @@ impl WorkloadReport {
 
     pub(super) fn text(&self) -> String {
         let mut lines = vec![self.headline()];
-        if let Some(load) = self.head.load {
+        if let Some(load) = self.header.load {
             lines.push(format!(
                 "loaded {} records in {:.1} s ({}/s)",
                 HumanCount(load.records),
@@ -151,14 +151,14 @@ impl WorkloadReport {
             self.seconds,
             HumanCount(self.per_second as u64),
             HumanCount(self.errors),
-            if self.head.interrupted { ", interrupted" } else { "" }
+            if self.header.interrupted { ", interrupted" } else { "" }
         ));
 
         lines.push(self.table());
         lines.extend(self.notes());
         lines.extend(self.kinds.iter().filter_map(|(name, kind)| kind.histogram(name)));
 
-        lines.push(match self.head.pacing {
+        lines.push(match self.header.pacing {
             Pacing::Closed => {
                 "closed loop: a connection waits for its answer before it asks again, which hides \
                  queueing; --rate shows it"
@@ -172,20 +172,20 @@ impl WorkloadReport {
     }
 
     fn headline(&self) -> String {
-        let pacing = match self.head.rate {
+        let pacing = match self.header.rate {
             Some(rate) => format!("{rate} operations/s"),
             None => "as fast as they are answered".to_owned(),
         };
 
         format!(
             "workload {} on {}: {} records of {} bytes, {}, {} connections, {pacing}, seed {}",
-            self.head.workload.letter(),
-            self.head.url,
-            HumanCount(self.head.records),
-            self.head.value_bytes,
-            self.head.distribution.name(),
-            self.head.connections,
-            self.head.seed
+            self.header.workload.letter(),
+            self.header.url,
+            HumanCount(self.header.records),
+            self.header.value_bytes,
+            self.header.distribution.name(),
+            self.header.connections,
+            self.header.seed
         )
     }
 
@@ -208,6 +208,7 @@ impl WorkloadReport {
         ]);
 
         table.add_rows(self.kinds.iter().map(|(name, kind)| kind.row(name)));
+        // All columns after the name of the operation hold numbers.
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -233,7 +234,7 @@ impl WorkloadReport {
                 "{} operations were due and never sent: the rate is more than the server, or {} \
                  connections, can do",
                 HumanCount(self.unsent),
-                self.head.connections
+                self.header.connections
             ));
         }
         notes
@@ -318,10 +319,10 @@ pub(super) fn format_micros(micros: u64) -> String {
 }
 
 /// Returns one line for each kind of error, with its count and its first message.
-fn describe_first_errors(tally: &BenchStats) -> Vec<String> {
+fn describe_first_errors(stats: &BenchStats) -> Vec<String> {
     let mut lines = Vec::new();
-    for (kind, stats) in tally.by_kind() {
-        for (label, errors) in &stats.errors {
+    for (kind, kind_stats) in stats.by_kind() {
+        for (label, errors) in &kind_stats.errors {
             // Escape the message, because it comes from the server and may contain data written by
             // other users.
             let first = escape_for_terminal(&errors.first);
@@ -333,9 +334,12 @@ fn describe_first_errors(tally: &BenchStats) -> Vec<String> {
 }
 
 fn per_second(count: u64, elapsed: Duration) -> f64 {
-    rounded(count as f64 / elapsed.as_secs_f64().max(0.000_001))
+    // The minimum prevents a division by zero.
+    let seconds = elapsed.as_secs_f64().max(0.000_001);
+    rounded(count as f64 / seconds)
 }
 
+/// Rounds to three decimal places.
 fn rounded(number: f64) -> f64 {
     (number * 1_000.0).round() / 1_000.0
 }

@@ -34,6 +34,7 @@ pub(super) struct BenchPlan {
     pub(super) chooser: KeyChooser,
     pub(super) records: Arc<BenchRecords>,
     pub(super) limit: RunLimit,
+    /// Operations per second in an open loop, or `None` in a closed loop.
     pub(super) rate: Option<f64>,
     pub(super) seed: u64,
 }
@@ -49,43 +50,66 @@ impl BenchPlan {
         let stats = Arc::new(Mutex::new(BenchStats::new(self.workload.mix())?));
         let pacer = Pacer::start(self.limit, self.rate, clients.len())?;
 
+        let mut workers = self.spawn_connections(clients, &pacer, &stats);
+        self.supervise(&mut workers, &pacer, &stats, bar, stop).await?;
+
+        let elapsed = pacer.elapsed();
+        let unsent = pacer.unsent();
+        let stats = stats.lock().clone();
+        Ok(BenchOutcome { stats, elapsed, unsent })
+    }
+
+    /// Starts one task for each client. Every task has its own seed, so that the connections do not
+    /// all perform the same operations.
+    fn spawn_connections(
+        &self,
+        clients: &[Client],
+        pacer: &Arc<Pacer>,
+        stats: &Arc<Mutex<BenchStats>>,
+    ) -> JoinSet<()> {
         let mut workers = JoinSet::new();
         for (number, client) in (0_u64..).zip(clients) {
             let random = StdRng::seed_from_u64(self.seed.wrapping_add(number));
             workers.spawn(run_connection(
                 self.clone(),
                 client.clone(),
-                Arc::clone(&pacer),
-                Arc::clone(&stats),
+                Arc::clone(pacer),
+                Arc::clone(stats),
                 random,
             ));
         }
+        workers
+    }
 
-        let mut ticks = tokio::time::interval_at(
-            tokio::time::Instant::now() + PROGRESS_INTERVAL,
-            PROGRESS_INTERVAL,
-        );
+    /// Waits until all workers have ended. Meanwhile, updates the progress bar and passes a stop
+    /// request on to the pacer.
+    async fn supervise(
+        &self,
+        workers: &mut JoinSet<()>,
+        pacer: &Pacer,
+        stats: &Mutex<BenchStats>,
+        bar: &ProgressBar,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<()> {
+        let first_tick = tokio::time::Instant::now() + PROGRESS_INTERVAL;
+        let mut ticks = tokio::time::interval_at(first_tick, PROGRESS_INTERVAL);
         let mut last_tick = Instant::now();
 
         loop {
             tokio::select! {
+                // A canceled token is always ready, so the loop would spin without the condition.
                 () = stop.cancelled(), if !stop.is_cancelled() => pacer.stop(),
-                done = workers.join_next() => match done {
-                    Some(done) => done.context("a connection task failed")?,
-                    None => break,
+                joined = workers.join_next() => match joined {
+                    Some(result) => result.context("a connection task failed")?,
+                    None => return Ok(()),
                 },
                 _ = ticks.tick() => {
-                    show_recent_rate(bar, &stats, last_tick);
+                    show_recent_rate(bar, stats, last_tick);
                     last_tick = Instant::now();
-                    self.show_position(bar, &pacer, &stats);
+                    self.show_position(bar, pacer, stats);
                 }
             }
         }
-
-        let elapsed = pacer.elapsed();
-        let unsent = pacer.unsent();
-        let stats = stats.lock().clone();
-        Ok(BenchOutcome { stats, elapsed, unsent })
     }
 
     fn show_position(&self, bar: &ProgressBar, pacer: &Pacer, stats: &Mutex<BenchStats>) {
@@ -105,7 +129,9 @@ impl BenchPlan {
 
 fn show_recent_rate(bar: &ProgressBar, stats: &Mutex<BenchStats>, last_tick: Instant) {
     let (succeeded, p99) = stats.lock().take_recent();
-    let rate = succeeded as f64 / last_tick.elapsed().as_secs_f64().max(0.001);
+    // The minimum prevents a division by zero.
+    let seconds = last_tick.elapsed().as_secs_f64().max(0.001);
+    let rate = succeeded as f64 / seconds;
     bar.set_message(format!("{rate:.0} operations/s now, p99 {} now", format_micros(p99)));
 }
 

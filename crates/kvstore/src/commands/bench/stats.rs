@@ -70,6 +70,7 @@ impl BenchStats {
         elapsed: Duration,
         result: Result<OperationCounts, OperationFailure>,
     ) {
+        // `new` creates an entry for every kind that the workload can draw.
         let Some(kind_stats) = self.kinds.get_mut(&kind) else { return };
 
         match result {
@@ -118,15 +119,16 @@ impl OperationStats {
     pub(super) fn log2_buckets(&self) -> Vec<(u64, u64)> {
         let mut counts = BTreeMap::new();
         for value in self.latencies.iter_recorded() {
+            // Zero has no logarithm, so it counts as one microsecond.
             let exponent = value.value_iterated_to().max(1).ilog2();
             *counts.entry(exponent).or_insert(0) += value.count_at_value();
         }
 
-        let Some((first, _)) = counts.first_key_value() else { return Vec::new() };
-        let Some((last, _)) = counts.last_key_value() else { return Vec::new() };
+        let Some(lowest) = counts.keys().min() else { return Vec::new() };
+        let Some(highest) = counts.keys().max() else { return Vec::new() };
 
-        // Include the empty buckets between the first and the last one.
-        (*first..=*last)
+        // Include the empty buckets between the lowest and the highest bucket.
+        (*lowest..=*highest)
             .map(|exponent| (1 << exponent, counts.get(&exponent).copied().unwrap_or_default()))
             .collect()
     }

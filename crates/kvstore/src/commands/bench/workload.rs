@@ -44,6 +44,7 @@ impl Workload {
         }
     }
 
+    /// Chooses a random operation type, with the percentages of the mix as probabilities.
     pub(super) fn draw(self, random: &mut impl Rng) -> OperationKind {
         let mut remaining = random.random_range(0..100);
         for (kind, percent) in self.mix() {
@@ -52,6 +53,8 @@ impl Workload {
             }
             remaining -= percent;
         }
+
+        // The percentages add up to 100, so the loop always returns.
         OperationKind::Read
     }
 

@@ -26,18 +26,21 @@ use crate::{
 
 pub(super) async fn run(
     location: &ArchiveLocation,
-    parent: Option<&Path>,
+    temp_dir: Option<&Path>,
     mut observer: FindingPrinter,
     started: Instant,
 ) -> anyhow::Result<Exit> {
-    let temporary = TemporaryDir::create("kvstore-drill-", parent)?;
+    let temporary = TemporaryDir::create("kvstore-drill-", temp_dir)?;
     let latest = RestoreRequest::default();
+    let omitted_deletions = [];
     let downloaded =
-        download(location, latest, &[], temporary.path(), &mut observer.progress).await?;
+        download(location, latest, &omitted_deletions, temporary.path(), &mut observer.progress)
+            .await?;
     let restored = downloaded.map_err(FatalError::from)?;
     let finished = restored.sink.finish(&restored.point, TokenPolicy::Drop);
     let position = finished.map_err(FatalError::from)?.position;
 
+    // The restore worked around these errors, but they are still corruption in the archive.
     for description in restored.avoided_errors {
         observer.finding(CheckFinding { location: "the archive".into(), key: None, description });
     }
@@ -69,6 +72,7 @@ fn print_result(
     let revision = position.revision;
     let last_write = format_time(position.stamp);
     let now = SystemClock::default().wall();
+    // The server's clock may have been ahead of this machine's, so the difference can be negative.
     let age = now.whole_seconds().saturating_sub(position.stamp.whole_seconds()).max(0);
 
     if observer.is_json {

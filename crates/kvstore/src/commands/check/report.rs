@@ -24,6 +24,7 @@ pub(super) struct FindingPrinter {
 impl FindingPrinter {
     /// Restarts the progress display for the phase that checks records.
     pub(super) fn begin_record_phase(&mut self) {
+        // `CheckObserver::progress` sets the real total.
         self.progress.begin_phase(ProgressUnit::Records, ProgressTotal::Items(0));
         self.processed = ProgressAmount::default();
     }
@@ -37,28 +38,31 @@ impl FindingPrinter {
         }
     }
 
+    /// Prints a line while the progress display is hidden. The methods of `CheckObserver` cannot
+    /// fail, so the first error is kept for `finish`.
     fn print_line(&mut self, line: &str) {
-        if let Err(error) = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}")) {
+        let written = self.progress.printer().suspend(|| writeln!(io::stdout(), "{line}"));
+        if let Err(error) = written {
             self.output_error.get_or_insert(error);
         }
     }
 }
 
 impl CheckObserver for FindingPrinter {
-    fn finding(&mut self, CheckFinding { location: place, key, description }: CheckFinding) {
+    fn finding(&mut self, CheckFinding { location, key, description }: CheckFinding) {
         self.findings += 1;
 
-        let place = escape(place.as_bytes());
+        let location = escape(location.as_bytes());
         let description = escape(description.as_bytes());
         let key = key.map(|key| escape(&key));
 
         let line = if self.is_json {
-            serde_json::json!({"finding": {"place": place, "key": key, "what": description}})
+            serde_json::json!({"finding": {"place": location, "key": key, "what": description}})
                 .to_string()
         } else if let Some(key) = key {
-            format!("{place} \"{key}\": {description}")
+            format!("{location} \"{key}\": {description}")
         } else {
-            format!("{place}: {description}")
+            format!("{location}: {description}")
         };
         self.print_line(&line);
     }

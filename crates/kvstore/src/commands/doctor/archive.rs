@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use kvstore_objects::{StorageErrorKind, error_kind, message};
+use kvstore_objects::{ArchiveLocation, StorageErrorKind, error_kind, message};
 use object_store::{ObjectStore, ObjectStoreExt, path::Path};
 
 use super::diagnosis::Diagnosis;
@@ -14,42 +14,51 @@ const CHECK: &str = "archive";
 const PART_BYTES: usize = 8 << 20;
 const CONTENT: &[u8] = b"Written by `kvstore doctor`. It may be deleted.\n";
 
+/// Returns `None` if the settings contain no valid archive location.
 pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
-    let location = settings.archive_location().ok()??;
+    let Ok(Some(location)) = settings.archive_location() else { return None };
+    Some(diagnose_location(&location, settings).await)
+}
+
+async fn diagnose_location(location: &ArchiveLocation, settings: &ServerSettings) -> Diagnosis {
     let started = Instant::now();
     if let Err(error) = crate::serve::archive::check_location(settings) {
-        return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured));
+        return problem(&error.to_string(), StorageErrorKind::Misconfigured);
     }
 
-    let probed = match kvstore_objects::open(&location, &aws_settings()) {
+    let probed = match kvstore_objects::open(location, &aws_settings()) {
         Ok(store) => probe_object(&*store).await,
-        Err(error) => return Some(problem(&error.to_string(), StorageErrorKind::Misconfigured)),
+        Err(error) => return problem(&error.to_string(), StorageErrorKind::Misconfigured),
     };
+    let is_consistent = match probed {
+        Ok(is_consistent) => is_consistent,
+        Err(error) => return problem(&message(&error), error_kind(&error)),
+    };
+    if !is_consistent {
+        let detail =
+            format!("{location} did not list a new object, or returned different contents");
+        return Diagnosis::problem(
+            CHECK,
+            detail,
+            "use strongly consistent storage, without a cache",
+        );
+    }
+    let probe_time = started.elapsed();
 
-    Some(match probed {
-        Ok(true) => {
-            let detail = format!(
-                "an object was written, listed, read and deleted in {location}, in {:.0?}",
-                started.elapsed()
-            );
-            match store_conflict(settings).await {
-                Some(conflict) => problem(&conflict, StorageErrorKind::Misconfigured),
-                None => Diagnosis::ok(CHECK, detail),
-            }
-        }
-        Ok(false) => {
-            let detail =
-                format!("{location} did not list a new object, or returned different contents");
-            Diagnosis::problem(CHECK, detail, "use strongly consistent storage, without a cache")
-        }
-        Err(error) => problem(&message(&error), error_kind(&error)),
-    })
+    if let Some(conflict) = store_conflict(settings).await {
+        return problem(&conflict, StorageErrorKind::Misconfigured);
+    }
+
+    let detail = format!(
+        "an object was written, listed, read and deleted in {location}, in {probe_time:.0?}"
+    );
+    Diagnosis::ok(CHECK, detail)
 }
 
 /// Returns the error that the first startup with this location would report. Clusters are not
 /// checked, because the cluster ID is not in the identity file.
 async fn store_conflict(settings: &ServerSettings) -> Option<String> {
-    let archive = crate::serve::archive::from_settings(settings).ok()??;
+    let Ok(Some(archive)) = crate::serve::archive::from_settings(settings) else { return None };
     let is_standalone = matches!(settings.cluster_node_urls(), Ok(None));
     if !is_standalone {
         return None;

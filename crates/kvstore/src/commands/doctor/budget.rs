@@ -10,15 +10,17 @@ use crate::memory_limit::{MemoryLimit, meminfo_bytes, recommended_budget_max};
 
 const MEMORY_CHECK: &str = "memory";
 const SWAP_CHECK: &str = "swap";
+const MIB: u64 = 1 << 20;
 /// Swap usage above this number of bytes suggests that memory in active use has been swapped out.
-const SWAPPED_MAX: u64 = 256 << 20;
+const SWAPPED_MAX: u64 = 256 * MIB;
 
 pub(super) fn diagnose(budget_mb: u64) -> Vec<Diagnosis> {
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let swap_total = meminfo_bytes(&meminfo, "SwapTotal:");
     let swap_free = meminfo_bytes(&meminfo, "SwapFree:");
 
-    let mut diagnoses = vec![evaluate_budget(budget_mb << 20, MemoryLimit::of_this_process())];
+    let budget_bytes = budget_mb << 20;
+    let mut diagnoses = vec![evaluate_budget(budget_bytes, MemoryLimit::of_this_process())];
     diagnoses.extend(evaluate_swap(swap_total, swap_free));
     diagnoses
 }
@@ -36,7 +38,8 @@ fn evaluate_budget(budget: u64, limit: Option<MemoryLimit>) -> Diagnosis {
     );
 
     let recommended_max = recommended_budget_max(limit);
-    let advice = format!("set --memory-mb to at most {}", (recommended_max >> 20).max(1));
+    let recommended_max_mb = (recommended_max / MIB).max(1);
+    let advice = format!("set --memory-mb to at most {recommended_max_mb}");
     if budget > limit {
         Diagnosis::problem(MEMORY_CHECK, detail, advice)
     } else if budget > recommended_max {

@@ -9,6 +9,7 @@ use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 use super::diagnosis::{Diagnosis, DiagnosisLevel};
 
 const CHECK: &str = "clock";
+const MICROS_PER_SECOND: i64 = 1_000_000;
 /// 2026-01-01. Any earlier time predates this program and must be wrong.
 const EARLIEST_MICROS: i64 = 1_767_225_600_000_000;
 /// 2100-01-01.
@@ -19,26 +20,33 @@ const LATEST_MICROS: i64 = 4_102_444_800_000_000;
 pub(super) fn diagnose(last_write: Option<Timestamp>, health: Option<&Health>) -> Diagnosis {
     let now = SystemClock::default().now().as_micros();
     let diagnosis = evaluate(now, synchronized(), last_write.map(Timestamp::as_micros));
-
-    let store_clock_skew =
-        health.and_then(|health| health.document.pointer("/storage/clock_ahead_seconds")?.as_i64());
-    match store_clock_skew {
-        Some(seconds) if diagnosis.level != DiagnosisLevel::Problem => Diagnosis::warning(
-            CHECK,
-            format!(
-                "the server's store clock differs from the system clock by {} seconds",
-                seconds.unsigned_abs()
-            ),
-            "check the time synchronization; expiry times may be wrong until the two agree",
-        ),
-        _ => diagnosis,
+    if diagnosis.level == DiagnosisLevel::Problem {
+        return diagnosis;
     }
+
+    let Some(seconds) = health.and_then(store_clock_skew) else { return diagnosis };
+    Diagnosis::warning(
+        CHECK,
+        format!(
+            "the server's store clock differs from the system clock by {} seconds",
+            seconds.unsigned_abs()
+        ),
+        "check the time synchronization; expiry times may be wrong until the two agree",
+    )
+}
+
+/// Returns by how many seconds the store clock, which timestamps the writes, is ahead of the
+/// server's system clock. The server omits this field if the two clocks agree.
+fn store_clock_skew(health: &Health) -> Option<i64> {
+    health.document.pointer("/storage/clock_ahead_seconds")?.as_i64()
 }
 
 fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<i64>) -> Diagnosis {
     if !(EARLIEST_MICROS..LATEST_MICROS).contains(&now_micros) {
-        let detail =
-            format!("the system clock has the implausible Unix time {}", now_micros / 1_000_000);
+        let detail = format!(
+            "the system clock has the implausible Unix time {}",
+            now_micros / MICROS_PER_SECOND
+        );
         return Diagnosis::problem(
             CHECK,
             detail,
@@ -46,7 +54,7 @@ fn evaluate(now_micros: i64, synchronized: Option<bool>, written_micros: Option<
         );
     }
 
-    let behind = written_micros.map_or(0, |written| (written - now_micros) / 1_000_000);
+    let behind = written_micros.map_or(0, |written| (written - now_micros) / MICROS_PER_SECOND);
     if behind > CLOCK_DOUBT_SECONDS.cast_signed() {
         let detail =
             format!("the system clock is {behind} seconds behind the last write to the store");

@@ -18,8 +18,8 @@ const CHOOSE_ANOTHER: &str = "choose another directory with --data-dir";
 /// `is_serving` means that a kvstore server responds at the configured address, in which case the
 /// directory is expected to be locked.
 pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
-    let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-    let path = path.display();
+    let absolute = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let path = absolute.display();
 
     let metadata = match fs::metadata(dir) {
         Ok(metadata) => metadata,
@@ -40,7 +40,7 @@ pub(super) fn diagnose(dir: &Path, is_serving: bool) -> Diagnosis {
         return Diagnosis::problem(CHECK, format!("{path} is not a directory"), CHOOSE_ANOTHER);
     }
 
-    if let Err(error) = writable(dir) {
+    if let Err(error) = check_writable(dir) {
         let owner = metadata.uid();
         let uid = geteuid().as_raw();
         let detail =
@@ -97,7 +97,7 @@ fn diagnose_missing(dir: &Path) -> Diagnosis {
     let path = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
     let parent = nearest_existing(&path);
 
-    match writable(parent).and_then(|()| reject_pseudo_file_system(parent)) {
+    match check_writable(parent).and_then(|()| reject_pseudo_file_system(parent)) {
         Ok(()) => Diagnosis::ok(
             CHECK,
             format!("{} does not exist yet and can be created", path.display()),
@@ -122,7 +122,8 @@ pub(super) fn nearest_existing(path: &Path) -> &Path {
     path.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(Path::new("/"))
 }
 
-fn writable(dir: &Path) -> io::Result<()> {
+/// Fails unless the effective user may create files in `dir`.
+fn check_writable(dir: &Path) -> io::Result<()> {
     if !dir.is_dir() {
         return Err(io::ErrorKind::NotADirectory.into());
     }
@@ -146,12 +147,20 @@ const PSEUDO_FILE_SYSTEMS: &[u64] = &[
 ];
 
 fn reject_pseudo_file_system(dir: &Path) -> io::Result<()> {
-    if PSEUDO_FILE_SYSTEMS.contains(&(statfs(dir)?.f_type as u64 & 0xffff_ffff)) {
+    if PSEUDO_FILE_SYSTEMS.contains(&file_system_magic(dir)?) {
         return Err(io::Error::other("a pseudo file system cannot store files"));
     }
     Ok(())
 }
 
+/// Returns the `statfs(2)` magic number of the file system that contains `dir`.
+pub(super) fn file_system_magic(dir: &Path) -> rustix::io::Result<u64> {
+    // Magic numbers have 32 bits. The mask undoes the sign extension on platforms where `f_type`
+    // is a signed 32-bit integer.
+    Ok(statfs(dir)?.f_type as u64 & 0xffff_ffff)
+}
+
+/// Ignores the files that an unfinished first startup or the file system itself creates.
 fn is_empty(dir: &Path) -> bool {
     const IGNORED: [&str; 3] = ["LOCK", "IDENTITY.new", "lost+found"];
 

@@ -25,6 +25,10 @@ const WORKER: &str = "worker";
 /// A snapshot of this age, in seconds or in transactions, slows down busy keys noticeably.
 const SNAPSHOT_SECONDS_MAX: i64 = 60;
 const SNAPSHOT_TRANSACTIONS_MAX: i64 = 1_000;
+/// The schema version of a database without the tables.
+const NO_SCHEMA: i32 = 0;
+/// The schema version that added the functions of the change feed.
+const FIRST_SCHEMA_WITH_FUNCTIONS: i32 = 4;
 /// The oldest PostgreSQL version that still receives upstream fixes.
 const SERVER_VERSION_MIN: i64 = 140_000;
 /// A query to a database in the same data center is faster than this.
@@ -68,7 +72,7 @@ fn evaluate(address: &str, facts: &DatabaseFacts, settings: &ServerSettings) -> 
     diagnoses
 }
 
-/// Returns each fault of a Citus worker, or one diagnosis that says that it has none.
+/// Returns one diagnosis for each fault of a Citus worker, or a single "ok" if it has no faults.
 fn worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
     let advice = "repair the worker or promote its standby, because requests for its keys fail";
     let problem = worker.problem().map(|detail| Diagnosis::problem(WORKER, detail, advice));
@@ -94,10 +98,9 @@ fn worker_checks(facts: &WorkerFacts, coordinator: &DatabaseFacts) -> Vec<Diagno
         snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
     ];
 
-    // The check of the commits already reports the value `off`.
-    if facts.synchronous_commit != coordinator.synchronous_commit
-        && facts.synchronous_commit != "off"
-    {
+    // `commits` already reports the value `off`, so that value gets no second warning.
+    let differs = facts.synchronous_commit != coordinator.synchronous_commit;
+    if differs && facts.synchronous_commit != "off" {
         let detail =
             "synchronous_commit differs from the coordinator's setting, which kvstore uses";
         checks.push(Diagnosis::warning(WORKER, detail, "use the same setting on all servers"));
@@ -146,42 +149,43 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
 }
 
 fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
-    let supported = facts.schema_supported;
-
-    match &facts.schema {
-        Err(error) => Diagnosis::problem(
-            TABLES,
-            format!("cannot read the schema version: {error}"),
-            "grant the role privileges on the tables",
-        ),
-        Ok(4..) if !facts.has_functions => Diagnosis::problem(
+    let found = match &facts.schema {
+        Ok(found) => *found,
+        Err(error) => {
+            let detail = format!("cannot read the schema version: {error}");
+            return Diagnosis::problem(TABLES, detail, "grant the role privileges on the tables");
+        }
+    };
+    if found >= FIRST_SCHEMA_WITH_FUNCTIONS && !facts.has_functions {
+        return Diagnosis::problem(
             TABLES,
             "the schema's functions are missing, which happens after `pg_dump -t`",
             "run `kvstore migrate`, which creates them again",
-        ),
-        Ok(found) if *found == supported => {
-            Diagnosis::ok(TABLES, format!("schema {found} is up to date"))
-        }
-        Ok(found) if *found > supported => Diagnosis::problem(
-            TABLES,
-            format!("found schema {found}, but this version supports up to {supported}"),
-            "use a newer kvstore",
-        ),
-        Ok(found @ REQUIRED_SCHEMA..) => Diagnosis::ok(
-            TABLES,
-            format!(
-                "schema {found} has no field TTLs; to enable them, upgrade every node and run \
-                 `kvstore migrate --enable-field-ttls`"
-            ),
-        ),
-        Ok(found) => {
-            let detail = match found {
-                0 => "the tables do not exist yet".to_owned(),
-                found => format!("found schema {found}, but this version needs {REQUIRED_SCHEMA}"),
-            };
-            pending_migration(detail, facts, migrate)
-        }
+        );
     }
+
+    let supported = facts.schema_supported;
+    if found == supported {
+        return Diagnosis::ok(TABLES, format!("schema {found} is up to date"));
+    }
+    if found > supported {
+        let detail = format!("found schema {found}, but this version supports up to {supported}");
+        return Diagnosis::problem(TABLES, detail, "use a newer kvstore");
+    }
+    if found >= REQUIRED_SCHEMA {
+        let detail = format!(
+            "schema {found} has no field TTLs; to enable them, upgrade every node and run \
+             `kvstore migrate --enable-field-ttls`"
+        );
+        return Diagnosis::ok(TABLES, detail);
+    }
+
+    let detail = if found == NO_SCHEMA {
+        "the tables do not exist yet".to_owned()
+    } else {
+        format!("found schema {found}, but this version needs {REQUIRED_SCHEMA}")
+    };
+    pending_migration(detail, facts, migrate)
 }
 
 /// Checks whether the server can migrate a missing or outdated schema, which `detail` describes.
@@ -272,6 +276,7 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     let wanted = i64::try_from(connections).unwrap_or(i64::MAX);
     let server_limit = facts.connections_max - facts.connections_reserved;
 
+    // The role can have its own limit, which only matters if it is below the server's limit.
     if let Some(limit) = facts.role_connections_max.filter(|limit| *limit < server_limit) {
         let role = &facts.role;
         let used = facts.role_connections_used;
@@ -292,12 +297,18 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     evaluate_pool(wanted, server_limit, free, detail, "raise max_connections")
 }
 
-fn evaluate_pool(wanted: i64, limit: i64, free: i64, detail: String, raise: &str) -> Diagnosis {
+fn evaluate_pool(
+    wanted: i64,
+    limit: i64,
+    free: i64,
+    detail: String,
+    how_to_raise: &str,
+) -> Diagnosis {
     if wanted > limit {
-        Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {raise}"))
+        Diagnosis::problem(POOL, detail, format!("lower --database-connections, or {how_to_raise}"))
     } else if wanted > free {
         let advice = format!(
-            "lower --database-connections, or {raise}, unless this node holds those \
+            "lower --database-connections, or {how_to_raise}, unless this node holds those \
              connections; each node has a separate pool"
         );
         Diagnosis::warning(POOL, detail, advice)

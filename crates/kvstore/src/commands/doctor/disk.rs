@@ -12,11 +12,14 @@ use std::{
 use indicatif::BinaryBytes;
 use kvstore_embedded::trims_synchronously;
 use rustix::{
-    fs::{OFlags, statfs, statvfs},
+    fs::{OFlags, statvfs},
     io::Errno,
 };
 
-use super::{data_dir::nearest_existing, diagnosis::Diagnosis};
+use super::{
+    data_dir::{file_system_magic, nearest_existing},
+    diagnosis::Diagnosis,
+};
 use crate::settings::ServerSettings;
 
 const SPACE: &str = "space";
@@ -26,19 +29,19 @@ const SYNC: &str = "sync";
 const LOW_SPACE_FACTOR: u64 = 4;
 const FREE_INODES_MIN: u64 = 10_000;
 const SYNC_SAMPLES: usize = 32;
+/// The data that is appended before each measured sync.
+const SYNC_BLOCK: [u8; 4096] = [0x5a; 4096];
 /// Every durable write waits for a sync, so a higher sync latency is noticeable.
 const SLOW_SYNC_THRESHOLD: Duration = Duration::from_millis(20);
 /// No disk syncs this fast, so a lower latency means that some layer acknowledges syncs early.
 const IMPLAUSIBLY_FAST_SYNC: Duration = Duration::from_micros(15);
 
 pub(super) fn diagnose(settings: &ServerSettings) -> Vec<Diagnosis> {
-    let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
-    let dir = nearest_existing(&dir);
-    vec![
-        diagnose_space(dir, settings.free_space_floor_mb << 20),
-        diagnose_file_system(dir),
-        diagnose_sync(dir),
-    ]
+    let data_dir =
+        std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
+    let dir = nearest_existing(&data_dir);
+    let threshold_bytes = settings.free_space_floor_mb << 20;
+    vec![diagnose_space(dir, threshold_bytes), diagnose_file_system(dir), diagnose_sync(dir)]
 }
 
 fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
@@ -56,6 +59,8 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     let free_text = BinaryBytes(free);
     let threshold_text = BinaryBytes(threshold);
+    // A file system without a fixed number of inodes reports a total of zero.
+    let has_inode_limit = disk.f_files > 0;
 
     if free < threshold {
         let detail = format!(
@@ -65,7 +70,7 @@ fn diagnose_space(dir: &Path, threshold: u64) -> Diagnosis {
     } else if free < threshold.saturating_mul(LOW_SPACE_FACTOR) {
         let detail = format!("{free_text} are free; new data is rejected below {threshold_text}");
         Diagnosis::warning(SPACE, detail, "free disk space soon, because compaction needs it")
-    } else if disk.f_files > 0 && disk.f_favail < FREE_INODES_MIN {
+    } else if has_inode_limit && disk.f_favail < FREE_INODES_MIN {
         let detail = format!("{free_text} are free, but only {} inodes remain", disk.f_favail);
         Diagnosis::warning(SPACE, detail, "remove small files elsewhere on this file system")
     } else {
@@ -88,8 +93,8 @@ enum FileSystemClass {
 }
 
 fn diagnose_file_system(dir: &Path) -> Diagnosis {
-    let kind = match statfs(dir) {
-        Ok(found) => found.f_type as u64 & 0xffff_ffff,
+    let magic = match file_system_magic(dir) {
+        Ok(magic) => magic,
         Err(error) => {
             return Diagnosis::warning(
                 FILE_SYSTEM,
@@ -99,7 +104,7 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
         }
     };
 
-    let (name, class) = classify_file_system(kind);
+    let (name, class) = classify_file_system(magic);
     match class {
         FileSystemClass::Local if trims_synchronously(dir) => {
             let detail = format!(
@@ -135,8 +140,8 @@ fn diagnose_file_system(dir: &Path) -> Diagnosis {
 }
 
 /// Returns the name and class of a file system from its `statfs(2)` magic number.
-fn classify_file_system(kind: u64) -> (String, FileSystemClass) {
-    let (name, class) = match kind {
+fn classify_file_system(magic: u64) -> (String, FileSystemClass) {
+    let (name, class) = match magic {
         0xef53 => ("ext4", FileSystemClass::Local),
         0x5846_5342 => ("xfs", FileSystemClass::Local),
         0x9123_683e => ("btrfs", FileSystemClass::Local),
@@ -209,7 +214,7 @@ fn measure(dir: &Path) -> io::Result<(Duration, Duration)> {
 
     let mut times = Vec::with_capacity(SYNC_SAMPLES);
     for _ in 0..SYNC_SAMPLES {
-        file.write_all(&[0x5a; 4096])?;
+        file.write_all(&SYNC_BLOCK)?;
         let started = Instant::now();
         file.sync_data()?;
         times.push(started.elapsed());

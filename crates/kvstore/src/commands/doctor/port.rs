@@ -25,8 +25,11 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, Option<He
         Err(error) => error,
     };
 
+    if error.kind() == ErrorKind::AddrInUse {
+        return diagnose_in_use(settings).await;
+    }
+
     let diagnosis = match error.kind() {
-        ErrorKind::AddrInUse => return diagnose_in_use(settings).await,
         ErrorKind::AddrNotAvailable => Diagnosis::problem(
             CHECK,
             format!("no network interface of this machine has the address {}", listen.ip()),
@@ -67,7 +70,8 @@ pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Opt
     // The port is fine if the process that listens on it is the running kvstore server. Another
     // user's process cannot be identified, so both lookups return `None` for that user's server.
     // This also counts as a match.
-    Some(if is_serving && holder == proc::holder_of_port(settings.listen.port()) {
+    let is_held_by_server = is_serving && holder == proc::holder_of_port(settings.listen.port());
+    Some(if is_held_by_server {
         Diagnosis::ok(REDIS_CHECK, detail)
     } else {
         Diagnosis::problem(REDIS_CHECK, detail, format!("stop that process, or {advice}"))
@@ -76,16 +80,17 @@ pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Opt
 
 async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, Option<Health>) {
     let listen = settings.listen;
-    let holder =
+    let holder_note =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
 
-    let Ok(Ok(health)) = tokio::time::timeout(RESPONSE_TIMEOUT, health(settings)).await else {
-        let detail = format!("{listen} is in use by another program{holder}");
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, request_health(settings)).await;
+    let Ok(Ok(health)) = response else {
+        let detail = format!("{listen} is in use by another program{holder_note}");
         let advice = "stop that process, or choose another address with --listen";
         return (Diagnosis::problem(CHECK, detail, advice), None);
     };
 
-    let diagnosis = evaluate_health(&health, &format!("{listen}{holder}"));
+    let diagnosis = evaluate_health(&health, &format!("{listen}{holder_note}"));
     (diagnosis, Some(health))
 }
 
@@ -111,7 +116,7 @@ fn text_at<'a>(health: &'a Health, pointer: &str) -> Option<&'a str> {
 }
 
 /// Requests the health of the server at the configured address.
-async fn health(settings: &ServerSettings) -> Result<Health, ClientError> {
+async fn request_health(settings: &ServerSettings) -> Result<Health, ClientError> {
     let certificate = tls::certificate_file(settings);
     let options =
         ClientOptions { token: settings.token.clone(), certificate, ..ClientOptions::default() };
@@ -121,11 +126,11 @@ async fn health(settings: &ServerSettings) -> Result<Health, ClientError> {
         Ok(client) => client.health().await,
         Err(error) => Err(error),
     };
-    match verified {
-        // After a rejected renewal, the file no longer contains the certificate that is in use.
-        Err(_) if options.certificate.is_some() => {
-            Client::unverified(&url, RESPONSE_TIMEOUT)?.health().await
-        }
-        result => result,
+
+    // If the server rejected a renewed certificate, it still uses the previous certificate, which
+    // the file no longer contains. Try again without verification in that case.
+    if verified.is_err() && options.certificate.is_some() {
+        return Client::unverified(&url, RESPONSE_TIMEOUT)?.health().await;
     }
+    verified
 }

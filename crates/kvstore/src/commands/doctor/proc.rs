@@ -56,18 +56,24 @@ pub(super) fn holder_of_port(port: u16) -> Option<ProcessInfo> {
 /// Returns the sockets that listen on a port, in the format of the link targets in
 /// `/proc/<pid>/fd`.
 fn listening(table: &str, port: u16) -> Vec<String> {
+    let rows_after_header = table.lines().skip(1);
+    rows_after_header
+        .filter_map(|row| inode_if_listening(row, port))
+        .map(|inode| format!("socket:[{inode}]"))
+        .collect()
+}
+
+/// Parses a row of `/proc/net/tcp`, and returns the socket's inode if it listens on `port`.
+fn inode_if_listening(row: &str, port: u16) -> Option<&str> {
     const LISTEN: &str = "0A";
 
-    let sockets = table.lines().skip(1).filter_map(|line| {
-        let fields: Vec<_> = line.split_whitespace().collect();
-        let local = fields.get(1)?;
-        let state = fields.get(3)?;
-        let inode = fields.get(9)?;
+    let fields: Vec<_> = row.split_whitespace().collect();
+    let [_, local_address, _, state, _, _, _, _, _, inode, ..] = fields[..] else { return None };
 
-        let is_same_port = u16::from_str_radix(local.rsplit(':').next()?, 16).ok()? == port;
-        (is_same_port && *state == LISTEN).then(|| format!("socket:[{inode}]"))
-    });
-    sockets.collect()
+    // The address is hexadecimal, such as `0100007F:1F40` for 127.0.0.1:8000.
+    let (_, port_hex) = local_address.rsplit_once(':')?;
+    let local_port = u16::from_str_radix(port_hex, 16).ok()?;
+    (local_port == port && state == LISTEN).then_some(inode)
 }
 
 fn owns_any_socket(id: u32, sockets: &[String]) -> bool {

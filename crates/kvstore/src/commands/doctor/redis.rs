@@ -25,20 +25,22 @@ pub(super) async fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
 }
 
 fn evaluate(facts: &RedisFacts) -> Diagnosis {
-    let memory = match facts.memory_max {
-        0 => "any amount of memory".to_owned(),
-        limit => format!(
+    let has_memory_limit = facts.memory_max > 0;
+    let memory = if has_memory_limit {
+        format!(
             "{} of memory, of which {} are used",
-            BinaryBytes(limit),
+            BinaryBytes(facts.memory_max),
             BinaryBytes(facts.memory_used)
-        ),
+        )
+    } else {
+        "any amount of memory".to_owned()
     };
     let detail = format!(
         "Redis {} may use {memory} ({}), and responds in {:.1?}",
         facts.version, facts.policy, facts.round_trip
     );
 
-    let evicts = facts.memory_max > 0 && facts.policy != "noeviction";
+    let evicts = has_memory_limit && facts.policy != "noeviction";
     let major = facts.version.split('.').next().and_then(|major| major.parse::<u32>().ok());
     if facts.role != "master" {
         Diagnosis::warning(

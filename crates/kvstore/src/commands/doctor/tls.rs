@@ -20,28 +20,33 @@ pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
         }
     };
 
-    Some(match (identity.remaining(), identity.unknown_ca()) {
-        (CertificateValidity::Unusable { reason }, _) => Diagnosis::problem(
+    Some(match identity.remaining() {
+        CertificateValidity::Unusable { reason } => Diagnosis::problem(
             CHECK,
             format!("the certificate {path} {reason}"),
             "renew the certificate",
         ),
-        (CertificateValidity::ExpiringSoon { days }, _) => Diagnosis::warning(
+        CertificateValidity::ExpiringSoon { days } => Diagnosis::warning(
             CHECK,
             format!("the certificate {path} expires in {days} days"),
             "renew the certificate",
         ),
-        (CertificateValidity::Valid { days }, Some(issuer)) => Diagnosis::warning(
+        CertificateValidity::Valid { days } => {
+            let detail =
+                format!("the certificate {path} matches its key and is valid for {days} days");
+            diagnose_issuer(&identity, detail)
+        }
+    })
+}
+
+/// Checks the issuer of an otherwise valid certificate, which `detail` describes.
+fn diagnose_issuer(identity: &TlsIdentity, detail: String) -> Diagnosis {
+    match identity.unknown_ca() {
+        Some(issuer) => Diagnosis::warning(
             CHECK,
-            format!(
-                "the certificate {path} matches its key and is valid for {days} days, but this \
-                 machine cannot verify its issuer, {issuer}"
-            ),
+            format!("{detail}, but this machine cannot verify its issuer, {issuer}"),
             "append any intermediate certificates to the file, or name your CA with --ca-file",
         ),
-        (CertificateValidity::Valid { days }, None) => Diagnosis::ok(
-            CHECK,
-            format!("the certificate {path} matches its key and is valid for {days} days"),
-        ),
-    })
+        None => Diagnosis::ok(CHECK, detail),
+    }
 }

@@ -17,7 +17,7 @@ use kvstore_types::{
 };
 
 use super::{
-    collections::{copy_collection, new_idempotency_key},
+    collections::{CollectionCopyOutcome, copy_collection, new_idempotency_key},
     field_ttls::{HashCopy, uses_field_ttls, without_expired_ttls},
     report::{UndoMode, UndoReport},
     selection::UndoSelection,
@@ -45,6 +45,14 @@ struct KeyCopy {
     exists: bool,
 }
 
+/// The entries that wait to be written in one request.
+#[derive(Default)]
+struct PendingBatch<'a> {
+    copies: Vec<&'a KeyCopy>,
+    value_bytes: usize,
+}
+
+/// An item of a batch request.
 #[derive(serde::Serialize)]
 struct PutItem<'a> {
     key: &'a str,
@@ -91,7 +99,8 @@ impl PrefixCopy<'_> {
         page: &mut Page,
         done: &mut ProgressAmount,
     ) -> anyhow::Result<Vec<KeyCopy>> {
-        // A store that has been closed for a long time does not trust the clock at first.
+        // A store that has been closed for a long time does not trust the clock at first, so it may
+        // return expired entries.
         let now = SystemClock::default().wall();
         page.entries
             .retain(|entry| entry.header.is_live(now) && self.selection.includes(&entry.key));
@@ -114,18 +123,18 @@ impl PrefixCopy<'_> {
 
     /// Marks the copies whose destinations already exist on the server.
     async fn find_existing(&self, copies: &mut [KeyCopy]) -> anyhow::Result<()> {
-        let mut missing: HashMap<_, _> =
+        // List the server's keys from the lowest to the highest destination.
+        let mut unseen: HashMap<&Key, &mut bool> =
             copies.iter_mut().map(|copy| (&copy.to.key, &mut copy.exists)).collect();
-        let start = missing.keys().min().copied().cloned();
-        let end = missing.keys().max().copied().cloned();
+        let start = unseen.keys().copied().min().cloned();
+        let end = unseen.keys().copied().max().cloned();
         let query = PageQuery { start, end, keys_only: true, ..PageQuery::default() };
 
         let mut pages = self.target.pages(&query);
-        while !missing.is_empty()
-            && let Some(page) = pages.next_page().await.map_err(explain)?
-        {
+        while !unseen.is_empty() {
+            let Some(page) = pages.next_page().await.map_err(explain)? else { break };
             for entry in &page {
-                if let Some(exists) = missing.remove::<Key>(&entry.key) {
+                if let Some(exists) = unseen.remove::<Key>(&entry.key) {
                     *exists = true;
                 }
             }
@@ -134,47 +143,41 @@ impl PrefixCopy<'_> {
     }
 
     async fn copy_page(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
-        let UndoMode { overwrites, is_dry_run } = self.mode;
-        let mut batch = Vec::new();
-        let mut batch_bytes = 0;
-        let mut hashes = Vec::new();
-
-        for copy @ KeyCopy { entry, to, exists } in copies {
-            let content_type = entry.media_type.as_ref().map(MediaType::as_str);
-            let value = entry.value.as_deref().unwrap_or_default();
-
-            if *exists && !overwrites {
-                self.report.keep(&to.key, entry);
-            } else if is_dry_run {
+        let mut batch = PendingBatch::default();
+        let mut small_hashes = Vec::new();
+        for copy in copies {
+            if copy.exists && !self.mode.overwrites {
+                self.report.keep(&copy.to.key, &copy.entry);
+            } else if self.mode.is_dry_run {
                 self.count_as_copied(copy);
-            } else if CollectionSummary::of(content_type, value).is_some_and(|head| head.is_paged) {
-                let result = if uses_field_ttls(entry) {
-                    self.hash_copy(copy).run().await
-                } else {
-                    copy_collection(&self.source, entry, self.target, to, overwrites).await
-                };
-                self.record_collection(copy, result)?;
-            } else if uses_field_ttls(entry) {
-                hashes.push(copy);
+            } else if copy.is_paged_collection() {
+                self.copy_paged_collection(copy).await?;
+            } else if uses_field_ttls(&copy.entry) {
+                small_hashes.push(copy);
             } else {
-                if batch_bytes + value.len() > IMPORT_BATCH_BYTES_MAX {
-                    self.put(std::mem::take(&mut batch)).await?;
-                    batch_bytes = 0;
-                }
-                batch_bytes += value.len();
-                batch.push(copy);
+                self.add_to_batch(&mut batch, copy).await?;
             }
         }
 
-        self.put(batch).await?;
-        self.copy_small_hashes(&hashes).await
+        self.write_batch(batch).await?;
+        self.copy_small_hashes(&small_hashes).await
+    }
+
+    async fn copy_paged_collection(&mut self, copy: &KeyCopy) -> anyhow::Result<()> {
+        let result = if uses_field_ttls(&copy.entry) {
+            self.hash_copy(copy).run().await
+        } else {
+            let overwrites = self.mode.overwrites;
+            copy_collection(&self.source, &copy.entry, self.target, &copy.to, overwrites).await
+        };
+        self.record_collection(copy, result)
     }
 
     /// Copies small hashes with field TTLs, which a batch cannot store.
     async fn copy_small_hashes(&mut self, hashes: &[&KeyCopy]) -> anyhow::Result<()> {
-        for group in hashes.chunks(CONCURRENT_HASHES_MAX) {
-            let results = join_all(group.iter().map(|copy| self.hash_copy(copy).run())).await;
-            for (copy, result) in group.iter().zip(results) {
+        for chunk in hashes.chunks(CONCURRENT_HASHES_MAX) {
+            let results = join_all(chunk.iter().map(|copy| self.hash_copy(copy).run())).await;
+            for (copy, result) in chunk.iter().zip(results) {
                 self.record_collection(copy, result)?;
             }
         }
@@ -191,46 +194,67 @@ impl PrefixCopy<'_> {
         }
     }
 
-    /// Records the result of copying a collection, which is `false` if the collection has expired.
     fn record_collection(
         &mut self,
         copy: &KeyCopy,
-        result: anyhow::Result<bool>,
+        result: anyhow::Result<CollectionCopyOutcome>,
     ) -> anyhow::Result<()> {
         match result {
-            Ok(true) => self.count_as_copied(copy),
-            Ok(false) => {}
-            Err(error) => self.skip(copy, error.downcast()?)?,
+            Ok(CollectionCopyOutcome::Copied) => self.count_as_copied(copy),
+            Ok(CollectionCopyOutcome::Expired) => {}
+            Err(error) => {
+                // Only an error from the server can be specific to this key. Any other error ends
+                // the undo.
+                let client_error = error.downcast::<ClientError>()?;
+                self.skip(copy, client_error)?;
+            }
         }
+        Ok(())
+    }
+
+    /// Adds `copy` to the batch. If the value does not fit, writes the batch first.
+    async fn add_to_batch<'a>(
+        &mut self,
+        batch: &mut PendingBatch<'a>,
+        copy: &'a KeyCopy,
+    ) -> anyhow::Result<()> {
+        let value_bytes = copy.value().len();
+        if batch.value_bytes + value_bytes > IMPORT_BATCH_BYTES_MAX {
+            self.write_batch(std::mem::take(batch)).await?;
+        }
+
+        batch.value_bytes += value_bytes;
+        batch.copies.push(copy);
         Ok(())
     }
 
     /// Writes the entries, except for those whose keys have been created since they were listed. A
     /// rejected batch is halved until the cause is a single key.
-    async fn put(&mut self, batch: Vec<&KeyCopy>) -> anyhow::Result<()> {
-        let mut parts = vec![batch];
-        while let Some(part) = parts.pop() {
-            if part.is_empty() {
-                continue;
-            }
+    async fn write_batch(&mut self, batch: PendingBatch<'_>) -> anyhow::Result<()> {
+        if batch.copies.is_empty() {
+            return Ok(());
+        }
 
-            let mut items = EncodedItems::for_undo();
-            for copy in &part {
-                items.push(&serde_json::to_vec(&copy.to_item(self.mode))?);
-            }
-
+        let mut unsent = vec![batch.copies.as_slice()];
+        while let Some(part) = unsent.pop() {
+            let items = encode_items(part, self.mode)?;
             let request = ItemsRequest::Batch(&new_idempotency_key()?);
-            match (send_items(self.target, &items, request).await, &*part) {
-                (Ok(_), _) => {
-                    for copy in &part {
-                        self.count_as_copied(copy);
-                    }
+            let Err(error) = send_items(self.target, &items, request).await else {
+                for copy in part {
+                    self.count_as_copied(copy);
                 }
-                (Err(error), [copy]) => self.skip(copy, error)?,
-                (Err(error), _) if concerns_some_keys(&error) => {
-                    parts.extend(part.rchunks(part.len().div_ceil(2)).map(<[_]>::to_vec));
-                }
-                (Err(error), _) => return Err(explain(error)),
+                continue;
+            };
+
+            if let [only_copy] = part {
+                self.skip(only_copy, error)?;
+            } else if concerns_some_keys(&error) {
+                // `unsent` is a stack, so this order sends the first half first.
+                let (first_half, second_half) = part.split_at(part.len() / 2);
+                unsent.push(second_half);
+                unsent.push(first_half);
+            } else {
+                return Err(explain(error));
             }
         }
         Ok(())
@@ -245,12 +269,14 @@ impl PrefixCopy<'_> {
 
     /// Records a rejected key, or returns the error if it would affect the other keys too.
     fn skip(&mut self, copy: &KeyCopy, error: ClientError) -> anyhow::Result<()> {
-        match error {
-            ClientError::ConditionFailed { .. } => self.report.keep(&copy.to.key, &copy.entry),
-            _ if concerns_some_keys(&error) => self.fail(&copy.to.key, &error.to_string())?,
-            _ => return Err(explain(error).context(format!("cannot copy {:?}", copy.to.key))),
+        if matches!(error, ClientError::ConditionFailed { .. }) {
+            self.report.keep(&copy.to.key, &copy.entry);
+            return Ok(());
         }
-        Ok(())
+        if concerns_some_keys(&error) {
+            return self.fail(&copy.to.key, &error.to_string());
+        }
+        Err(explain(error).context(format!("cannot copy {:?}", copy.to.key)))
     }
 
     fn fail(&mut self, key: &Key, reason: &str) -> anyhow::Result<()> {
@@ -260,19 +286,44 @@ impl PrefixCopy<'_> {
 }
 
 impl KeyCopy {
+    /// Returns the value, which is empty in a dry run because that reads only the headers.
+    fn value(&self) -> &[u8] {
+        self.entry.value.as_deref().unwrap_or_default()
+    }
+
+    fn content_type(&self) -> Option<&str> {
+        self.entry.media_type.as_ref().map(MediaType::as_str)
+    }
+
+    /// Returns whether the entry is a collection whose elements are stored outside the entry.
+    fn is_paged_collection(&self) -> bool {
+        CollectionSummary::of(self.content_type(), self.value())
+            .is_some_and(|summary| summary.is_paged)
+    }
+
     fn to_item(&self, mode: UndoMode) -> PutItem<'_> {
         PutItem {
             key: self.to.key.as_str(),
             redis_name: self.to.redis_name.as_deref(),
-            value: BASE64_STANDARD.encode(self.entry.value.as_deref().unwrap_or_default()),
+            value: BASE64_STANDARD.encode(self.value()),
             encoding: "base64",
-            content_type: self.entry.media_type.as_ref().map(MediaType::as_str),
+            content_type: self.content_type(),
             expires_at: self.entry.header.expires_at.map(kvstore_archive::format_time),
             if_none_match: (!mode.overwrites).then_some("*"),
         }
     }
 }
 
+fn encode_items(copies: &[&KeyCopy], mode: UndoMode) -> serde_json::Result<EncodedItems> {
+    let mut items = EncodedItems::for_undo();
+    for copy in copies {
+        items.push(&serde_json::to_vec(&copy.to_item(mode))?);
+    }
+    Ok(items)
+}
+
+/// Returns whether individual items can cause the error, so that the others may succeed without
+/// them. The statuses mean an invalid item, a failed precondition, and too much data.
 const fn concerns_some_keys(error: &ClientError) -> bool {
     matches!(error.status(), Some(400 | 412 | 413))
 }

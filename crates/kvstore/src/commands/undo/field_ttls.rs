@@ -14,7 +14,10 @@ use kvstore_types::{CollectionKind, Entry, MediaType, Timestamp};
 use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::collections::{commit_options, expired_copy, new_idempotency_key, staged_options};
+use super::collections::{
+    CollectionCopyOutcome::{self, Copied, Expired},
+    commit_options, expired_copy, new_idempotency_key, staged_options,
+};
 
 /// The longest pause between two requests. The hidden copy expires after an hour.
 const PAUSE_MICROS_MAX: i64 = 30 * 60 * 1_000_000;
@@ -81,25 +84,25 @@ pub(super) struct HashCopy<'a> {
 }
 
 impl HashCopy<'_> {
-    /// Returns `false` if the hash or all of its fields have expired.
+    /// Returns `Expired` if the hash or all of its fields have expired.
     ///
     /// # Errors
     /// Returns the client's `ConditionFailed` if the key exists and was kept.
-    pub(super) async fn run(self) -> anyhow::Result<bool> {
+    pub(super) async fn run(self) -> anyhow::Result<CollectionCopyOutcome> {
         let content_type = self.head.media_type.as_ref().map(MediaType::as_str);
         let head = self.head.value.as_deref().unwrap_or_default();
         let is_small = CollectionSummary::of(content_type, head).is_some_and(|it| !it.is_paged);
 
-        if is_small && let Some(is_copied) = self.copy_small().await? {
-            return Ok(is_copied);
+        if is_small && let Some(outcome) = self.copy_small().await? {
+            return Ok(outcome);
         }
         self.copy_paged().await
     }
 
     /// Copies the hash without a placeholder, so that it stays small. Returns `None` if its last
     /// field with a TTL has expired on the way.
-    async fn copy_small(&self) -> anyhow::Result<Option<bool>> {
-        let Some((fields, _)) = self.read_page(None).await? else { return Ok(Some(false)) };
+    async fn copy_small(&self) -> anyhow::Result<Option<CollectionCopyOutcome>> {
+        let Some((fields, _)) = self.read_page(None).await? else { return Ok(Some(Expired)) };
         let stage = new_idempotency_key()?;
 
         let length = match self.append(&fields, &staged_options(&stage)?).await {
@@ -108,18 +111,18 @@ impl HashCopy<'_> {
             result => result?,
         };
         if length == 0 {
-            return Ok(Some(false));
+            return Ok(Some(Expired));
         }
 
         let options = commit_options(&stage, self.head, self.to, self.overwrites)?;
         match self.append(serde_json::from_str("[]")?, &options).await {
-            Ok(_) => Ok(Some(true)),
+            Ok(_) => Ok(Some(Copied)),
             Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn copy_paged(&self) -> anyhow::Result<bool> {
+    async fn copy_paged(&self) -> anyhow::Result<CollectionCopyOutcome> {
         let stage = new_idempotency_key()?;
         let placeholder = stage.as_str();
         let mut previous_request = wall_micros();
@@ -127,20 +130,20 @@ impl HashCopy<'_> {
 
         let mut cursor = None;
         loop {
-            let Some((fields, next)) = self.read_page(cursor).await? else { return Ok(false) };
+            let Some((fields, next)) = self.read_page(cursor).await? else { return Ok(Expired) };
             let request = wall_micros();
             let length = self.append(&fields, &staged_options(&stage)?).await?;
 
             // Expiring fields shorten the copy, so its length cannot show that it is complete.
             let pause = wall_micros() - previous_request;
-            ensure!(pause < PAUSE_MICROS_MAX, expired_copy(self.to));
+            ensure!(pause < PAUSE_MICROS_MAX, expired_copy(&self.to.key));
             previous_request = request;
 
             cursor = next;
             if cursor.is_none() {
                 let has_only_placeholder = length == 1;
                 if has_only_placeholder {
-                    return Ok(false);
+                    return Ok(Expired);
                 }
                 break;
             }

@@ -18,11 +18,14 @@ use crate::{
 
 #[derive(Default)]
 pub(super) struct UndoReport {
+    /// The number of keys that were written, including the overwritten keys.
     pub(super) copied: u64,
+    /// The number of keys that were not copied because they exist on the server.
     pub(super) kept: u64,
     pub(super) overwritten: u64,
     pub(super) failed: u64,
-    /// Collections come first, because keeping one can leave many jobs lost.
+    /// A limited sample of the kept keys. Collections come first, because a job queue that is in
+    /// use again is kept as it is, so all of its earlier jobs are still missing.
     kept_keys: VecDeque<Key>,
     kept_collections: usize,
 }
@@ -80,7 +83,8 @@ impl UndoReport {
 
     fn warn_about_kept_keys(&self) -> io::Result<()> {
         let shown = self.kept_keys.iter().take(UNDO_KEPT_KEYS_SHOWN_MAX);
-        let more = match self.kept - shown.len() as u64 {
+        let not_shown = self.kept - shown.len() as u64;
+        let more = match not_shown {
             0 => String::new(),
             count => format!(" and {count} more, which -o json lists"),
         };

@@ -1,4 +1,7 @@
 //! Decides which keys an undo copies, and under which names.
+//!
+//! The keys of Redis databases 1 to 15 are stored with the prefixes `db1:` to `db15:`. The keys of
+//! database 0 have no prefix.
 
 use std::collections::HashSet;
 
@@ -28,35 +31,36 @@ impl UndoSelection {
         into: Option<&str>,
         database: Option<u8>,
     ) -> anyhow::Result<Self> {
-        let into = if database.is_some()
-            && let Some(into) = into
-            && let Some(in_database_0) = into.strip_prefix("db0:")
-        {
-            in_database_0.to_owned()
-        } else {
-            qualify_prefix(into.unwrap_or(prefix), database)
+        let into = match into {
+            Some(into) => qualify_destination(into, database),
+            None => qualify_prefix(prefix, database),
         };
 
         let prefix = qualify_prefix(prefix, database);
-        let (found, _) = split_database(&prefix);
+        let prefix_database = database_of(&prefix);
         ensure!(
-            database.is_none_or(|database| database == found),
-            "the prefix {prefix:?} belongs to database {found}; change --prefix or --database"
+            database.is_none_or(|database| database == prefix_database),
+            "the prefix {prefix:?} belongs to database {prefix_database}; change --prefix or \
+             --database"
         );
 
         Ok(Self { prefix, into, database, deleted: None })
     }
 
     pub(super) fn includes(&self, key: &Key) -> bool {
-        self.database.is_none_or(|database| split_database(key.as_str()).0 == database)
-            && self.deleted.as_ref().is_none_or(|deleted| deleted.contains(key))
+        let is_in_database =
+            self.database.is_none_or(|database| database_of(key.as_str()) == database);
+        is_in_database && self.deleted.as_ref().is_none_or(|deleted| deleted.contains(key))
     }
 
+    /// Returns the name that the copy of `key` gets on the server.
     pub(super) fn destination(&self, key: NamedKey) -> Result<NamedKey, String> {
         if self.into == self.prefix {
             return Ok(key);
         }
 
+        // A Redis name that is too long for a key is shortened with a hash. Without the full name,
+        // the new prefix can only be applied to the shortened key.
         if key.redis_name.is_none() && is_shortened(key.key.as_str()) {
             let message = format!(
                 "the original name of {:?} is not stored, so its copy is named after that \
@@ -71,8 +75,27 @@ impl UndoSelection {
 
 /// Adds the prefix of `database` to `prefix`, unless `prefix` already names a database.
 fn qualify_prefix(prefix: &str, database: Option<u8>) -> String {
-    match split_database(prefix) {
-        (0, _) => [database.and_then(database_prefix).unwrap_or_default(), prefix].concat(),
-        _ => prefix.to_owned(),
+    let names_database = database_of(prefix) != 0;
+    if names_database {
+        return prefix.to_owned();
     }
+
+    let prefix_of_database = database.and_then(database_prefix).unwrap_or_default();
+    format!("{prefix_of_database}{prefix}")
+}
+
+/// Like [`qualify_prefix`], but with `--database`, `db0:` selects database 0. No stored prefix
+/// names that database, so `--into` could not select it otherwise.
+fn qualify_destination(into: &str, database: Option<u8>) -> String {
+    if database.is_some()
+        && let Some(in_database_0) = into.strip_prefix("db0:")
+    {
+        return in_database_0.to_owned();
+    }
+    qualify_prefix(into, database)
+}
+
+fn database_of(key_or_prefix: &str) -> u8 {
+    let (database, _) = split_database(key_or_prefix);
+    database
 }
