@@ -275,6 +275,7 @@ impl Reclaimer {
         }
 
         self.damage.check_values(&self.db, &self.stop)?;
+
         // Only deleted values are corrupt, and a sweep drops them without reading them.
         self.sweep(VALUES, &mut |_| ())
     }
