@@ -69,8 +69,9 @@ pub(crate) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
     }
 
     let databases = databases(root).map_err(|error| unusable(root, error))?;
-    // An interrupted first startup leaves a database without this file.
-    if text.is_none() && databases.iter().all(|name| name == FIRST_DATABASE) {
+    // A first startup that was interrupted leaves at most the first database, without this file.
+    let has_only_first_database = databases.iter().all(|name| name == FIRST_DATABASE);
+    if text.is_none() && has_only_first_database {
         return Ok(None);
     }
 

@@ -96,7 +96,8 @@ impl DataDirectory {
         let current_file = current::read(root)?;
         let is_new = current_file.is_none();
         let current = current_file.unwrap_or_else(CurrentFile::first);
-        if is_new && was_used && !root.join(&current.database).exists() {
+        let has_lost_database = was_used && is_new && !root.join(&current.database).exists();
+        if has_lost_database {
             tracing::warn!(
                 path = %root.display(),
                 "this data directory was used before but contains no database, so the store is \
@@ -254,6 +255,8 @@ impl DataDirectory {
         let mut current = self.current.lock();
         let mut removable = current.removable.clone();
         removable.push(current.database.clone());
+        // The new database has been listed as removable since `adopt_snapshot`, and must not be
+        // deleted now. Databases that are already gone no longer need to be listed.
         removable.retain(|other| other != name && self.root.join(other).exists());
 
         let next = CurrentFile { database: name.to_owned(), removable };
@@ -294,6 +297,7 @@ impl DataDirectory {
 /// Fails if this process lacks permission for any part of the data directory. Without this check,
 /// inaccessible files would appear to be missing.
 pub(crate) fn check_permissions(root: &Path, purpose: AccessPurpose) -> Result<(), OpenError> {
+    // If the directory cannot be listed, the check below still covers the directory itself.
     let databases = current::databases(root).unwrap_or_default();
     let files = ["LOCK", "IDENTITY", current::FILE, mark::FILE].map(str::to_owned);
     permissions::check(root, files.into_iter().chain(databases), purpose)

@@ -30,6 +30,7 @@ use crate::log::wal::RecordId;
 pub const DATA_FORMAT: u32 = 6;
 const DATA_FORMAT_WITHOUT_FIELD_TTLS: u32 = 4;
 const DATA_FORMAT_WITHOUT_COLLECTIONS: u32 = 2;
+const DATA_FORMAT_WITH_ROCKSDB_LOG: u32 = 1;
 const FORMAT_LABEL: &str = "kvstore format ";
 const RESTORED_FROM: &str = "restored from ";
 const MADE_FROM: &str = "made from ";
@@ -67,6 +68,21 @@ pub(crate) enum DirectoryOwner {
 }
 
 impl DirectoryOwner {
+    /// Returns the owner that a format number identifies, or `None` for an unknown format.
+    const fn of_format(format: u32) -> Option<Self> {
+        match format {
+            // Startup converts the oldest format and updates the number (`rocksdb/format_1.rs`).
+            DATA_FORMAT_WITH_ROCKSDB_LOG
+            | DATA_FORMAT_WITHOUT_COLLECTIONS
+            | DATA_FORMAT_WITHOUT_FIELD_TTLS
+            | DATA_FORMAT => Some(Self::Standalone),
+            CLUSTER_FORMAT_WITHOUT_COLLECTIONS
+            | CLUSTER_FORMAT_WITHOUT_FIELD_TTLS
+            | CLUSTER_FORMAT => Some(Self::Cluster),
+            _ => None,
+        }
+    }
+
     const fn initial_format(self) -> u32 {
         match self {
             Self::Standalone => DATA_FORMAT,
@@ -164,32 +180,35 @@ pub(crate) fn check_identity(
 ) -> Result<String, OpenError> {
     let format =
         text.lines().find_map(|line| line.strip_prefix(FORMAT_LABEL)?.trim().parse::<u32>().ok());
-
-    match format {
-        Some(
-            CLUSTER_FORMAT_WITHOUT_COLLECTIONS | CLUSTER_FORMAT_WITHOUT_FIELD_TTLS | CLUSTER_FORMAT,
-        ) if owner == Some(DirectoryOwner::Standalone) => Err(unusable(
-            root,
-            "it belongs to a cluster node, which must be started with REPLICA_NODES",
-        )),
-        Some(
-            1 | DATA_FORMAT_WITHOUT_COLLECTIONS | DATA_FORMAT_WITHOUT_FIELD_TTLS | DATA_FORMAT,
-        ) if owner == Some(DirectoryOwner::Cluster) => Err(unusable(
-            root,
-            "it contains the data of a standalone node, but REPLICA_NODES is set. To convert \
-                 it, see `kvstore cluster init`",
-        )),
-        // Format 1 is accepted because startup converts it and updates the format number
-        // (`rocksdb/format_1.rs`).
-        Some(1..=CLUSTER_FORMAT) => {
-            let id = text.lines().find_map(|line| line.strip_prefix("id "));
-            id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
-        }
-        Some(found) if found > CLUSTER_FORMAT => {
-            Err(OpenError::Newer { path: root.to_owned(), found, supported: CLUSTER_FORMAT })
-        }
-        _ => Err(missing_identity_error(root)),
+    let Some(format) = format else { return Err(missing_identity_error(root)) };
+    if format > CLUSTER_FORMAT {
+        let path = root.to_owned();
+        return Err(OpenError::Newer { path, found: format, supported: CLUSTER_FORMAT });
     }
+
+    let Some(found_owner) = DirectoryOwner::of_format(format) else {
+        return Err(missing_identity_error(root));
+    };
+    if owner.is_some_and(|expected| expected != found_owner) {
+        return Err(wrong_owner_error(root, found_owner));
+    }
+
+    let id = text.lines().find_map(|line| line.strip_prefix("id "));
+    id.map(|id| id.trim().to_owned()).ok_or_else(|| missing_identity_error(root))
+}
+
+/// Returns the error for a directory of `found_owner` that the other kind of node tried to open.
+fn wrong_owner_error(root: &Path, found_owner: DirectoryOwner) -> OpenError {
+    let reason = match found_owner {
+        DirectoryOwner::Cluster => {
+            "it belongs to a cluster node, which must be started with REPLICA_NODES"
+        }
+        DirectoryOwner::Standalone => {
+            "it contains the data of a standalone node, but REPLICA_NODES is set. To convert it, \
+             see `kvstore cluster init`"
+        }
+    };
+    unusable(root, reason)
 }
 
 /// Raises the format number so that versions without `feature` reject the directory. Does nothing

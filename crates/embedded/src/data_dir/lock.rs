@@ -41,7 +41,8 @@ pub(crate) fn lock(root: &Path) -> Result<DirectoryLock, OpenError> {
 }
 
 /// Fails if another process holds the lock. Does not modify the directory. The returned shared lock
-/// prevents other processes from opening the store.
+/// prevents other processes from opening the store. Returns `None` if the `LOCK` file cannot be
+/// opened, for example because it does not exist.
 pub(crate) fn check_unlocked(root: &Path) -> Result<Option<DirectoryLock>, OpenError> {
     let Ok(lock) = File::open(root.join("LOCK")) else { return Ok(None) };
     match flock(&lock, FlockOperation::NonBlockingLockShared) {

@@ -7,7 +7,10 @@ const EXT4: u64 = 0xef53;
 const XFS: u64 = 0x5846_5342;
 const BTRFS: u64 = 0x9123_683e;
 
+/// Returns the magic number of the file system that contains `dir`.
 fn file_system_type(dir: &Path) -> Option<u64> {
+    // Magic numbers have 32 bits. The field is signed on some platforms, so the mask removes the
+    // sign extension.
     Some(rustix::fs::statfs(dir).ok()?.f_type as u64 & 0xffff_ffff)
 }
 

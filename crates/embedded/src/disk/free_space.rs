@@ -18,25 +18,33 @@ const CACHE_DURATION: Duration = Duration::from_millis(100);
 /// inode for each SST file.
 const FREE_INODES_MIN: u64 = 64;
 
-/// Returns the free space below which new data is rejected. Compactions may use half of the floor,
-/// and the other half is left for the log and for flushes. If they need more `working_bytes` than
-/// that, the threshold is higher than the floor.
+/// The value of `measured_at` before the first measurement.
+const NEVER_MEASURED: u64 = 0;
+
+/// Returns the free space below which new data is rejected. `floor_bytes` is the configured minimum
+/// of free space, and `working_bytes` is the temporary space that compactions need.
+///
+/// Compactions may use half of the floor, and the other half is left for the log and for flushes.
+/// If compactions need more than their half, the threshold is higher than the floor.
 pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
     // Half of a low floor would be too little for the log and for flushes.
-    let kept_bytes = (floor_bytes / 2).max(floor_bytes.min(ESSENTIAL_FREE_BYTES_MIN));
-    floor_bytes.max(kept_bytes + working_bytes)
+    let log_and_flush_bytes_min = floor_bytes.min(ESSENTIAL_FREE_BYTES_MIN);
+    let log_and_flush_bytes = (floor_bytes / 2).max(log_and_flush_bytes_min);
+    floor_bytes.max(log_and_flush_bytes + working_bytes)
 }
 
-/// Raises a configured floor to the level below which only removals are accepted. A tiny volume
-/// keeps three quarters of its space usable, and a floor of 0 turns the protection off.
+/// Raises a configured floor to the level below which only removals are accepted. A floor of 0
+/// turns the protection off and is not raised.
 fn effective_floor_bytes(path: &Path, floor_bytes: u64) -> u64 {
+    if floor_bytes == 0 {
+        return 0;
+    }
+
+    // A tiny volume keeps three quarters of its space usable.
     let volume_bytes =
         rustix::fs::statvfs(path).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-    if floor_bytes == 0 {
-        0
-    } else {
-        floor_bytes.max(ESSENTIAL_FREE_BYTES_MIN.min(volume_bytes / 4))
-    }
+    let floor_bytes_min = ESSENTIAL_FREE_BYTES_MIN.min(volume_bytes / 4);
+    floor_bytes.max(floor_bytes_min)
 }
 
 /// Monitors the disk that contains the data directory.
@@ -49,7 +57,7 @@ pub(crate) struct FreeSpaceMonitor {
     /// The number of free inodes, or `u64::MAX` if it is unknown or the file system allocates
     /// inodes dynamically.
     free_inodes: AtomicU64,
-    /// When `free` was last measured, in milliseconds since `started`, or 0 if never.
+    /// When `free` was last measured, in milliseconds since `started`, or [`NEVER_MEASURED`].
     measured_at: AtomicU64,
 }
 
@@ -61,7 +69,7 @@ impl FreeSpaceMonitor {
             started: Instant::now(),
             free: AtomicU64::new(u64::MAX),
             free_inodes: AtomicU64::new(u64::MAX),
-            measured_at: AtomicU64::new(0),
+            measured_at: AtomicU64::new(NEVER_MEASURED),
         }
     }
 
@@ -86,19 +94,22 @@ impl FreeSpaceMonitor {
     /// Returns how many bytes of old log files must be deleted so that the next log file and the
     /// output of a compaction fit above the threshold. Otherwise, each would cause rejected writes.
     pub(crate) fn shortfall_bytes(&self, working_bytes: u64) -> u64 {
-        threshold_bytes(self.floor_bytes, working_bytes)
-            .saturating_add(working_bytes + SEGMENT_BYTES + SEGMENT_BYTES / 4)
-            .saturating_sub(self.free_bytes())
+        let margin_bytes = SEGMENT_BYTES / 4;
+        let upcoming_bytes = working_bytes + SEGMENT_BYTES + margin_bytes;
+        let wanted_free_bytes =
+            threshold_bytes(self.floor_bytes, working_bytes).saturating_add(upcoming_bytes);
+        wanted_free_bytes.saturating_sub(self.free_bytes())
     }
 
+    /// Returns the cached free space, and measures it again if the cached value is too old.
     pub(crate) fn free_bytes(&self) -> u64 {
-        // Adding 1 keeps 0 free to mean that nothing has been measured.
+        // Adding 1 keeps a measurement in the first millisecond distinct from `NEVER_MEASURED`.
         let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let now = elapsed_ms.saturating_add(1);
 
         let measured_at = self.measured_at.load(Ordering::Relaxed);
-        let is_fresh =
-            measured_at != 0 && now.saturating_sub(measured_at) < CACHE_DURATION.as_millis() as u64;
+        let age_ms = now.saturating_sub(measured_at);
+        let is_fresh = measured_at != NEVER_MEASURED && age_ms < CACHE_DURATION.as_millis() as u64;
         if is_fresh {
             return self.free.load(Ordering::Relaxed);
         }
@@ -121,7 +132,8 @@ impl FreeSpaceMonitor {
         match rustix::fs::statvfs(&self.path) {
             Ok(disk) => {
                 let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-                let free_inodes = if disk.f_files == 0 { u64::MAX } else { disk.f_favail };
+                let has_inode_limit = disk.f_files > 0;
+                let free_inodes = if has_inode_limit { disk.f_favail } else { u64::MAX };
                 self.free.store(free, Ordering::Relaxed);
                 self.free_inodes.store(free_inodes, Ordering::Relaxed);
                 free

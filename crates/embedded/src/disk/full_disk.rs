@@ -25,7 +25,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the free-space probes that run while writes are failing.
 struct ProbeState {
-    last: Instant,
+    probed_at: Instant,
     /// The time since which every probe has found free space.
     has_space_since: Option<Instant>,
 }
@@ -33,12 +33,15 @@ struct ProbeState {
 /// Tracks whether the last write failed for lack of disk space.
 #[derive(Default)]
 pub(crate) struct FullDisk {
+    /// Whether the last write failed for lack of space.
     is_rejecting: AtomicBool,
+    /// Whether a write that is already logged is waiting for space.
     is_waiting: AtomicBool,
     /// The error message of the failed write.
     reason: Mutex<String>,
     signal: StopSignal,
     probes: Mutex<Option<ProbeState>>,
+    /// See [`Self::detect_stuck`].
     is_stuck: AtomicBool,
 }
 
@@ -64,15 +67,15 @@ impl FullDisk {
         let mut probes = self.probes.lock();
         let now = Instant::now();
 
-        let is_probe_due = probes.as_ref().is_none_or(|probes| now - probes.last >= PROBE_INTERVAL);
+        let is_probe_due =
+            probes.as_ref().is_none_or(|probes| now - probes.probed_at >= PROBE_INTERVAL);
+        let mut has_space_since = probes.as_ref().and_then(|probes| probes.has_space_since);
         if is_probe_due {
-            let since = probes.as_ref().and_then(|probes| probes.has_space_since);
-            let has_space_since = if has_space() { Some(since.unwrap_or(now)) } else { None };
-            *probes = Some(ProbeState { last: now, has_space_since });
+            has_space_since = if has_space() { Some(has_space_since.unwrap_or(now)) } else { None };
+            *probes = Some(ProbeState { probed_at: now, has_space_since });
         }
 
-        let since = probes.as_ref().and_then(|probes| probes.has_space_since);
-        let is_stuck = since.is_some_and(|since| now - since >= RECOVERY_MAX);
+        let is_stuck = has_space_since.is_some_and(|since| now - since >= RECOVERY_MAX);
         if is_stuck {
             self.is_stuck.store(true, Ordering::Release);
         }

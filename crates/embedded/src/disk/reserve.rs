@@ -34,8 +34,13 @@ fn free_bytes(disk: &StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
-/// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond its initial size, it
-/// also leaves the space that workers need.
+/// Returns `false` for a file system that allocates inodes dynamically, which reports a total of 0.
+const fn has_inode_limit(disk: &StatVfs) -> bool {
+    disk.f_files > 0
+}
+
+/// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond its initial size,
+/// it also leaves `RESERVE_GROWTH_FREE_BYTES_MIN` free, so that workers can still drain queues.
 pub(crate) fn ensure(root: &Path, bytes: u64) {
     if let Err(error) = grow(root, bytes) {
         // Some file systems do not support preallocation.
@@ -45,7 +50,8 @@ pub(crate) fn ensure(root: &Path, bytes: u64) {
 
 fn grow(root: &Path, wanted_bytes: u64) -> io::Result<()> {
     let disk = statvfs(root)?;
-    if disk.f_files > 0 && disk.f_favail > 2 * RESERVED_INODE_COUNT {
+    let has_spare_inodes = disk.f_favail > 2 * RESERVED_INODE_COUNT;
+    if has_inode_limit(&disk) && has_spare_inodes {
         reserve_inodes(&root.join(INODES))?;
     }
 
@@ -53,8 +59,12 @@ fn grow(root: &Path, wanted_bytes: u64) -> io::Result<()> {
     let reserved = file.metadata()?.len();
 
     let free = free_bytes(&disk);
+    let size_with_half_of_free = reserved + free / 2;
     let spare = free.saturating_sub(RESERVE_GROWTH_FREE_BYTES_MIN);
-    let bytes = wanted_bytes.min(reserved + free / 2).min(STARTUP_BYTES.max(reserved + spare));
+    // The initial size is reserved even if no space is spare.
+    let size_with_spare = (reserved + spare).max(STARTUP_BYTES);
+
+    let bytes = wanted_bytes.min(size_with_half_of_free).min(size_with_spare);
     if bytes > reserved {
         fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     }
@@ -78,6 +88,7 @@ pub(crate) fn has_space(root: &Path) -> bool {
 }
 
 fn reserve_inodes(dir: &Path) -> io::Result<()> {
+    // The files are created in order, so all of them exist if the last one does.
     let last_file = dir.join((RESERVED_INODE_COUNT - 1).to_string());
     if last_file.exists() {
         return Ok(());
@@ -106,12 +117,13 @@ pub(crate) fn release(root: &Path) -> io::Result<bool> {
 /// Deletes the reserve if the disk is too full for a startup.
 pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
     let disk = statvfs(root)?;
-    let has_inodes = disk.f_files == 0 || disk.f_favail >= RESERVED_INODE_COUNT;
+    let has_inodes = !has_inode_limit(&disk) || disk.f_favail >= RESERVED_INODE_COUNT;
     if free_bytes(&disk) >= STARTUP_BYTES && has_inodes {
         return Ok(());
     }
 
-    if release(root)? {
+    let had_reserve = release(root)?;
+    if had_reserve {
         tracing::warn!(
             "the disk is full, so startup is using the reserved space. Free some disk space"
         );

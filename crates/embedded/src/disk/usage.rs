@@ -23,9 +23,16 @@ pub(crate) fn used_bytes_at(root: &Path) -> u64 {
             let Ok(file) = entry.metadata() else { continue };
             if file.is_dir() {
                 pending.push(entry.path());
-            } else if file.nlink() == 1 || seen_inodes.insert(file.ino()) {
-                bytes += file.blocks() * BLOCK_BYTES;
+                continue;
             }
+
+            if file.nlink() > 1 {
+                let is_first_link = seen_inodes.insert(file.ino());
+                if !is_first_link {
+                    continue;
+                }
+            }
+            bytes += file.blocks() * BLOCK_BYTES;
         }
     }
     bytes

@@ -29,6 +29,7 @@ pub(crate) struct ArchiveRetention {
     progress: Mutex<Option<ArchiveProgress>>,
     /// Records after this one are retained.
     after: AtomicU64,
+    /// The maximum amount of unarchived log to retain.
     bytes_max: u64,
     space: FreeSpaceMonitor,
 }
@@ -43,7 +44,9 @@ pub(crate) struct ArchiveProgress {
 /// A snapshot of the current retention state.
 #[derive(Debug, Clone, Copy)]
 pub struct RetainedLog {
+    /// Records after this one are retained.
     pub after: u64,
+    /// The maximum amount of unarchived log to retain.
     pub bytes_max: u64,
 }
 
@@ -53,7 +56,9 @@ impl RetainedLog {
     /// reaching the free-space threshold. The log may use half of that, which leaves the other half
     /// for the storage engine.
     pub fn retains(self, last: u64, later_bytes: u64, available_bytes: u64) -> bool {
-        last > self.after && later_bytes < self.bytes_max.min(available_bytes / 2)
+        let is_unarchived = last > self.after;
+        let is_within_limits = later_bytes < self.bytes_max.min(available_bytes / 2);
+        is_unarchived && is_within_limits
     }
 }
 
@@ -103,6 +108,8 @@ impl ArchiveRetention {
         let free_bytes_without_log = self.space.free_bytes().saturating_add(all_bytes);
         let available_bytes = free_bytes_without_log.saturating_sub(self.space.floor_bytes());
 
+        // Archived records may always be purged. Later files are purged too, oldest first, until
+        // the shortfall is covered and the remaining log is within its limits.
         let mut purgeable_until = retained.after;
         let mut earlier_bytes = 0;
         for segment in segments {

@@ -22,7 +22,7 @@ use std::{
 use kvstore_storage::{Budget, EngineError, ReservedRead, mutant};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use parking_lot::RwLock;
-use tokio::sync::oneshot;
+use tokio::sync::oneshot::{self, error::TryRecvError};
 
 pub use self::waiters::MatchingRecords;
 pub(crate) use self::waiters::WatcherWakeup;
@@ -52,6 +52,7 @@ pub struct ChangeFeed {
 
 /// The range of records that are known to be applied.
 pub(crate) struct ReadableRange {
+    /// The number of the record before the first readable one.
     pub(crate) after: u64,
     pub(crate) end: FeedCursor,
 }
@@ -104,11 +105,15 @@ impl WatchRegistration {
             return woken.map_err(|_| self.since);
         }
 
-        // The watcher cannot be woken while this lock is held.
+        // The deadline has passed, but a wakeup may have arrived just now. No further wakeup can be
+        // sent while this lock is held, so an empty channel proves that nothing matched up to the
+        // current end of the feed.
         let tail = self.feed.tail.read();
-        self.woken.try_recv().map_err(|error| {
-            if error == oneshot::error::TryRecvError::Empty { tail.end } else { self.since }
-        })
+        match self.woken.try_recv() {
+            Ok(wakeup) => Ok(wakeup),
+            Err(TryRecvError::Empty) => Err(tail.end),
+            Err(TryRecvError::Closed) => Err(self.since),
+        }
     }
 
     /// Returns the positions of the matching records after the watcher has been woken.
@@ -175,10 +180,11 @@ impl ChangeFeed {
 
         let mut tail = self.tail.write();
         tail.end = cursor_after(before.store, id, next);
-        match cached {
-            Some(record) => tail.latest.push(record),
-            None if !is_wanted => tail.latest.clear(),
-            None => {}
+        if !is_wanted {
+            // No watcher is reading, so free the memory of the cache.
+            tail.latest.clear();
+        } else if let Some(record) = cached {
+            tail.latest.push(record);
         }
 
         tail.waiters.wake(changes.keys.iter().map(|change| change.key.as_str()), before);
@@ -204,6 +210,7 @@ impl ChangeFeed {
     /// are unknown, so all earlier cursors become invalid, including those of waiting watchers.
     pub fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
+        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
         if !mutant::is_enabled("listeners-sleep-through-a-copy") {
             let before = tail.end;
             tail.waiters.interrupt(before);
@@ -293,15 +300,18 @@ impl ChangeFeed {
             }
 
             let cached = self.cached_record(next.record + 1);
-            next = match page.add_record(&next, cached) {
-                // Return the events that were already read.
-                Err(EngineError::WouldBlock | EngineError::OutOfMemory)
-                    if !page.events.is_empty() =>
-                {
-                    break;
+            match page.add_record(&next, cached) {
+                Ok(cursor) => next = cursor,
+                Err(error) => {
+                    // Return the events that were already read. The next read retries this record.
+                    let is_temporary =
+                        matches!(error, EngineError::WouldBlock | EngineError::OutOfMemory);
+                    if is_temporary && !page.events.is_empty() {
+                        break;
+                    }
+                    return Err(error);
                 }
-                result => result?,
-            };
+            }
         }
 
         // Use the canonical end cursor, which differs from `next` if the log continues in a new

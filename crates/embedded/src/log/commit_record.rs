@@ -1,5 +1,5 @@
-//! A `CommitRecord` describes the effects of a commit group. It is stored in the log and applied to
-//! the state.
+//! A `CommitRecord` describes the effects of a commit group, which is a set of write batches that
+//! are made durable together. The record is stored in the log and applied to the state.
 //!
 //! The record contains effects instead of requests, so applying it involves no conditions, clocks,
 //! limits or reads. This makes replay fast and guarantees that different versions of the program
@@ -18,7 +18,8 @@ pub(crate) use self::codec::add_values;
 /// part of the storage format, because deletes use it to locate the value.
 pub(crate) const INLINE_BYTES_MAX: u64 = 4 << 10;
 
-/// The name of the metadata that carries a cluster's receipts. It is logged but not stored. Earlier
+/// The name of the metadata that carries a cluster's receipts, which tell a node that the requests
+/// it forwarded to the leader were committed. This metadata is logged but not stored. Earlier
 /// versions store its latest value without interpreting it.
 pub const RECEIPTS_META_KEY: &str = "receipts";
 
@@ -27,10 +28,14 @@ pub(crate) const fn is_out_of_line(value_len: u64) -> bool {
     value_len > INLINE_BYTES_MAX
 }
 
-/// Returns the stored size of an idempotency record and its entry in the eviction queue. Both keys
-/// have a one-byte prefix, and the queue key also has an eight-byte timestamp.
+/// Returns the stored size of an idempotency record and its entry in the eviction queue.
 pub(crate) fn idempotency_bytes(key: &str, record_len: usize) -> u32 {
-    u32::try_from(2 * key.len() + 10 + record_len).unwrap_or(u32::MAX)
+    const PREFIX_BYTES: usize = 1;
+    const TIMESTAMP_BYTES: usize = 8;
+
+    let record_key_len = PREFIX_BYTES + key.len();
+    let queue_key_len = PREFIX_BYTES + TIMESTAMP_BYTES + key.len();
+    u32::try_from(record_key_len + record_len + queue_key_len).unwrap_or(u32::MAX)
 }
 
 /// The effects of a commit group.

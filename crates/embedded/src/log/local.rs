@@ -28,7 +28,7 @@ pub(crate) struct LocalLog {
     wal: Mutex<WriteAheadLog>,
     stats: Arc<LogStats>,
     feed: Arc<ChangeFeed>,
-    /// Set when recovery is complete.
+    /// The file that records the last acknowledged write. Set when recovery is complete.
     mark: OnceLock<HighWaterMark>,
     archive: Option<Arc<ArchiveRetention>>,
 }
@@ -93,12 +93,14 @@ impl CommitLog for LocalLog {
 
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
-        let purgeable = match &self.archive {
-            Some(archive) => archive.purgeable_until(&wal.closed_segments(), shortfall_bytes),
-            None => u64::MAX,
-        };
+        // A record may be deleted only if neither a replay nor the archive still needs it.
+        let mut purgeable_until = persisted;
+        if let Some(archive) = &self.archive {
+            let archive_limit = archive.purgeable_until(&wal.closed_segments(), shortfall_bytes);
+            purgeable_until = purgeable_until.min(archive_limit);
+        }
 
-        wal.purge(persisted.min(purgeable), retention, shortfall_bytes);
+        wal.purge(purgeable_until, retention, shortfall_bytes);
         wal.needs_flush(persisted, retention, shortfall_bytes)
     }
 

@@ -4,6 +4,9 @@
 //! No point in time has that state. A large deletion has many commits with other writes between
 //! them, and even one commit shares its log record with earlier writes. The result is only fit for
 //! reading the deleted keys.
+//!
+//! The entry under a collection's key is its *head*. A large (*paged*) collection stores its
+//! elements in hidden entries (*parts*), which a garbage collector deletes after the head is gone.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,10 +18,11 @@ use crate::log::commit_record::{KeyChange, NewState};
 /// The deletions to leave out, and the keys that they have turned out to delete.
 #[derive(Debug, Default)]
 pub struct DeletionFilter {
-    /// Whether each revision has deleted any key.
+    /// The revisions of the deletions, and whether each has deleted any key so far.
     revisions: BTreeMap<Revision, bool>,
     keys: HashSet<Key>,
-    /// The first deletion whose transaction also changed a paged collection.
+    /// The first deletion whose transaction also changed a paged collection. The replay leaves out
+    /// that change, so undoing a later deletion could restore an outdated collection.
     mixed: Option<Revision>,
 }
 
@@ -50,12 +54,14 @@ impl DeletionFilter {
         Ok(self.keys)
     }
 
+    /// Forgets what the replay has found so far, because the replay starts again.
     pub(crate) fn restart(&mut self) {
         *self = Self::new(self.revisions.keys().copied());
     }
 
     /// Removes the deletions from the changes of a record. It also removes all later changes to the
-    /// deleted keys, and the work of the garbage collectors, which would take their hidden entries.
+    /// deleted keys, and the work of the garbage collectors, which would delete the parts of the
+    /// deleted collections.
     pub(crate) fn apply(&mut self, changes: &mut Vec<KeyChange>) {
         if self.revisions.is_empty() {
             return;
@@ -93,13 +99,17 @@ impl DeletionFilter {
             return false;
         }
 
+        // Until the first deletion, the garbage collectors remove nothing that the undo needs.
         if self.keys.is_empty() {
             return true;
         }
 
-        // A change to a collection that still exists always stores its head too.
+        // From then on, replay the changes of clients but not those of the garbage collectors.
         match &change.after {
+            // A collector retires the hidden entry that holds a long key name by giving it a TTL.
             NewState::Put(header, _) => header.expires_at.is_none(),
+            // A change to a collection that still exists always stores its head too, whereas a
+            // collector's batch contains only deletes.
             NewState::Deleted(revision) => revisions_with_puts.contains(revision),
             NewState::Expired => false,
         }

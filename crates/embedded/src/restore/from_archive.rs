@@ -138,7 +138,8 @@ struct ArchiveReplay<T> {
 impl<T: StorageEngine> ArchiveReplay<T> {
     fn open(target: &RestoreDestination, root: &Path) -> io::Result<Self> {
         let config = EmbeddedConfig::new(root);
-        let storage = T::open(&target.database(), &target.directory(), &config, None)
+        let predecessor = None;
+        let storage = T::open(&target.database(), &target.directory(), &config, predecessor)
             .map_err(io::Error::other)?;
         let tip = stored_tip(&storage).map_err(io::Error::other)?;
         Ok(Self { storage, tip, batch: WriteSet::default() })
@@ -149,6 +150,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
         LogRecord { id, headers, values, .. }: &LogRecord,
         deletions: &mut DeletionFilter,
     ) -> Result<(), EngineError> {
+        // A Raft log entry that changed no data has no headers, and leaves the counters unchanged.
         let mut record = if headers.is_empty() {
             CommitRecord {
                 position: self.tip.position,
@@ -189,7 +191,8 @@ impl<T: StorageEngine> ArchiveReplay<T> {
         self.write_batch()?;
 
         for _ in 0..FLUSHES_MAX {
-            self.storage.flush(true)?;
+            let wait_until_done = true;
+            self.storage.flush(wait_until_done)?;
             let flushed = self.storage.get_flushed(Table::Meta, POSITION_KEY)?;
             if decode_tip(flushed.as_deref())?.record == self.tip.record {
                 return Ok(());
@@ -217,6 +220,7 @@ fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> io::Result<Lin
     })
 }
 
+/// Opens and closes the restored store, which fails if startup would reject it.
 fn open_once<T: StorageEngine>(root: &Path) -> Result<(), OpenError> {
     let config = EmbeddedConfig {
         change_retention: ChangeRetention { bytes: 0, age: Duration::ZERO },

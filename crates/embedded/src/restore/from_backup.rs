@@ -118,9 +118,10 @@ impl RestoreDestination {
         self.root.join(FIRST_DATABASE)
     }
 
-    /// Turns the target into a valid data directory and returns its identity. All files must
-    /// already be durable and contain every write up to `end`. If the superuser restores into
-    /// another user's directory, that user becomes the owner of the files.
+    /// Turns the target into a valid data directory and returns its identity. `from` is the
+    /// identity of the original store. All files must already be durable and contain every write up
+    /// to `end`. If the superuser restores into another user's directory, that user becomes the
+    /// owner of the files.
     pub(crate) fn finish(
         self,
         from: &str,
@@ -147,8 +148,12 @@ impl RestoreDestination {
 
 /// Returns whether a directory contains a store that a restore must not replace.
 pub(crate) fn contains_store<T: StorageEngine>(root: &Path) -> bool {
-    root.join("IDENTITY").exists()
-        && (lock::check_unlocked(root).is_err() || !is_unwritten::<T>(root))
+    if !root.join("IDENTITY").exists() {
+        return false;
+    }
+
+    let may_be_in_use = lock::check_unlocked(root).is_err();
+    may_be_in_use || !is_unwritten::<T>(root)
 }
 
 /// Returns whether the directory contains anything other than the remains of an interrupted
@@ -174,7 +179,11 @@ fn remove_restored_files(root: &Path, created_root: bool) {
     let _ = fs::remove_file(root.join("CURRENT"));
     let _ = fs::remove_file(root.join(mark::FILE));
 
-    if !database_removed || fs::remove_file(root.join(RESTORING)).is_err() {
+    if !database_removed {
+        return;
+    }
+    let marker_removed = fs::remove_file(root.join(RESTORING)).is_ok();
+    if !marker_removed {
         return;
     }
 

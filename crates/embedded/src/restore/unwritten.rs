@@ -45,18 +45,25 @@ pub(super) fn is_unwritten<T: StorageEngine>(root: &Path) -> bool {
 
 /// Returns the error for a directory that a restore must not replace.
 pub(super) fn not_empty_error<T: StorageEngine>(root: &Path) -> OpenError {
-    let files = if !root.join("IDENTITY").exists() {
+    let obstructing_files = if !root.join("IDENTITY").exists() {
+        // The directory holds no store, so every file is in the way.
         foreign_files(root)
     } else if check_unwritten::<T>(root) == Some(true) {
+        // The store could be replaced, so only the files next to it are in the way.
         unknown_files(root)
     } else {
+        // The store itself is in the way, and its files are not listed.
         Ok(None)
     };
 
-    let found = files.ok().flatten().unwrap_or_else(|| "data from an existing store".to_owned());
+    let found = obstructing_files
+        .ok()
+        .flatten()
+        .unwrap_or_else(|| "data from an existing store".to_owned());
     OpenError::NotEmpty { path: root.to_owned(), found }
 }
 
+/// Names the files that startup does not create, or returns `None` if there are none.
 fn unknown_files(root: &Path) -> io::Result<Option<String>> {
     // Checkpoints only duplicate the database and are deleted at startup. `lost+found` belongs to
     // the volume, and a restore does not touch it.

@@ -43,7 +43,8 @@ pub(crate) fn wait_for_capacity(buffers: &WriteBufferManager, db: &DB) {
 
         // An empty write makes RocksDB check whether a flush is due. If it fails, the next real
         // write reports the error.
-        if db.write_opt(WriteBatch::default(), &without_wal()).is_err() {
+        let written = db.write_opt(WriteBatch::default(), &without_wal());
+        if written.is_err() {
             return;
         }
         std::thread::sleep(PAUSE);
@@ -57,10 +58,11 @@ const FILES_PER_HALVING: u64 = 4;
 /// The allowed write rate when throttling starts.
 const BYTES_PER_SECOND: u64 = 64 << 20;
 const DELAY_MAX: Duration = Duration::from_millis(600);
-/// The committer waits only for the debt beyond this amount. The rate of bulk writes halves for each
-/// third of it.
+/// The committer waits only for the [`CompactionDebt`] beyond this amount. The rate of bulk writes
+/// halves for each third of this amount.
 const DEBT_BYTES_MAX: u64 = 3 * DIRTY_BYTES_MAX;
-/// Write-back adds the bytes of many commits at once, so their delay is spread over later commits.
+/// Writes reach RocksDB in batches of about `DIRTY_BYTES_MAX`, each with the bytes of many commits.
+/// The delay for such a batch is spread over later commits, in installments of this size.
 const INSTALLMENT_BYTES: u64 = 64 << 10;
 
 /// Throttles writes to the rate at which compaction drains level 0.
@@ -80,11 +82,12 @@ struct CompactionDebt {
 }
 
 impl CompactionThrottle {
-    /// Sets the allowed rate. A `backlog_percent` of 100 counts like the maximum number of level 0
+    /// Sets the allowed rate from the number of level 0 files or from the size of the compaction
+    /// backlog, whichever is worse. A `backlog_percent` of 100 counts like `LEVEL_0_FILES_MAX`
     /// files.
     pub(crate) fn measure(&self, db: &DB, backlog_percent: u64) {
-        let files = level_0_file_count(db).max(LEVEL_0_FILES_MAX * backlog_percent / 100);
-        let mut rate = allowed_rate(files);
+        let backlog_as_files = LEVEL_0_FILES_MAX * backlog_percent / 100;
+        let mut rate = allowed_rate(level_0_file_count(db).max(backlog_as_files));
 
         // While compactions are paused for lack of space, waiting would only delay deletes.
         if rate.is_some() && !is_running(db, "rocksdb.num-running-compactions") {
@@ -118,13 +121,15 @@ impl CompactionThrottle {
         self.waited_us.load(Ordering::Relaxed)
     }
 
+    /// Changes the allowed rate and keeps the bytes that are owed. `None` ends the throttling and
+    /// cancels the debt.
     fn set_rate(&self, rate: Option<u64>, now: Instant) {
         let mut debt = self.debt.lock();
-        let bytes = debt.map_or(0, |debt| debt.bytes(now));
+        let owed_bytes = debt.map_or(0, |old_debt| old_debt.bytes(now));
         *debt = rate.map(|bytes_per_second| {
-            let mut debt = CompactionDebt { bytes_per_second, paid_at: now };
-            debt.add(bytes, now);
-            debt
+            let mut new_debt = CompactionDebt { bytes_per_second, paid_at: now };
+            new_debt.add(owed_bytes, now);
+            new_debt
         });
     }
 }
@@ -148,26 +153,39 @@ impl CompactionDebt {
         halved(self.bytes_per_second, self.bytes(now) / DIRTY_BYTES_MAX)
     }
 
+    /// Returns how long the committer must sleep before one commit.
     fn commit_delay(self, now: Instant) -> Duration {
         let excess = self.bytes(now).saturating_sub(DEBT_BYTES_MAX);
-        let due = excess.saturating_sub(DIRTY_BYTES_MAX).max(INSTALLMENT_BYTES).min(excess);
-        self.time_for(due).min(DELAY_MAX)
+
+        // An excess of up to one batch is paid in installments. Anything beyond that is due at
+        // once.
+        let installment = excess.min(INSTALLMENT_BYTES);
+        let overdue = excess.saturating_sub(DIRTY_BYTES_MAX);
+        self.time_for(installment.max(overdue)).min(DELAY_MAX)
     }
 }
 
+/// Returns the allowed bytes per second for this number of level 0 files, or `None` for no limit.
 fn allowed_rate(files: u64) -> Option<u64> {
-    let excess_files = files.checked_sub(LEVEL_0_FILES_MAX + 1)?;
-    Some(halved(BYTES_PER_SECOND, excess_files / FILES_PER_HALVING))
+    const FIRST_THROTTLED_COUNT: u64 = LEVEL_0_FILES_MAX + 1;
+
+    let further_files = files.checked_sub(FIRST_THROTTLED_COUNT)?;
+    Some(halved(BYTES_PER_SECOND, further_files / FILES_PER_HALVING))
 }
 
+/// Halves a rate repeatedly. The result is at least 1, because rates are used as divisors.
 fn halved(rate: u64, times: u64) -> u64 {
-    (rate >> times.min(u64::BITS as u64 - 1)).max(1)
+    const SHIFT_MAX: u64 = u64::BITS as u64 - 1;
+
+    (rate >> times.min(SHIFT_MAX)).max(1)
 }
 
+/// Returns whether a property that counts background jobs is above zero.
 fn is_running(db: &DB, property: &str) -> bool {
-    db.property_int_value(property).is_ok_and(|jobs| jobs > Some(0))
+    matches!(db.property_int_value(property), Ok(Some(jobs)) if jobs > 0)
 }
 
+/// Returns the highest number of level 0 files in any column family.
 fn level_0_file_count(db: &DB) -> u64 {
     let counts = COLUMN_FAMILIES.iter().filter_map(|name| {
         let family = db.cf_handle(name)?;

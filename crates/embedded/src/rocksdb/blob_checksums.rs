@@ -18,6 +18,8 @@ use crc32c::{Crc32cReader, crc32c};
 const FILE_HEADER: [u8; 30] =
     *b"\x37\x8f\x24\0\x01\0\0\0\x01\0\0\0\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 const FOOTER_BYTES: u64 = 32;
+/// The footer ends with a checksum of these first bytes.
+const FOOTER_CHECKSUMMED_BYTES: usize = 28;
 const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// Returns whether the file is intact.
@@ -35,7 +37,7 @@ pub(super) fn verify(path: &Path) -> io::Result<bool> {
         }
     }
 
-    let footer: [u8; 28] = read_array(&mut reader)?;
+    let footer: [u8; FOOTER_CHECKSUMMED_BYTES] = read_array(&mut reader)?;
     let footer_checksum = read_array(&mut reader)?;
     Ok(footer_checksum == masked(crc32c(&footer)))
 }

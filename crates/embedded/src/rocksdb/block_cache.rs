@@ -3,9 +3,10 @@
 //! The write buffers are charged to it too. It always has space for the indexes and filters of the
 //! SST files, up to its limit, because a lookup would otherwise load several blocks instead of one.
 //!
-//! While the cache is *squeezed* below its limit, the entries that lookups find are cached anyway,
-//! and their blocks would be evicted before anyone needs them again. Only a sample of the lookups
-//! then adds blocks, which is enough to bring in the indexes and filters.
+//! The cache is *squeezed* while it has given part of its memory to the entry cache. The entry
+//! cache then keeps the entries that lookups find, and their blocks would be evicted before anyone
+//! needs them again. Only a sample of the lookups therefore adds blocks, which is enough to bring
+//! in the indexes and filters.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -87,15 +88,20 @@ impl BlockCache {
 
         let block_bytes = self.block_bytes();
         let peak_bytes = self.peak_block_bytes.fetch_max(block_bytes, Ordering::Relaxed);
-        if is_squeezed && peak_bytes > block_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR {
+        let has_lost_many_blocks = peak_bytes > block_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR;
+        if is_squeezed && has_lost_many_blocks {
             self.drop_data_blocks();
         }
     }
 
     /// Returns whether the next lookup of a key should add its blocks to the cache.
     pub(super) fn admits_lookup(&self) -> bool {
-        !self.is_squeezed.load(Ordering::Relaxed)
-            || self.lookups.fetch_add(1, Ordering::Relaxed).is_multiple_of(LOOKUPS_PER_FILL)
+        if !self.is_squeezed.load(Ordering::Relaxed) {
+            return true;
+        }
+
+        let lookup_number = self.lookups.fetch_add(1, Ordering::Relaxed);
+        lookup_number.is_multiple_of(LOOKUPS_PER_FILL)
     }
 
     pub(super) fn set_key_filter_bytes(&self, bytes: u64) {
@@ -132,12 +138,14 @@ impl BlockCache {
         }
     }
 
-    /// Evicting some blocks leaves holes in the allocator's pages, which only other blocks can use.
-    /// Evicting all of them frees the pages. The indexes and filters are the last to be evicted.
+    /// Evicts all data blocks, to return their memory to the operating system. Evicting only some
+    /// blocks leaves holes in the allocator's pages, which only other blocks can use.
     fn drop_data_blocks(&self) {
         let size = self.size.lock();
         let kept_bytes =
             self.cache.get_pinned_usage() as u64 + self.metadata_bytes.load(Ordering::Relaxed);
+        // Shrinking the cache for a moment forces the eviction. Indexes and filters are evicted
+        // last.
         self.set_capacity(kept_bytes.min(size.capacity()));
         self.set_capacity(size.capacity());
 
@@ -150,6 +158,7 @@ impl BlockCache {
     }
 
     fn set_capacity(&self, bytes: u64) {
+        // The method needs a mutable handle, and a clone is a handle to the same cache.
         self.cache.clone().set_capacity(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 }

@@ -25,7 +25,8 @@ impl CorruptionState {
         let description = data_file_in_error(&error)
             .map_or_else(|| "the data".to_owned(), |file| format!("the file {file}"));
 
-        if self.0.set(description).is_ok() {
+        let is_first = self.0.set(description).is_ok();
+        if is_first {
             tracing::error!(
                 error,
                 "found corruption in the stored data; the store is now read-only"
@@ -48,12 +49,12 @@ impl CorruptionState {
     }
 }
 
-/// Returns the name of the SST or blob file that an error message mentions.
+/// Returns the name of the SST or blob file that an error message mentions, such as `000012.sst`.
 pub(crate) fn data_file_in_error(error: &str) -> Option<&str> {
     [".sst", ".blob"].iter().find_map(|extension| {
-        let (before, _) = error.split_once(extension)?;
-        let start = before.rfind(|letter: char| !letter.is_ascii_digit()).map_or(0, |at| at + 1);
-        error.get(start..before.len() + extension.len())
+        let (before_extension, _) = error.split_once(extension)?;
+        let before_name = before_extension.trim_end_matches(|letter: char| letter.is_ascii_digit());
+        error.get(before_name.len()..before_extension.len() + extension.len())
     })
 }
 

@@ -1,8 +1,9 @@
 //! Tracks corrupt data that does not stop writes, and keeps compactions away from it. RocksDB rejects
 //! all writes once a compaction has read corrupt data (`corruption.rs`).
 //!
-//! - A value in a blob file is read only by a relocation, which checks its files first. Relocations
-//!   are suspended until each corrupt value has been deleted or overwritten.
+//! - A value in a blob file is read only by a *relocation*, the compaction that copies live values
+//!   to new blob files (`reclaim.rs`). A relocation checks its files first, and is suspended until
+//!   each corrupt value has been deleted or overwritten.
 //! - An SST file is read by every compaction of its keys, and cannot be repaired. The compactions of
 //!   its column family are therefore paused. The file `DAMAGED` keeps them paused after a restart.
 
@@ -49,7 +50,8 @@ impl KnownDamage {
         let marker = fs::read_to_string(dir.join(MARKER)).unwrap_or_default();
         let tables = marker.split_inclusive('\n').filter_map(|line| {
             let (name, _) = line.split_once(' ')?;
-            (marker_line(dir, name)? == line).then(|| name.to_owned())
+            let is_same_file = marker_line(dir, name)? == line;
+            is_same_file.then(|| name.to_owned())
         });
         Self { dir: dir.to_owned(), values: Mutex::default(), tables: Mutex::new(tables.collect()) }
     }
@@ -99,7 +101,8 @@ impl KnownDamage {
         let _ = fs::write(self.dir.join(MARKER), lines);
     }
 
-    /// Describes the corruption and its cure. It names no key, because health needs no token.
+    /// Describes the corruption and its remedy. The text names no key, because the health endpoint
+    /// shows it without authentication.
     pub(super) fn description(&self) -> Option<String> {
         if let Some(file) = self.tables.lock().first() {
             return Some(format!(
@@ -109,12 +112,15 @@ impl KnownDamage {
             ));
         }
 
-        (!self.values.lock().is_empty()).then(|| {
+        if self.values.lock().is_empty() {
+            return None;
+        }
+        Some(
             "a large value is corrupt, so backups no longer cover new writes, and the space of other \
              large values is not fully reclaimed. Check the disk, search the log for \"found a \
              corrupt value\", and delete or overwrite each key that it names"
-                .to_owned()
-        })
+                .to_owned(),
+        )
     }
 
     pub(super) fn has_tables(&self) -> bool {
@@ -135,8 +141,14 @@ impl KnownDamage {
     /// Forgets the values and files that are gone.
     pub(super) fn forget_removed(&self, db: &DB) {
         let values = self.values.lock().clone();
-        // The search ends at the first value that is still corrupt, because reading it is expensive.
-        for key in values.iter().take_while(|key| read_value(db, key).is_ok()) {
+        for key in &values {
+            // Reading a value that has been deleted or overwritten succeeds, because it finds
+            // nothing. The search ends at the first value that is still corrupt, because that read
+            // is expensive.
+            let is_still_corrupt = read_value(db, key).is_err();
+            if is_still_corrupt {
+                break;
+            }
             self.values.lock().remove(key);
         }
 
@@ -148,8 +160,12 @@ impl KnownDamage {
 
     /// Returns whether a blob file is intact, including the values that have been deleted.
     pub(super) fn is_intact(&self, file: &BlobFile) -> bool {
-        blob_checksums::verify(&self.dir.join(format!("{:06}.blob", file.number)))
-            .unwrap_or_else(|error| error.kind() == io::ErrorKind::NotFound)
+        let path = self.dir.join(format!("{:06}.blob", file.number));
+        match blob_checksums::verify(&path) {
+            Ok(is_intact) => is_intact,
+            // A compaction may have deleted the file since it was listed.
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     /// Reads every value that is stored in a blob file, and fails if any of them is corrupt.
@@ -192,11 +208,13 @@ fn visible_key(db: &DB, stored_key: &[u8]) -> Option<String> {
     let (key, _) = parse_value_key(stored_key).ok()?;
     let Some(owner) = owner_record_of(key.as_str()) else { return Some(key.as_str().to_owned()) };
 
+    // The value of a collection's owner record is the key of the collection.
     let record = db.get_pinned(owner).ok()??;
     let collection_key = EntryRecord::decode(&record).ok()?.inline?;
     Some(String::from_utf8_lossy(collection_key).into_owned())
 }
 
+/// Returns the line of the marker file for an SST file, or `None` if the SST file is gone.
 fn marker_line(dir: &Path, name: &str) -> Option<String> {
     let file = fs::metadata(dir.join(name)).ok()?;
     Some(format!("{name} {}.{:09}\n", file.mtime(), file.mtime_nsec()))

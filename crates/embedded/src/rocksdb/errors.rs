@@ -30,8 +30,8 @@ pub(crate) fn open_error(error: Error) -> OpenError {
 /// Returns whether stored data is invalid, unreadable or missing. No other code decides this.
 pub(crate) fn is_corruption(error: &Error) -> bool {
     let text = error.as_ref();
-    let is_unreadable = ["While pread", "While reading"].iter().any(|call| text.contains(call))
-        && MEDIA_ERRORS.iter().any(|cause| text.contains(cause));
+    let is_from_read = ["While pread", "While reading"].iter().any(|call| text.contains(call));
+    let is_unreadable = is_from_read && MEDIA_ERRORS.iter().any(|cause| text.contains(cause));
     let is_missing = text.contains("No such file or directory");
     error.kind() == ErrorKind::Corruption || is_unreadable || is_missing
 }
@@ -48,10 +48,13 @@ pub(crate) fn disk_full_reason(error: &str) -> Option<&'static str> {
 }
 
 pub(crate) fn read_error(error: Error) -> EngineError {
-    match error.kind() {
-        ErrorKind::Incomplete => EngineError::WouldBlock,
-        _ if is_corruption(&error) => EngineError::Corrupt(error.to_string()),
-        _ => EngineError::Read(error.to_string()),
+    // A read that may use only the caches returns `Incomplete` if it would need the disk.
+    if error.kind() == ErrorKind::Incomplete {
+        EngineError::WouldBlock
+    } else if is_corruption(&error) {
+        EngineError::Corrupt(error.to_string())
+    } else {
+        EngineError::Read(error.to_string())
     }
 }
 

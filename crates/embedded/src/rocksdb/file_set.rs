@@ -61,7 +61,8 @@ impl FileSet {
     pub(super) fn deleted_share(&self, bytes: u64, tombstones: u64) -> u64 {
         let entries: u64 = self.tables.iter().map(|file| file.num_entries).sum();
         let rows = entries.saturating_sub(self.tombstones()).max(1);
-        (u128::from(bytes) * u128::from(tombstones.min(rows)) / u128::from(rows)) as u64
+        let deleted_rows = tombstones.min(rows);
+        (u128::from(bytes) * u128::from(deleted_rows) / u128::from(rows)) as u64
     }
 
     /// Returns the size of level 0 and the base level, which one compaction may have to rewrite.
@@ -72,14 +73,20 @@ impl FileSet {
     /// Returns the largest input that the next compaction could have. RocksDB adds optional files
     /// to a compaction up to `soft_limit`, but it always takes all overlapping files.
     pub(super) fn largest_compaction_bytes(&self, soft_limit: u64) -> u64 {
-        let at_least = self.level_0_compaction_bytes().max(soft_limit.min(self.table_bytes()));
+        let from_level_0 = self.level_0_compaction_bytes();
+        let with_optional_files = soft_limit.min(self.table_bytes());
+
         let below_level_0 = self.tables.iter().filter(|file| file.level > 0);
-        below_level_0.map(|file| self.bytes_with_overlap(file)).fold(at_least, u64::max)
+        let with_overlap =
+            below_level_0.map(|file| self.bytes_with_overlap(file)).max().unwrap_or(0);
+        from_level_0.max(with_optional_files).max(with_overlap)
     }
 
     /// Returns the total size of a file and of the files in the next level that overlap it.
     fn bytes_with_overlap(&self, file: &LiveFile) -> u64 {
         let next_level = file.level + 1;
+        // The files of a level below level 0 are sorted and disjoint, so the overlap begins with
+        // the first file that does not end before `file` starts.
         let first = self
             .tables
             .partition_point(|other| (other.level, &other.end_key) < (next_level, &file.start_key));
@@ -90,9 +97,12 @@ impl FileSet {
         total_bytes(overlap.chain([file]))
     }
 
+    /// Returns the files of the deepest level in use, or no files if only level 0 is in use.
     pub(super) fn last_level(&self) -> &[LiveFile] {
-        let last = self.tables.chunk_by(|a, b| a.level == b.level).next_back();
-        last.filter(|files| files.iter().all(|file| file.level > 0)).unwrap_or_default()
+        let deepest =
+            self.tables.chunk_by(|a, b| a.level == b.level).next_back().unwrap_or_default();
+        let is_level_0 = deepest.iter().any(|file| file.level == 0);
+        if is_level_0 { &[] } else { deepest }
     }
 
     pub(super) fn table(&self, number: u64) -> Option<&LiveFile> {

@@ -107,19 +107,22 @@ pub(crate) fn prepare(
         fs::read_to_string(root.join("IDENTITY")).map_err(|error| unusable(root, error))?;
     let upgraded = upgrade_identity(&identity);
     let files = log::files(database).map_err(|error| unusable(root, error))?;
-    if files.is_empty() && upgraded == identity {
+    let is_identity_outdated = upgraded != identity;
+    if files.is_empty() && !is_identity_outdated {
         return Ok(());
     }
 
     let quarantine_dir = log_quarantine_dir(directory, database);
+    // RocksDB's own `CURRENT` file exists once the database has been created.
+    let has_database = database.join("CURRENT").exists();
     if accepts_loss {
         quarantine_entire_log(&files, &quarantine_dir).map_err(|error| unusable(root, error))?;
-    } else if database.join("CURRENT").exists() {
+    } else if has_database {
         let torn = check_no_loss(database, directory, resources, files)?;
         quarantine_torn_tails(torn, &quarantine_dir).map_err(|error| unusable(root, error))?;
     }
 
-    if upgraded != identity {
+    if is_identity_outdated {
         write_atomically(&root.join("IDENTITY"), &upgraded)
             .map_err(|error| unusable(root, error))?;
     }
@@ -149,6 +152,7 @@ pub(crate) fn convert(
     let has_lost_writes = log_quarantine_dir(directory, path).exists();
     let migration = Format1Migration { db, resources, corruption, has_lost_writes };
     match migration.run() {
+        // The migration has found a corrupt file, so the database is served read-only as it is.
         Err(EngineError::Corrupt(_)) if corruption.description().is_some() => Ok(()),
         converted => converted.map_err(startup_error),
     }
@@ -178,25 +182,17 @@ fn check_no_loss(
     files: Vec<PathBuf>,
 ) -> Result<Vec<TornTail>, OpenError> {
     let families = resources.column_family_descriptors();
-    let recovered =
-        match DB::open_cf_descriptors_read_only(&resources.options, database, families, false) {
-            Ok(db) => db.latest_sequence_number(),
-            // With a corrupt SST file, it is unknown what RocksDB recovers, so preserve all logs.
-            // The store will be read-only.
-            Err(error)
-                if error.kind() == ErrorKind::Corruption
-                    && data_file_in_error(error.as_ref()).is_some() =>
-            {
-                return Ok(files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
-            }
-            // RocksDB's manifest tracks the required log files and their lengths.
-            Err(error)
-                if error.kind() == ErrorKind::Corruption && error.as_ref().contains("WAL") =>
-            {
-                return Err(missing_writes_error(directory.root(), database, error.as_ref()));
-            }
-            Err(error) => return Err(open_error(error)),
-        };
+    let error_if_log_exists = false;
+    let opened = DB::open_cf_descriptors_read_only(
+        &resources.options,
+        database,
+        families,
+        error_if_log_exists,
+    );
+    let recovered = match opened {
+        Ok(db) => db.latest_sequence_number(),
+        Err(error) => return handle_open_failure(error, database, directory, files),
+    };
 
     let found = inspect_logs(database, directory.identity(), recovered)
         .map_err(|error| file_error(format_args!("the log in {}", database.display()), &error))?;
@@ -204,6 +200,30 @@ fn check_no_loss(
         Some(detail) => Err(missing_writes_error(directory.root(), database, &detail)),
         None => Ok(found.torn),
     }
+}
+
+/// Decides the result of [`check_no_loss`] for a database that RocksDB could not open.
+fn handle_open_failure(
+    error: rocksdb::Error,
+    database: &Path,
+    directory: &DataDirectory,
+    log_files: Vec<PathBuf>,
+) -> Result<Vec<TornTail>, OpenError> {
+    if error.kind() != ErrorKind::Corruption {
+        return Err(open_error(error));
+    }
+
+    // With a corrupt SST file, it is unknown what RocksDB recovers, so preserve all logs. The store
+    // will be read-only.
+    if data_file_in_error(error.as_ref()).is_some() {
+        return Ok(log_files.into_iter().map(|file| TornTail { file, from: 0 }).collect());
+    }
+
+    // RocksDB's manifest tracks the required log files and their lengths.
+    if error.as_ref().contains("WAL") {
+        return Err(missing_writes_error(directory.root(), database, error.as_ref()));
+    }
+    Err(open_error(error))
 }
 
 fn missing_writes_error(root: &Path, database: &Path, detail: &str) -> OpenError {
@@ -221,11 +241,12 @@ fn missing_writes_error(root: &Path, database: &Path, detail: &str) -> OpenError
 fn untrack_missing_logs(database: &Path, resources: &SharedResources) -> Result<(), OpenError> {
     let mut options = resources.options.clone();
     options.set_track_and_verify_wals_in_manifest(false);
-    match DB::open_cf_descriptors(&options, database, resources.column_family_descriptors()) {
-        // A corrupt SST file is handled when the database is opened normally.
-        Err(error) if data_file_in_error(error.as_ref()).is_none() => Err(open_error(error)),
-        _ => Ok(()),
-    }
+    let families = resources.column_family_descriptors();
+    let Err(error) = DB::open_cf_descriptors(&options, database, families) else { return Ok(()) };
+
+    // A corrupt SST file is handled when the database is opened normally.
+    let is_about_data_file = data_file_in_error(error.as_ref()).is_some();
+    if is_about_data_file { Ok(()) } else { Err(open_error(error)) }
 }
 
 /// Returns the quarantine directory for the parts of the log that are not replayed.
@@ -256,13 +277,14 @@ fn quarantine_torn_tails(torn: Vec<TornTail>, quarantine_dir: &Path) -> io::Resu
     Ok(())
 }
 
-/// Copies the tail of a log file to the directory `to`.
-fn quarantine_tail(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
-    create_private_dir(to)?;
+/// Copies a log file from offset `from` onward to `quarantine_dir`, and returns the path of the
+/// copy.
+fn quarantine_tail(file: &Path, from: u64, quarantine_dir: &Path) -> io::Result<PathBuf> {
+    create_private_dir(quarantine_dir)?;
     let name = file.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
     // An existing file with this name comes from an interrupted startup and holds at most the same
     // data, so it is safe to overwrite.
-    let quarantined = to.join(format!("{name}-from-{from}"));
+    let quarantined = quarantine_dir.join(format!("{name}-from-{from}"));
 
     let mut source = File::open(file)?;
     let mut copy = File::create(&quarantined)?;
@@ -270,8 +292,9 @@ fn quarantine_tail(file: &Path, from: u64, to: &Path) -> io::Result<PathBuf> {
     io::copy(&mut source, &mut copy)?;
     copy.sync_all()?;
 
-    // The two lowest directories may be new, so sync all three up to the data directory.
-    for dir in to.ancestors().take(3) {
+    // The directory is `<data directory>/damaged/<database>`. Its last two components may be new,
+    // so all three directories are synced.
+    for dir in quarantine_dir.ancestors().take(3) {
         File::open(dir)?.sync_all()?;
     }
     Ok(quarantined)

@@ -1,8 +1,8 @@
 //! One Bloom filter over all keys, which shows with a single memory access that a key is new.
 //!
-//! Every write looks up its key. RocksDB has a filter for each file, so it searches dozens of them
-//! for a new key during a load, even if they are unpartitioned and pinned. They remain responsible
-//! for the keys that pass this filter.
+//! Every write looks up its key. RocksDB has a filter for each file, so during a bulk load it
+//! searches dozens of filters for each new key. RocksDB's filters still handle the keys that pass
+//! this one.
 //!
 //! The filter is not stored. A background scan builds it once lookups of missing keys have cost
 //! about as much as that scan. The same rule replaces a filter that has become too small or is full
@@ -109,7 +109,11 @@ impl KeyFilter {
     }
 
     fn rebuild(&self, db: &DB, bytes: u64, stop: &StopSignal) -> Result<(), rocksdb::Error> {
+        // Free the old filter first, so that both never use memory at once.
         self.replace(None);
+
+        // Install the new filter before the scan, so that it receives the keys of concurrent
+        // writes. It excludes nothing until it is complete.
         let bloom = Arc::new(BloomFilter::new(bytes));
         self.replace(Some(Arc::clone(&bloom)));
 
@@ -145,13 +149,15 @@ impl FilterSize {
         }
     }
 
-    /// Returns whether this filter is useful, and at most half as full as a crowded current one.
+    /// Returns whether a filter of this size is worth building in place of the current one.
     fn improves_on(self, current: Option<Self>) -> bool {
         let is_useful = self.keys < self.bytes * KEYS_PER_BYTE_MAX;
         let Some(current) = current else { return is_useful };
 
-        let is_crowded = current.keys > current.bytes;
-        is_useful && is_crowded && self.keys_per_kib() * 2 <= current.keys_per_kib()
+        // With more than one key per byte, over 4% of the new keys pass the filter.
+        let is_current_crowded = current.keys > current.bytes;
+        let is_at_most_half_as_full = self.keys_per_kib() * 2 <= current.keys_per_kib();
+        is_useful && is_current_crowded && is_at_most_half_as_full
     }
 
     fn keys_per_kib(self) -> u64 {
@@ -191,7 +197,9 @@ impl BloomFilter {
         if !self.is_complete.load(Ordering::Acquire) {
             return false;
         }
-        self.bits(key).is_some_and(|(word, mask)| word.load(Ordering::Acquire) & mask != mask)
+        let Some((word, mask)) = self.bits(key) else { return false };
+        let has_all_bits = word.load(Ordering::Acquire) & mask == mask;
+        !has_all_bits
     }
 
     fn insert(&self, key: &[u8]) {
@@ -230,7 +238,9 @@ impl BloomFilter {
     /// only for a filter without words, which excludes nothing.
     fn bits(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
         let hash = self.hasher.hash_one(key);
+        // Multiplying and shifting scales the hash to the number of words without a division.
         let index = (u128::from(hash) * self.words.len() as u128) >> 64;
+        // Each group of six bits selects one of the word's 64 bits.
         let mask = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
         Some((self.words.get(index as usize)?, mask))
     }

@@ -160,7 +160,8 @@ impl Drop for Maintenance {
     fn drop(&mut self) {
         self.reclaimer.stop.stop();
         // This ends a manual compaction. The database is about to be closed anyway.
-        self.reclaimer.db.cancel_all_background_work(false);
+        let wait_until_done = false;
+        self.reclaimer.db.cancel_all_background_work(wait_until_done);
 
         let mut has_panicked = false;
         for thread in self.threads.drain(..) {
@@ -181,6 +182,7 @@ fn estimate_deleted_blob_bytes(db: &DB) -> u64 {
     average_file_bytes * values.tombstones().min(blob_files)
 }
 
+/// Runs the thread that measures the working space, the write throttle and the block cache's needs.
 fn measure(
     Reclaimer { db, space, damage, stop, .. }: &Reclaimer,
     throttle: &CompactionThrottle,
@@ -193,18 +195,21 @@ fn measure(
         throttle.measure(db, space.backlog_percent());
         block_cache.measure_metadata(db);
 
-        // Listing the files of a large database takes a while.
+        // Listing the files of a large database takes a while, so slow measurements are repeated
+        // less often.
         pause = (started.elapsed() * 20).clamp(TICK, 8 * TICK);
     }
 }
 
+/// Runs the thread that reclaims the space of deleted data, on request and in periodic rounds.
 fn reclaim(
     reclaimer: &Reclaimer,
     written_bytes: &AtomicU64,
     requests: &mpsc::Receiver<CompactionReporter>,
 ) {
     let mut last_round = Instant::now();
-    let mut has_more = false;
+    // A round relocates at most one batch of blobs, so the next round then starts without a pause.
+    let mut has_relocated = false;
     let mut had_room = true;
 
     while reclaimer.stop.wait(TICK) {
@@ -213,29 +218,18 @@ fn reclaim(
             reporter.finish(result);
         }
 
-        let is_low = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
-        let interval = if is_low { URGENT_ROUND } else { ROUND };
+        let is_low_on_space = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
+        let interval = if is_low_on_space { URGENT_ROUND } else { ROUND };
         let elapsed = last_round.elapsed();
-        if !has_more && elapsed < interval {
+        if !has_relocated && elapsed < interval {
             continue;
         }
 
         last_round = Instant::now();
         let write_rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
-        let urgency = if is_low {
-            Urgency::LowOnSpace
-        } else if write_rate <= IDLE_WRITE_BYTES_PER_SECOND_MAX {
-            Urgency::Idle
-        } else {
-            Urgency::Busy
-        };
-        let result = reclaimer.run_round(urgency);
-        has_more = result == Ok(true);
-
-        // Low space and corruption have their own reports, and the other errors are temporary.
-        if let Ok(_) | Err(CompactionError::Failed(_)) = result {
-            kvstore_storage::job_health::record("reclaim the space of deleted data", &result);
-        }
+        let result = reclaimer.run_round(urgency(is_low_on_space, write_rate));
+        has_relocated = result == Ok(true);
+        record_round_health(&result);
 
         let has_room = result != Err(CompactionError::NoRoom);
         if !has_room {
@@ -245,6 +239,24 @@ fn reclaim(
             tracing::warn!("{}", CompactionError::NoRoom);
         }
         had_room = has_room;
+    }
+}
+
+const fn urgency(is_low_on_space: bool, written_bytes_per_second: u64) -> Urgency {
+    if is_low_on_space {
+        Urgency::LowOnSpace
+    } else if written_bytes_per_second <= IDLE_WRITE_BYTES_PER_SECOND_MAX {
+        Urgency::Idle
+    } else {
+        Urgency::Busy
+    }
+}
+
+/// Reports a success or a failure to the health check. Low space and corruption have their own
+/// reports, and the other errors are temporary.
+fn record_round_health(result: &Result<bool, CompactionError>) {
+    if matches!(result, Ok(_) | Err(CompactionError::Failed(_))) {
+        kvstore_storage::job_health::record("reclaim the space of deleted data", result);
     }
 }
 

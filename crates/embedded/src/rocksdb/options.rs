@@ -101,6 +101,7 @@ impl SstFileOptions {
             concurrent_compactions: threads.min(free / FREE_BYTES_PER_COMPACTION),
             keep_preallocated: keeps_preallocated(root),
             capacity_bytes: free.saturating_add(used),
+            // With twice as much free space as data, even a compaction of all data fits.
             starts_paused: free / 2 < used,
         }
     }
@@ -122,9 +123,10 @@ impl SharedResources {
         let env = start_compaction_threads(files.sizes().concurrent)?;
         let block_cache = BlockCache::new(plan.block_cache);
         // Disable the manager's own write stalls (see `backpressure.rs`).
+        let allow_stall = false;
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
             bytes(plan.write_buffers),
-            false,
+            allow_stall,
             block_cache.cache.clone(),
         );
         let column_family_options = Options::default().get_options_from_string(INSERT_HINT)?;
@@ -214,7 +216,9 @@ impl SharedResources {
         // that a read which finds neither partition in the cache loads up to 32 KiB for them.
         table.set_metadata_block_size(16 << 10);
 
-        table.set_bloom_filter(10.0, false);
+        let bits_per_key = 10.0;
+        let is_block_based = false;
+        table.set_bloom_filter(bits_per_key, is_block_based);
         table.set_optimize_filters_for_memory(true);
         table.set_format_version(6);
         table.set_block_size(4 << 10);
@@ -249,7 +253,14 @@ impl SharedResources {
 
         // Compact files with many tombstones early, because range scans and the expiry sweeper must
         // skip over them.
-        options.add_compact_on_deletion_collector_factory(16 << 10, 8 << 10, 0.5);
+        let window_entries = 16 << 10;
+        let tombstones_per_window = 8 << 10;
+        let tombstone_share_of_file = 0.5;
+        options.add_compact_on_deletion_collector_factory(
+            window_entries,
+            tombstones_per_window,
+            tombstone_share_of_file,
+        );
     }
 
     fn configure_blob_files(&self, options: &mut Options) {
@@ -283,8 +294,12 @@ fn configure_background_work(options: &mut Options, files: SstFileOptions) {
 
     // Do not auto-tune the limit, because auto-tuning starts at a twentieth of the rate, and a
     // throttled flush blocks all writes.
-    let rate = BACKGROUND_WRITE_BYTES_PER_SECOND / 4 * (3 + files.threads.max(1).cast_signed());
-    options.set_ratelimiter(rate, 10_000, 10);
+    let further_threads = files.threads.saturating_sub(1).cast_signed();
+    let rate =
+        BACKGROUND_WRITE_BYTES_PER_SECOND + BACKGROUND_WRITE_BYTES_PER_SECOND / 4 * further_threads;
+    let refill_period_us = 10_000;
+    let fairness = 10;
+    options.set_ratelimiter(rate, refill_period_us, fairness);
 
     // SST files reach the disk in chunks of this size.
     options.set_bytes_per_sync(256 << 10);
@@ -324,14 +339,15 @@ fn compaction_threads(cores: u64, plan: MemoryPlan) -> u64 {
 fn start_compaction_threads(count: u64) -> Result<Env, rocksdb::Error> {
     // The pool belongs to the process, so opening a checkpoint must not shrink it.
     static STARTED: AtomicU64 = AtomicU64::new(0);
-    let count = STARTED.fetch_max(count, Ordering::Relaxed).max(count);
+    let started_before = STARTED.fetch_max(count, Ordering::Relaxed);
+    let pool_size = count.max(started_before);
 
     let mut env = Env::new()?;
     std::thread::scope(|scope| {
         // If either call fails, compaction runs at the normal priority.
         let _ = std::thread::Builder::new().spawn_scoped(scope, || {
             let _ = rustix::process::nice(COMPACTION_NICENESS);
-            env.set_low_priority_background_threads(count as i32);
+            env.set_low_priority_background_threads(pool_size as i32);
         });
     });
     Ok(env)

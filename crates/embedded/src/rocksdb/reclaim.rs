@@ -22,7 +22,7 @@ use std::{
 };
 
 use kvstore_storage::{CompactionError, CompactionReporter};
-use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Error};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Error, LiveFile};
 
 use super::{
     column_families::{ENTRIES, MEMTABLE_BYTES, VALUES, flush, property, property_sum, set_option},
@@ -52,6 +52,7 @@ pub(super) enum Urgency {
 }
 
 impl Urgency {
+    /// Returns whether freeing `freed` bytes is worth copying `copied` bytes.
     fn justifies(self, freed: u64, copied: u64) -> bool {
         let freed_min = match self {
             Self::Busy => (copied / 3).max(GARBAGE_BYTES_MIN),
@@ -65,25 +66,28 @@ impl Urgency {
     /// Returns the oldest blob files, up to the last one that is worth relocating. RocksDB cannot
     /// skip a file, so the garbage in a new file must also pay for copying all older files.
     fn blobs_to_relocate(self, blobs: &[BlobFile], table_bytes: u64) -> &[BlobFile] {
-        let mut count = 0;
+        let mut wanted_count = 0;
         let mut freed = 0;
+        // A relocation also rewrites the SST files that refer to the blobs.
         let mut copied = table_bytes;
 
         for (index, file) in blobs.iter().enumerate() {
             freed += file.garbage_bytes;
             if file.live_bytes < SMALL_BLOB_FILE_BYTES {
+                // Merging small files saves inodes and file descriptors, which counts as a gain.
                 freed += BLOB_FILE_OVERHEAD_BYTES;
             }
             copied += file.live_bytes;
 
             if self.justifies(freed, copied) {
-                count = index + 1;
+                wanted_count = index + 1;
+                // Any further files must be worth their copying on their own.
                 freed = 0;
                 copied = 0;
             }
         }
 
-        let (wanted, _) = blobs.split_at(count);
+        let (wanted, _) = blobs.split_at(wanted_count);
         wanted
     }
 }
@@ -134,25 +138,33 @@ impl Reclaimer {
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<bool, CompactionError> {
         self.damage.forget_removed(&self.db);
 
-        let mut errors = Vec::new();
+        let mut sweep_errors = Vec::new();
         for files in FileSet::read_all(&self.db) {
+            if !self.is_sweep_due(&files, urgency) {
+                continue;
+            }
+
             // Even if this sweep does not fit, the next column family may free space.
-            if self.is_sweep_due(&files, urgency)
-                && let Err(error) = self.sweep(files.family, &mut |_| ())
-            {
-                errors.push(error);
+            if let Err(error) = self.sweep(files.family, &mut ignore_progress) {
+                sweep_errors.push(error);
             }
         }
 
         let files = FileSet::read(&self.db, VALUES);
-        let result = match urgency.blobs_to_relocate(&files.blobs, files.table_bytes()) {
-            [] => errors.first().cloned().map_or(Ok(false), Err),
-            wanted => self.relocate(&files, wanted).map(|_| true),
+        let wanted = urgency.blobs_to_relocate(&files.blobs, files.table_bytes());
+        let result = if !wanted.is_empty() {
+            self.relocate(&files, wanted).map(|_copied_bytes| true)
+        } else if let Some(error) = sweep_errors.first() {
+            Err(error.clone())
+        } else {
+            Ok(false)
         };
 
-        // Health reports only this kind of error, so no other result may hide it.
-        let failure = errors.into_iter().find(|error| matches!(error, CompactionError::Failed(_)));
-        failure.map_or(result, Err)
+        // The health check reports only this kind of error, so no other result may hide it.
+        match sweep_errors.into_iter().find(|error| matches!(error, CompactionError::Failed(_))) {
+            Some(failure) => Err(failure),
+            None => result,
+        }
     }
 
     /// Reclaims the space of all data that was deleted before this call, and verifies the blob files.
@@ -163,29 +175,34 @@ impl Reclaimer {
         let total = all.iter().map(|files| files.table_bytes() + files.live_blob_bytes()).sum();
         reporter.set_total(total);
 
-        let mut result = Ok(());
+        // Continue after a failed sweep, because the other steps may still free space.
+        let mut sweeps_result = Ok(());
         for files in all.iter().rev() {
             let swept = self.sweep(files.family, &mut |bytes| reporter.advance(bytes));
-            result = result.and(swept);
+            sweeps_result = sweeps_result.and(swept);
         }
 
         self.check_blobs(FileSet::read(&self.db, VALUES).blobs.iter())?;
         self.relocate_all(reporter)?;
-        result
+        sweeps_result
     }
 
     /// Relocates blobs until none of the files that are worth relocating now is left.
     fn relocate_all(&self, reporter: &CompactionReporter) -> Result<(), CompactionError> {
         let mut files = FileSet::read(&self.db, VALUES);
         let wanted = Urgency::Requested.blobs_to_relocate(&files.blobs, files.table_bytes());
-        let last = wanted.last().map_or(0, |file| file.number);
+        let Some(last_number) = wanted.last().map(|file| file.number) else { return Ok(()) };
 
-        while let wanted @ [_, ..] = blobs_until(&files, last) {
-            let copied_bytes = self.relocate(&files, wanted)?;
+        loop {
+            let remaining = blobs_until(&files, last_number);
+            if remaining.is_empty() {
+                return Ok(());
+            }
+
+            let copied_bytes = self.relocate(&files, remaining)?;
             reporter.advance(copied_bytes);
             files = FileSet::read(&self.db, VALUES);
         }
-        Ok(())
     }
 
     fn is_sweep_due(&self, files: &FileSet, urgency: Urgency) -> bool {
@@ -193,10 +210,12 @@ impl Reclaimer {
             + property(&self.db, files.family, "rocksdb.num-deletes-imm-mem-tables");
         let tombstones = files.tombstones() + unflushed;
 
-        let bytes = files.table_bytes();
-        let in_tables = files.deleted_share(bytes, tombstones);
-        let in_blobs = self.deleted_blob_bytes.load(Ordering::Relaxed).min(files.live_blob_bytes());
-        tombstones > 0 && urgency.justifies(in_tables + in_blobs, bytes - in_tables)
+        let table_bytes = files.table_bytes();
+        let freed_in_tables = files.deleted_share(table_bytes, tombstones);
+        let freed_in_blobs =
+            self.deleted_blob_bytes.load(Ordering::Relaxed).min(files.live_blob_bytes());
+        let copied = table_bytes - freed_in_tables;
+        tombstones > 0 && urgency.justifies(freed_in_tables + freed_in_blobs, copied)
     }
 
     /// Compacts a column family in key order, a few files of the last level at a time.
@@ -213,10 +232,11 @@ impl Reclaimer {
         let sizes = self.space.sizes;
         let files_per_step = (sizes.compaction_bytes / sizes.file_bytes) as usize;
 
+        // A step without files has no end key, so it covers the keys after the last file.
+        let final_step: &[LiveFile] = &[];
         let mut from = None;
-        // The empty step has no end, so it covers the keys after the last file.
-        for step in planned.last_level().chunks(files_per_step).chain([&[][..]]) {
-            self.room(&FileSet::read(&self.db, family))?;
+        for step in planned.last_level().chunks(files_per_step).chain([final_step]) {
+            self.require_room(&FileSet::read(&self.db, family))?;
             let until = step.last().and_then(|file| file.end_key.as_deref());
 
             let has_tombstones = step.iter().any(|file| file.num_deletions > 0);
@@ -234,7 +254,8 @@ impl Reclaimer {
 
     /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
-        let room = self.room(files)?;
+        let room = self.require_room(files)?;
+        // One file may exceed the preferred limit, as long as it fits on the disk.
         let count = count_that_always_fits(&files.blobs, self.relocation_limit(room)).max(1);
         let (batch, _) = wanted.split_at(count.min(wanted.len()));
         let last = batch.last().ok_or(CompactionError::NoRoom)?;
@@ -244,8 +265,10 @@ impl Reclaimer {
         }
 
         self.damage.check()?;
-        // Once these files are empty, RocksDB may continue with as many of the following ones.
-        self.check_blobs(files.blobs.iter().take(2 * blobs_until(files, last.number).len()))?;
+        // Once these files are empty, RocksDB may continue with as many of the following ones, so
+        // twice as many files are checked.
+        let relocated_count = blobs_until(files, last.number).len();
+        self.check_blobs(files.blobs.iter().take(2 * relocated_count))?;
 
         self.space.relocation_bytes.store(bytes, Ordering::Relaxed);
         let result = self.empty_blob_files_until(last.number);
@@ -256,9 +279,10 @@ impl Reclaimer {
     /// Returns how many bytes one relocation should copy if `room` bytes are available for blobs.
     fn relocation_limit(&self, room: u64) -> u64 {
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        // Workers keep writing below the threshold, so most of the space is left to them.
-        let limit = (spare / 3).max(RELOCATION_BYTES_MIN.min(room / 8));
-        limit.min(RELOCATION_BYTES_MAX).min(room)
+        // Queue workers keep writing below the threshold, so most of that space is left to them.
+        let limit_min = RELOCATION_BYTES_MIN.min(room / 8);
+        let limit_max = RELOCATION_BYTES_MAX.min(room);
+        (spare / 3).max(limit_min).min(limit_max)
     }
 
     /// Makes sure that no compaction on a single node can read a corrupt value from these files.
@@ -270,48 +294,58 @@ impl Reclaimer {
         if self.owner == DirectoryOwner::Cluster {
             return Ok(());
         }
+        // Verifying a file takes long, so the remaining files are skipped at shutdown.
         if files.all(|file| self.stop.is_stopped() || self.damage.is_intact(file)) {
             return Ok(());
         }
 
+        // A file is corrupt, so fail if that affects a live value.
         self.damage.check_values(&self.db, &self.stop)?;
 
         // Only deleted values are corrupt, and a sweep drops them without reading them.
-        self.sweep(VALUES, &mut |_| ())
+        self.sweep(VALUES, &mut ignore_progress)
     }
 
     /// Rewrites each SST file that refers to a blob file up to number `last`.
     fn empty_blob_files_until(&self, last: u64) -> Result<(), CompactionError> {
-        let mut previous = None;
+        let mut last_compacted = None;
         loop {
             let files = FileSet::read(&self.db, VALUES);
             let blobs = blobs_until(&files, last);
-            let Some(&number) = blobs.iter().flat_map(|file| &file.tables).next() else {
+            let Some(&table_number) = blobs.iter().flat_map(|file| &file.tables).next() else {
                 return Ok(());
             };
 
-            self.room(&files)?;
-            if previous == Some(number) {
+            self.require_room(&files)?;
+            // If the same SST file is still there, its compaction had no effect, and repeating the
+            // request would loop forever. The flush reveals any cause other than a lack of space.
+            if last_compacted == Some(table_number) {
                 self.flush()?;
                 return Err(CompactionError::NoRoom);
             }
 
-            // The lists of SST and blob files are not read atomically.
-            let Some(table) = files.table(number) else { continue };
-            previous = Some(number);
+            // The lists of SST and blob files are not read atomically, so they may have to be read
+            // again.
+            let Some(table) = files.table(table_number) else { continue };
+            last_compacted = Some(table_number);
 
             // The cutoff is a fraction of the number of files, and RocksDB rounds the product down.
+            // Half a file is added, so that a rounding error cannot leave out the last one.
             let cutoff = ((blobs.len() as f64 + 0.5) / files.blobs.len() as f64).min(1.0);
-            set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
-            let result = self.compact(
-                VALUES,
-                table.start_key.as_deref(),
-                table.end_key.as_deref(),
-                LastLevel::Rewrite,
-            );
-            set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
-            result?;
+            self.compact_with_blob_gc(table, cutoff)?;
         }
+    }
+
+    /// Rewrites the key range of an SST file, and copies its values out of the oldest blob files.
+    /// `cutoff` is the fraction of the blob files that count as oldest.
+    fn compact_with_blob_gc(&self, table: &LiveFile, cutoff: f64) -> Result<(), CompactionError> {
+        let from = table.start_key.as_deref();
+        let until = table.end_key.as_deref();
+
+        set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
+        let result = self.compact(VALUES, from, until, LastLevel::Rewrite);
+        set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
+        result
     }
 
     /// Moves a range to the last level.
@@ -340,8 +374,9 @@ impl Reclaimer {
             return Ok(());
         }
 
-        // A flush fails with the same error, unless the compaction only ran out of space. RocksDB
-        // then demands twice the usual room for compactions until it is reopened.
+        // The compaction has failed. A flush reports the same error, unless the compaction only ran
+        // out of space. In that case RocksDB demands twice the usual room for compactions until it
+        // is reopened, which is why the message suggests a restart.
         self.flush()?;
         Err(CompactionError::Failed(
             "the disk ran out of space or inodes; free some, and restart the server if compactions \
@@ -363,17 +398,18 @@ impl Reclaimer {
     }
 
     fn flush(&self) -> Result<(), CompactionError> {
-        flush(&self.db, true).map_err(|error| CompactionError::Failed(error.to_string()))
+        let wait_until_done = true;
+        flush(&self.db, wait_until_done).map_err(|error| CompactionError::Failed(error.to_string()))
     }
 
     /// Checks that the next step may run, and returns the space that it may use for blobs.
-    fn room(&self, files: &FileSet) -> Result<u64, CompactionError> {
+    fn require_room(&self, files: &FileSet) -> Result<u64, CompactionError> {
         self.check_may_run(files)?;
         if let Some(room) = self.measure_room(files) {
             return Ok(room);
         }
 
-        // RocksDB deletes the input of the previous step in the background.
+        // RocksDB deletes the input of the previous step in the background, so wait and try again.
         let is_running = self.stop.wait(Duration::from_secs(1));
         if !is_running {
             return Err(CompactionError::NoRoom);
@@ -402,6 +438,9 @@ impl Reclaimer {
     }
 }
 
+const fn ignore_progress(_bytes: u64) {}
+
+/// Returns the blob files whose numbers are at most `last`.
 fn blobs_until(files: &FileSet, last: u64) -> &[BlobFile] {
     let count = files.blobs.partition_point(|file| file.number <= last);
     let (blobs, _) = files.blobs.split_at(count);

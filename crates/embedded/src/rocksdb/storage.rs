@@ -59,14 +59,16 @@ impl RocksStorage {
         column_family(&self.db, select_for_table(table, COLUMN_FAMILIES))
     }
 
+    /// Returns the options for a lookup. While the block cache is short of memory, it admits the
+    /// blocks of only a sample of the entry lookups (`block_cache.rs`).
     fn lookup_options(
         &self,
         table: Table,
         snapshot: Option<&Snapshot<'_>>,
         mode: ReadMode,
     ) -> ReadOptions {
-        let is_entry = table == Table::Entries && mode == ReadMode::Cached;
-        if is_entry && !self.resources.block_cache.admits_lookup() {
+        let is_cached_entry_lookup = table == Table::Entries && mode == ReadMode::Cached;
+        if is_cached_entry_lookup && !self.resources.block_cache.admits_lookup() {
             return read_options(snapshot, ReadMode::Uncached);
         }
         read_options(snapshot, mode)
@@ -79,7 +81,9 @@ impl RocksStorage {
         snapshot: Option<&Snapshot<'_>>,
         found: Option<&DBPinnableSlice<'_>>,
     ) {
-        if table == Table::Entries && snapshot.is_none() && found.is_none() {
+        // The filter describes only the latest state, so it cannot serve a read from a snapshot.
+        let could_use_filter = table == Table::Entries && snapshot.is_none();
+        if could_use_filter && found.is_none() {
             self.key_filter.record_miss();
         }
     }
@@ -162,8 +166,14 @@ impl StorageEngine for RocksStorage {
         let resources = Arc::new(resources);
 
         let families = resources.column_family_descriptors();
-        let db = DB::open_cf_descriptors_read_only(&resources.options, path, families, false)
-            .map_err(open_error)?;
+        let error_if_log_exists = false;
+        let db = DB::open_cf_descriptors_read_only(
+            &resources.options,
+            path,
+            families,
+            error_if_log_exists,
+        )
+        .map_err(open_error)?;
 
         Ok(Self {
             maintenance: None,
@@ -215,7 +225,8 @@ impl StorageEngine for RocksStorage {
 
         let family = self.column_family_of(table)?;
         let options = self.lookup_options(table, snapshot, mode);
-        let results = self.db.batched_multi_get_cf_opt(family, keys, false, &options);
+        let are_keys_sorted = false;
+        let results = self.db.batched_multi_get_cf_opt(family, keys, are_keys_sorted, &options);
 
         results
             .into_iter()
@@ -428,5 +439,7 @@ fn is_corrupt_data_file(error: &Error, database: &Path) -> bool {
         return false;
     }
     let Some(file) = data_file_in_error(error.as_ref()) else { return false };
+
+    // An I/O error can also mean that the file is missing. Only an existing file is unreadable.
     error.kind() == ErrorKind::Corruption || database.join(file).exists()
 }

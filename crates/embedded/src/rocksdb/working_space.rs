@@ -60,30 +60,23 @@ impl WorkingSpace {
     pub(super) fn update(&self, db: &DB, damage: &KnownDamage) {
         let mut paused = self.paused.lock();
         let free = self.free_bytes();
-        let mut largest = 0;
+        let mut largest_compaction = 0;
         let mut backlog = 0;
 
         for files in &FileSet::read_all(db) {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
-            largest = largest.max(self.input_bytes(files) + blob_bytes);
+            largest_compaction = largest_compaction.max(self.input_bytes(files) + blob_bytes);
             backlog = backlog.max(files.level_0_compaction_bytes());
 
             let must_pause = self.room_beside(files, free).is_none() || damage.affects(files);
-            if must_pause != paused.contains(&files.family) {
-                set_option(db, files.family, "disable_auto_compactions", must_pause);
-                if must_pause {
-                    paused.push(files.family);
-                } else {
-                    paused.retain(|family| *family != files.family);
-                }
-            }
+            set_paused(db, &mut paused, files.family, must_pause);
         }
 
         // Level 0 and the base level can each reach the base size before a compaction starts.
         let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
         self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
-        self.compaction_bytes.store(largest, Ordering::Relaxed);
+        self.compaction_bytes.store(largest_compaction, Ordering::Relaxed);
     }
 
     /// Returns how much of `free` the next compaction of these SST files would leave for blobs, or
@@ -91,7 +84,8 @@ impl WorkingSpace {
     pub(super) fn room_beside(&self, files: &FileSet, free: u64) -> Option<u64> {
         let input = self.input_bytes(files);
         let output = input - files.deleted_share(input, files.tombstones());
-        (free - COMPACTION_MARGIN_BYTES.min(free / 2)).checked_sub(output)
+        let margin = COMPACTION_MARGIN_BYTES.min(free / 2);
+        (free - margin).checked_sub(output)
     }
 
     /// Returns the input size of the largest compaction, times the number that can run at once.
@@ -99,6 +93,7 @@ impl WorkingSpace {
         files.largest_compaction_bytes(self.sizes.compaction_bytes) * self.sizes.concurrent
     }
 
+    /// Returns the working space, which is the free space that compactions may need at once.
     pub(super) fn bytes(&self) -> u64 {
         self.compaction_bytes.load(Ordering::Relaxed)
             + self.relocation_bytes.load(Ordering::Relaxed)
@@ -117,5 +112,21 @@ impl WorkingSpace {
 
     pub(super) fn free_bytes(&self) -> u64 {
         free_bytes_at(&self.path)
+    }
+}
+
+/// Pauses or resumes the automatic compactions of a column family, unless `paused` shows that they
+/// are already in that state.
+fn set_paused(db: &DB, paused: &mut Vec<&'static str>, family: &'static str, must_pause: bool) {
+    let is_paused = paused.contains(&family);
+    if must_pause == is_paused {
+        return;
+    }
+
+    set_option(db, family, "disable_auto_compactions", must_pause);
+    if must_pause {
+        paused.push(family);
+    } else {
+        paused.retain(|other| *other != family);
     }
 }

@@ -109,15 +109,17 @@ impl<'a> EntryRecord<'a> {
             if format == TYPED_RECORD_FORMAT { Some(take_media_type(&mut rest)?) } else { None };
 
         let inline = match decode_placement(placement)? {
-            ValuePlacement::Inline => match (rest.len() as u64).cmp(&header.value_len) {
-                Ordering::Less => return Err(DecodeError::Truncated),
-                Ordering::Equal => Some(rest),
-                Ordering::Greater => return Err(DecodeError::TrailingBytes),
-            },
-            ValuePlacement::OutOfLine if rest.is_empty() => None,
-            ValuePlacement::OutOfLine => return Err(DecodeError::TrailingBytes),
+            ValuePlacement::Inline => Some(rest),
+            ValuePlacement::OutOfLine => None,
         };
-        Ok(Self { header, media_type, inline })
+
+        // The record ends with the value if that is inline, and with nothing otherwise.
+        let expected_len = if inline.is_some() { header.value_len } else { 0 };
+        match (rest.len() as u64).cmp(&expected_len) {
+            Ordering::Less => Err(DecodeError::Truncated),
+            Ordering::Equal => Ok(Self { header, media_type, inline }),
+            Ordering::Greater => Err(DecodeError::TrailingBytes),
+        }
     }
 }
 
@@ -129,11 +131,11 @@ const fn decode_placement(byte: u8) -> Result<ValuePlacement, DecodeError> {
     }
 }
 
-fn take_media_type<'a>(rest: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
-    let (length, after) = rest.split_first().ok_or(DecodeError::Truncated)?;
-    let (text, after) =
-        after.split_at_checked(usize::from(*length)).ok_or(DecodeError::Truncated)?;
-    *rest = after;
+fn take_media_type<'a>(bytes: &mut &'a [u8]) -> Result<&'a str, DecodeError> {
+    let (length, after_length) = bytes.split_first().ok_or(DecodeError::Truncated)?;
+    let (text, after_text) =
+        after_length.split_at_checked(usize::from(*length)).ok_or(DecodeError::Truncated)?;
+    *bytes = after_text;
     std::str::from_utf8(text).map_err(|_| DecodeError::OutOfRange)
 }
 

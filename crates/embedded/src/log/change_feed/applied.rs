@@ -25,8 +25,8 @@ pub(super) struct AppliedRecord {
     pub(super) has_values: bool,
     /// The offset at which the next record starts.
     pub(super) next: LogOffset,
-    /// The indexes of all changes, sorted by key. Built on the first search, and only for shared
-    /// records.
+    /// The key index, which lists the positions in `keys` sorted by key. A record for a single
+    /// watcher has none. A shared record builds its index on the first search.
     by_key: Option<OnceLock<Box<[u32]>>>,
 }
 

@@ -27,6 +27,7 @@ pub(super) struct LatestRecords {
     bytes: u64,
     bytes_max: u64,
     reservation: Reservation,
+    /// New records are cached until this time. `None` until the first watcher reads.
     wanted_until: Option<Instant>,
 }
 
@@ -70,7 +71,14 @@ impl LatestRecords {
         self.bytes += bytes;
         self.records.push_back(CachedRecord { record: Arc::new(record), bytes });
 
-        while self.bytes > self.bytes_max || !self.reservation.resize(self.bytes) {
+        loop {
+            if self.bytes <= self.bytes_max {
+                let is_reserved = self.reservation.resize(self.bytes);
+                if is_reserved {
+                    return;
+                }
+            }
+
             let Some(evicted) = self.records.pop_front() else { return };
             self.bytes -= evicted.bytes;
         }

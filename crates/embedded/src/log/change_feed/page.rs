@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kvstore_storage::{Budget, EngineError, Reservation};
 use kvstore_types::{
-    ChangeEvent, Entry, FeedCursor, FeedQuery, Header, Projection,
+    ChangeEvent, Entry, FeedCursor, FeedQuery, Projection,
     limits::{ITEM_OVERHEAD_BYTES, PAGE_BYTES_MAX},
 };
 
@@ -67,8 +67,8 @@ impl<'a> FeedPageBuilder<'a> {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.events.len() >= self.query.limit
-            || self.reservation.bytes() >= (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8)
+        let bytes_max = (PAGE_BYTES_MAX as u64).min(self.budget_bytes / 8);
+        self.events.len() >= self.query.limit || self.reservation.bytes() >= bytes_max
     }
 
     /// Adds the matching changes of the record after `from`, reading the record from the log files
@@ -84,12 +84,10 @@ impl<'a> FeedPageBuilder<'a> {
             None => self.read_from_log(from)?,
         };
 
-        Ok(match self.add_changes(&record.keys, &indexes)? {
-            Some(stopped_at) => {
-                FeedCursor { run: record.id.incarnation, changes: stopped_at as u64, ..*from }
-            }
-            None => record.end(from.store),
-        })
+        let Some(changes_read) = self.add_changes(&record.keys, &indexes)? else {
+            return Ok(record.end(from.store));
+        };
+        Ok(FeedCursor { run: record.id.incarnation, changes: changes_read as u64, ..*from })
     }
 
     /// Finds the matching changes of a cached record and reserves memory for them. Falls back to
@@ -124,17 +122,21 @@ impl<'a> FeedPageBuilder<'a> {
             return Err(EngineError::WouldBlock);
         }
 
-        // Read the values only after memory has been reserved for them.
+        // The reader calls the closure after it has read the entry headers, and loads the values
+        // only if the closure returns `true`. Memory is thus reserved before the values are read.
+        // The closure cannot return an error, so it leaves its result in `matched`.
         let mut matched = Ok(MatchedHeaders::default());
-        let records = self.records.get_or_insert_with(|| self.history.records());
-        let found = records.record_after(from, &mut |record| {
+        let mut wants_values = |record: &RawWalRecord| {
             if !is_next(from, record.id, record.predecessor_incarnation) {
                 return false;
             }
             matched =
                 match_headers(record, from, self.query, &mut self.reservation, self.budget_bytes);
             matched.as_ref().is_ok_and(|matched| matched.needs_values)
-        })?;
+        };
+
+        let records = self.records.get_or_insert_with(|| self.history.records());
+        let found = records.record_after(from, &mut wants_values)?;
         let MatchedHeaders { mut changes, indexes, .. } = matched?;
 
         let (raw, next) = found.ok_or(EngineError::Purged)?;
@@ -149,8 +151,9 @@ impl<'a> FeedPageBuilder<'a> {
         Ok(MatchedRecord { record: Arc::new(record), indexes })
     }
 
-    /// Adds the changes at `indexes` to the page. If the page fills up, returns the index at which
-    /// the next batch starts.
+    /// Adds the changes at `indexes` to the page. If the page fills up before the end of the
+    /// record, returns the index at which the next page must resume. That is always the start of a
+    /// batch.
     fn add_changes(
         &mut self,
         changes: &[KeyChange],
@@ -171,17 +174,18 @@ impl<'a> FeedPageBuilder<'a> {
                 continue;
             }
 
-            let later = changes.iter().skip(index + 1);
-            let rest_of_batch = later.take_while(|other| is_same_batch(change, other)).count();
-            let next_batch = index + 1 + rest_of_batch;
-            return Ok((next_batch < changes.len()).then_some(next_batch));
+            let next_batch = next_batch_start(changes, index, change);
+            let is_inside_record = next_batch < changes.len();
+            return Ok(is_inside_record.then_some(next_batch));
         }
         Ok(None)
     }
 
     fn add(&mut self, KeyChange { key, before, after }: &KeyChange) {
-        if let (Some(before), NewState::Put(Header { version: 1, .. }, _)) = (before, after) {
-            // The key was recreated before its expired entry had been deleted.
+        // A put that has a previous entry but starts at version 1 recreated the key before its
+        // expired entry had been deleted. The log has no change for that expiry, so report it here.
+        let creates_key = matches!(after, NewState::Put(header, _) if header.version == 1);
+        if creates_key && let Some(before) = before {
             self.events.push(ChangeEvent::Expired { key: key.clone(), revision: before.revision });
         }
 
@@ -260,15 +264,24 @@ fn change_at(changes: &[KeyChange], index: usize) -> Result<&KeyChange, EngineEr
         .ok_or_else(|| EngineError::Read(format!("a log record has no change at index {index}")))
 }
 
+/// Returns the index of the first change after the batch of `change`, which is at `index`. The rest
+/// of the batch is skipped whether or not it matches the query.
+fn next_batch_start(changes: &[KeyChange], index: usize, change: &KeyChange) -> usize {
+    let following = index + 1;
+    let later = changes.iter().skip(following);
+    following + later.take_while(|other| is_same_batch(change, other)).count()
+}
+
 fn is_same_batch(change: &KeyChange, other: &KeyChange) -> bool {
     change.batch_revision().is_some_and(|revision| other.batch_revision() == Some(revision))
 }
 
-/// Returns whether a record directly follows a cursor. The cursor's `run` field is the incarnation
-/// of the last record that was read, even partially. If the cursor points inside record `id`, `run`
-/// must therefore match that record. Otherwise, `run` must match the preceding record.
+/// Returns whether a record directly follows a cursor. Record numbers can be reused, for example
+/// after a restore, so the incarnation is compared too. The cursor's `run` field is the incarnation
+/// of the last record that was read, even partially.
 const fn is_next(from: &FeedCursor, id: RecordId, predecessor_incarnation: u64) -> bool {
-    let incarnation = if from.changes > 0 { id.incarnation } else { predecessor_incarnation };
+    let is_inside_record = from.changes > 0;
+    let incarnation = if is_inside_record { id.incarnation } else { predecessor_incarnation };
     id.number == from.record + 1 && from.run == incarnation
 }
 

@@ -39,19 +39,23 @@ pub struct MatchingRecords {
 impl MatchingRecords {
     /// Returns the cursor before the next matching record, or `None` if there is nothing to skip.
     pub(super) fn skip(&self, from: &FeedCursor) -> Option<FeedCursor> {
-        if from.changes > 0 || from.record >= self.end.record {
+        let is_inside_record = from.changes > 0;
+        let is_past_known_records = from.record >= self.end.record;
+        if is_inside_record || is_past_known_records {
             return None;
         }
 
-        let next = self.cursors.partition_point(|cursor| cursor.record < from.record);
-        let next = self.cursors.get(next).unwrap_or(&self.end);
-        (next.record > from.record).then_some(*next)
+        // If no match is left, everything up to `end` can be skipped.
+        let next_index = self.cursors.partition_point(|cursor| cursor.record < from.record);
+        let target = self.cursors.get(next_index).unwrap_or(&self.end);
+        (target.record > from.record).then_some(*target)
     }
 }
 
 /// The watchers of one prefix.
 #[derive(Default)]
 struct PrefixWatchers {
+    /// The wakeup channels of the watchers that have not been woken, by ID.
     asleep: BTreeMap<u64, oneshot::Sender<WatcherWakeup>>,
     /// The watchers that were woken but have not read yet, by ID. Each value is the number of the
     /// record that precedes the watcher's first match. Watchers with lower IDs were woken earlier.
@@ -61,11 +65,33 @@ struct PrefixWatchers {
     cursors: VecDeque<FeedCursor>,
 }
 
+impl PrefixWatchers {
+    /// Notes that the record after `cursor` matches. Several keys of one record count once.
+    fn add_match(&mut self, cursor: FeedCursor) {
+        if self.cursors.back().is_none_or(|last| last.record < cursor.record) {
+            self.cursors.push_back(cursor);
+        }
+    }
+
+    /// Drops the matches that no woken watcher needs any longer.
+    fn drop_obsolete_matches(&mut self) {
+        let Some((_, &earliest_needed)) = self.woken.first_key_value() else {
+            self.cursors.clear();
+            return;
+        };
+
+        let obsolete = self.cursors.partition_point(|cursor| cursor.record < earliest_needed);
+        self.cursors.drain(..obsolete);
+    }
+}
+
 #[derive(Default)]
 pub(super) struct FeedWaiters {
-    /// Indexed by prefix length and then by prefix.
+    /// Indexed by prefix length and then by prefix, so that finding the watchers of a key takes one
+    /// lookup for each length that is in use.
     by_length: BTreeMap<usize, HashMap<Box<str>, PrefixWatchers>>,
     last_id: u64,
+    /// The next free time slot for a woken watcher.
     next_read_at: Option<Instant>,
     /// The number of watchers, across all prefixes, that were woken but have not read yet.
     woken: u32,
@@ -102,31 +128,27 @@ impl FeedWaiters {
         let after = watchers.woken.get(&id)?;
         let first = watchers.cursors.partition_point(|cursor| cursor.record < *after);
 
-        let mut cursors: Vec<_> =
-            watchers.cursors.range(first..).take(MATCHES_MAX + 1).copied().collect();
+        let mut unread = watchers.cursors.range(first..).copied();
+        let cursors = unread.by_ref().take(MATCHES_MAX).collect();
         // If there are too many matches, the report ends before the first one that is left out.
-        let end = if cursors.len() > MATCHES_MAX { cursors.pop().unwrap_or(end) } else { end };
-        Some(MatchingRecords { cursors, end })
+        let first_omitted = unread.next();
+        Some(MatchingRecords { cursors, end: first_omitted.unwrap_or(end) })
     }
 
     /// Unregisters a watcher, whether or not it was woken.
     pub(super) fn remove(&mut self, prefix: &str, id: u64) {
         let Some(prefixes) = self.by_length.get_mut(&prefix.len()) else { return };
-        let Some(PrefixWatchers { asleep, woken, cursors }) = prefixes.get_mut(prefix) else {
-            return;
-        };
+        let Some(watchers) = prefixes.get_mut(prefix) else { return };
 
-        let was_woken = asleep.remove(&id).is_none() && woken.remove(&id).is_some();
+        // A watcher is in only one of the two maps.
+        watchers.asleep.remove(&id);
+        let was_woken = watchers.woken.remove(&id).is_some();
         if was_woken {
             self.woken = self.woken.saturating_sub(1);
         }
+        watchers.drop_obsolete_matches();
 
-        let obsolete = woken.first_key_value().map_or(cursors.len(), |(_, after)| {
-            cursors.partition_point(|cursor| cursor.record < *after)
-        });
-        cursors.drain(..obsolete);
-
-        if woken.is_empty() && asleep.is_empty() {
+        if watchers.woken.is_empty() && watchers.asleep.is_empty() {
             prefixes.remove(prefix);
         }
         if prefixes.is_empty() {
@@ -146,23 +168,14 @@ impl FeedWaiters {
             let lengths = self.by_length.range_mut(..=key.len());
             let matches =
                 lengths.filter_map(|(length, prefixes)| prefixes.get_mut(key.get(..*length)?));
-            for PrefixWatchers { asleep, woken, cursors } in matches {
-                if cursors.back().is_none_or(|last| last.record < after.record) {
-                    cursors.push_back(after);
-                }
+            for watchers in matches {
+                watchers.add_match(after);
 
-                while let Some((id, wake)) = asleep.pop_first() {
-                    // Each woken watcher gets the next free time slot. Limit the delay to one slot
-                    // per pending watcher, so that nobody waits for the slots of watchers that have
-                    // already left.
+                while let Some((id, wake)) = watchers.asleep.pop_first() {
                     self.woken += 1;
-                    let read_at = match self.next_read_at {
-                        Some(next) => next.clamp(now, now + WAKEUP_INTERVAL * self.woken),
-                        None => now,
-                    };
-                    self.next_read_at = Some(read_at + WAKEUP_INTERVAL);
+                    let read_at = take_time_slot(&mut self.next_read_at, self.woken, now);
 
-                    woken.insert(id, after.record);
+                    watchers.woken.insert(id, after.record);
                     // Sending fails only if the watcher is no longer waiting.
                     let _ = wake.send(WatcherWakeup { after, read_at });
                 }
@@ -189,6 +202,18 @@ impl FeedWaiters {
         self.by_length.clear();
         self.closed = true;
     }
+}
+
+/// Returns the next free time slot for a read, and advances `next_read_at` past it. The delay is
+/// limited to one slot per woken watcher, so that no watcher waits for the slots of watchers that
+/// have already left.
+fn take_time_slot(next_read_at: &mut Option<Instant>, woken_count: u32, now: Instant) -> Instant {
+    let read_at = match *next_read_at {
+        Some(free_slot) => free_slot.clamp(now, now + WAKEUP_INTERVAL * woken_count),
+        None => now,
+    };
+    *next_read_at = Some(read_at + WAKEUP_INTERVAL);
+    read_at
 }
 
 #[cfg(test)]

@@ -28,11 +28,15 @@ use kvstore_types::{
 use super::{CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry};
 
 const FORMAT: u8 = 1;
+
+// The kinds of key change, which form the low bits of its tag.
 const PUT: u8 = 0;
 const DELETED: u8 = 1;
 const EXPIRED: u8 = 2;
 /// Set in the tag if the key had a previous entry.
 const REPLACES: u8 = 4;
+
+// The tags of an idempotency change.
 const INSERTED: u8 = 0;
 const EVICTED: u8 = 1;
 

@@ -52,6 +52,7 @@ impl ClosedSegments {
                 closed_at: Instant::now(),
             });
             closed.bytes += file.len();
+            // The last iteration leaves the time of the oldest segment here.
             closed.retained_since = file.modified().ok();
 
             // A segment without a readable first record does not move the end of the previous one.
@@ -86,35 +87,47 @@ impl ClosedSegments {
         self.retained_since
     }
 
-    /// Finds the first segment with records after `number`, and returns the size of the later ones.
-    pub(super) fn bytes_after_first_unflushed(&self, number: u64) -> Option<u64> {
-        let mut unflushed = self.segments.iter().filter(|segment| segment.last > number);
-        unflushed.next()?;
+    /// Finds the first segment with records after `flushed_until`, and returns the total size of
+    /// the segments that follow it. Returns `None` if there is no such segment.
+    pub(super) fn bytes_after_first_unflushed(&self, flushed_until: u64) -> Option<u64> {
+        let mut unflushed = self.segments.iter().filter(|segment| segment.last > flushed_until);
+        let _first_unflushed = unflushed.next()?;
         Some(unflushed.map(|segment| segment.bytes).sum())
     }
 
     /// Selects segments for deletion, oldest first, and returns their paths. Only segments that end
-    /// at or before record `number` are eligible. Enough of them are selected to free
+    /// at or before record `purgeable_until` are eligible. Enough of them are selected to free
     /// `shortfall_bytes`, together with all that are outside the `retention` limits.
     pub(super) fn purge(
         &mut self,
-        number: u64,
+        purgeable_until: u64,
         retention: &ChangeRetention,
         shortfall_bytes: u64,
     ) -> Vec<PathBuf> {
         let bytes_max = self.bytes.saturating_sub(shortfall_bytes);
 
         let mut purged = Vec::new();
-        while let Some(oldest) = self.segments.pop_front_if(|oldest| {
-            let is_obsolete = self.bytes > bytes_max
-                || self.bytes - oldest.bytes >= retention.bytes
-                || oldest.closed_at.elapsed() > retention.age;
-            oldest.last <= number && is_obsolete
-        }) {
+        while let Some(oldest) = self.segments.front() {
+            let is_eligible = oldest.last <= purgeable_until;
+            let must_free_space = self.bytes > bytes_max;
+            let is_obsolete = must_free_space || self.is_outside_retention(oldest, retention);
+            if !is_eligible || !is_obsolete {
+                break;
+            }
+
+            let Some(oldest) = self.segments.pop_front() else { break };
             self.bytes = self.bytes.saturating_sub(oldest.bytes);
+            // Every record that was written after this segment's last write is in a later segment.
             self.retained_since = fs::metadata(&oldest.path).and_then(|file| file.modified()).ok();
             purged.push(oldest.path);
         }
         purged
+    }
+
+    /// Returns whether the oldest segment is followed by enough log, or is old enough, to be
+    /// deleted.
+    fn is_outside_retention(&self, oldest: &ClosedSegment, retention: &ChangeRetention) -> bool {
+        let later_bytes = self.bytes - oldest.bytes;
+        later_bytes >= retention.bytes || oldest.closed_at.elapsed() > retention.age
     }
 }

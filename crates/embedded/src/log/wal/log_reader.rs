@@ -22,6 +22,7 @@ pub struct LogOffset {
 pub struct LogReader {
     dir: PathBuf,
     store: String,
+    /// The number of attempts to open a segment.
     #[cfg(test)]
     pub(crate) opened: std::sync::atomic::AtomicUsize,
 }
@@ -44,6 +45,7 @@ impl LogReader {
     /// Returns the offset of the record after `record`, if the log contains it. This scans the
     /// headers of one segment.
     pub(crate) fn offset_after(&self, record: u64) -> io::Result<Option<LogOffset>> {
+        let wanted = record + 1;
         for name in segment::list(&self.dir, &self.store)?.into_iter().rev() {
             let first = match first_number(&name) {
                 // The segment was purged concurrently.
@@ -53,11 +55,12 @@ impl LogReader {
 
             // Try an earlier segment if this one has no readable record or starts too late.
             let Some(first) = first else { continue };
-            let Some(records_to_skip) = (record + 1).checked_sub(first) else { continue };
+            let Some(records_to_skip) = wanted.checked_sub(first) else { continue };
 
-            let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { break };
+            let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { return Ok(None) };
             for _ in 0..records_to_skip {
-                if reader.next_with(&mut |_| false)?.is_err() {
+                let skipped = reader.next_without_values()?;
+                if skipped.is_err() {
                     return Ok(None);
                 }
             }
@@ -66,6 +69,7 @@ impl LogReader {
         Ok(None)
     }
 
+    /// Opens a segment at `offset`. Returns `None` if the segment does not exist, as after a purge.
     fn open(&self, name: &SegmentName, offset: u64) -> io::Result<Option<SegmentReader>> {
         #[cfg(test)]
         self.opened.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
@@ -109,8 +113,9 @@ impl RecordReader<'_> {
         offset: u64,
         wants_values: &mut dyn FnMut(&RawWalRecord) -> bool,
     ) -> io::Result<Option<(RawWalRecord, LogOffset)>> {
+        // A reader is unusable after an error, so it is put back only after a successful read.
         let opened = match self.segment.take() {
-            Some((open, mut reader)) if open == name => {
+            Some((open_name, mut reader)) if open_name == name => {
                 reader.seek(offset)?;
                 Some(reader)
             }

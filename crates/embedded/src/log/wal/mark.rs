@@ -41,7 +41,8 @@ pub struct HighWaterMark {
     file: File,
     /// The constant start of the file, which identifies the store and the database.
     prefix: String,
-    failed: AtomicBool,
+    /// Whether a write has failed. Only the first failure is logged.
+    has_failed: AtomicBool,
 }
 
 impl HighWaterMark {
@@ -64,7 +65,7 @@ impl HighWaterMark {
         Ok(Self {
             file: OpenOptions::new().write(true).open(path)?,
             prefix,
-            failed: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
         })
     }
 
@@ -73,9 +74,10 @@ impl HighWaterMark {
     pub fn advance(&self, end: AppliedPosition) {
         let written = format_contents(&self.prefix, end, &mut [0; BYTES_MAX])
             .and_then(|text| self.file.write_all_at(text, 0));
-        if let Err(error) = written
-            && !self.failed.swap(true, Ordering::Relaxed)
-        {
+        let Err(error) = written else { return };
+
+        let had_failed = self.has_failed.swap(true, Ordering::Relaxed);
+        if !had_failed {
             log_write_failure(&error);
         }
     }

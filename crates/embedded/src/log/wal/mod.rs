@@ -107,6 +107,7 @@ pub struct WriteAheadLog {
     preallocator: Preallocator,
     /// Whether preallocation of the next segment has been requested.
     is_next_requested: bool,
+    /// Whether the file system benefits from segments that are filled with zeros in advance.
     zero_fills: bool,
     buffer: Vec<u8>,
     stats: Arc<LogStats>,
@@ -166,6 +167,8 @@ impl WriteAheadLog {
         entry_headers: &[u8],
         values: impl Iterator<Item = &'a Bytes> + Clone,
     ) -> Result<RecordId, AppendError> {
+        // Building the header fails only for an oversized record. Nothing has been written at that
+        // point, which is the guarantee of `NoSpace`.
         let header =
             self.next_header(entry_headers, values.clone()).map_err(AppendError::NoSpace)?;
         let bytes = header.record_bytes();
@@ -209,7 +212,7 @@ impl WriteAheadLog {
 
     /// Allocates space for a record of this size, in a new segment if necessary.
     fn make_room(&mut self, bytes: u64) -> io::Result<()> {
-        let is_segment_full = self.offset > FIRST_RECORD && self.offset + bytes > SEGMENT_BYTES;
+        let is_segment_full = self.segment_has_records() && self.offset + bytes > SEGMENT_BYTES;
         if is_segment_full {
             self.next_segment()?;
         } else if self.should_end_early(bytes) {
@@ -269,21 +272,33 @@ impl WriteAheadLog {
         self.preallocator.request(self.next_name(), zero_fill);
     }
 
-    /// Returns whether disk space is too low to keep the segment open for a record of this size.
-    fn should_end_early(&self, bytes: u64) -> bool {
+    const fn segment_has_records(&self) -> bool {
         self.offset > FIRST_RECORD
-            && self.offset % SHORT_SEGMENT_BYTES + bytes >= SHORT_SEGMENT_BYTES
-            && free_bytes_at(&self.current.name.path) < SHORT_SEGMENT_FREE_BYTES
+    }
+
+    /// Returns whether to start a new segment for a record of this size because disk space is low.
+    /// Only a closed segment can be deleted, so shorter segments free space sooner.
+    fn should_end_early(&self, bytes: u64) -> bool {
+        // Measuring the free space takes a system call, so it is done only for a record that
+        // reaches the next multiple of the short size.
+        let reaches_multiple = self.offset % SHORT_SEGMENT_BYTES + bytes >= SHORT_SEGMENT_BYTES;
+        if !self.segment_has_records() || !reaches_multiple {
+            return false;
+        }
+
+        free_bytes_at(&self.current.name.path) < SHORT_SEGMENT_FREE_BYTES
     }
 
     fn next_name(&self) -> SegmentName {
         SegmentName::new(&self.dir, &self.store, self.current.name.number + 1)
     }
 
+    /// Closes the current segment and continues in the next one.
     fn next_segment(&mut self) -> io::Result<()> {
         let next = self.preallocator.take(self.next_name())?;
-        let before = std::mem::replace(&mut self.current, next);
-        self.closed.push(&before.name, self.last.number, before.zeros_until.max(self.offset));
+        let previous = std::mem::replace(&mut self.current, next);
+        let file_bytes = previous.zeros_until.max(self.offset);
+        self.closed.push(&previous.name, self.last.number, file_bytes);
 
         self.offset = FIRST_RECORD;
         self.large_bytes = 0;
@@ -300,22 +315,27 @@ impl WriteAheadLog {
 
         // Ignore other errors. Some file systems do not support `fallocate`, and on a broken disk
         // the write itself will fail.
-        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
-            fallocate(&self.current.file, FallocateFlags::empty(), self.offset, bytes)
-        {
+        let allocated = fallocate(&self.current.file, FallocateFlags::empty(), self.offset, bytes);
+        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = allocated {
             return Err(error.into());
         }
 
-        if !self.zero_fills || bytes > SMALL_RECORD_BYTES {
-            self.current.zeros_until = self.current.zeros_until.max(end);
-            return Ok(());
+        if self.zero_fills && bytes <= SMALL_RECORD_BYTES {
+            self.zero_fill_until(end);
         }
 
-        // Zeroing is only an optimization. If it fails, the record is written past the zeroed
-        // region, so advance `zeros_until` to keep later zeroing from overwriting the record.
-        while self.current.zeros_until < end && self.current.add_zeros().is_ok() {}
+        // If zeroing was skipped or failed, the record is written past the zeroed region. Advance
+        // `zeros_until` anyway, to keep later zeroing from overwriting the record.
         self.current.zeros_until = self.current.zeros_until.max(end);
         Ok(())
+    }
+
+    /// Extends the zeroed region to at least `end`. Zeroing is only an optimization, so this gives
+    /// up at the first error.
+    fn zero_fill_until(&mut self, end: u64) {
+        while self.current.zeros_until < end {
+            let Ok(()) = self.current.add_zeros() else { return };
+        }
     }
 
     /// Returns whether the disk has space for a small record.
@@ -331,6 +351,8 @@ impl WriteAheadLog {
         self.current.file.sync_data()
     }
 
+    /// Writes a record at the end of the log. Small parts are collected in the buffer to save
+    /// system calls, and large parts are written directly.
     fn write<'a>(
         &mut self,
         header: &RecordHeader,
@@ -343,16 +365,15 @@ impl WriteAheadLog {
         self.buffer.extend_from_slice(&header.encode(self.current.name.seed(offset)));
 
         for part in std::iter::once(entry_headers).chain(values.map(|value| &value[..])) {
-            let is_copied = part.len() <= COPIED_BYTES_MAX;
-            if is_copied {
-                self.buffer.extend_from_slice(part);
-            }
-            if !is_copied || self.buffer.len() > BUFFER_BYTES_MAX {
-                write_and_advance(file, &self.buffer, &mut offset)?;
-                self.buffer.clear();
-            }
-            if !is_copied {
+            if part.len() > COPIED_BYTES_MAX {
+                write_and_clear(file, &mut self.buffer, &mut offset)?;
                 write_and_advance(file, part, &mut offset)?;
+                continue;
+            }
+
+            self.buffer.extend_from_slice(part);
+            if self.buffer.len() > BUFFER_BYTES_MAX {
+                write_and_clear(file, &mut self.buffer, &mut offset)?;
             }
         }
 
@@ -369,26 +390,32 @@ impl WriteAheadLog {
     /// Deletes segments that contain only records up to `number`, unless they are retained for
     /// watchers. Retained segments are also deleted as needed to free `shortfall_bytes`.
     pub fn purge(&mut self, number: u64, retention: &ChangeRetention, shortfall_bytes: u64) {
-        let obsolete = self.closed.purge(number, &self.for_closed(retention), shortfall_bytes);
+        let closed_retention = self.retention_of_closed_segments(retention);
+        let obsolete = self.closed.purge(number, &closed_retention, shortfall_bytes);
         self.preallocator.delete(obsolete);
         self.update_size_stats();
     }
 
-    /// Returns whether a segment could be deleted if it had no records after `number`. Overwrites of
-    /// one key barely fill the write buffers, so they may never trigger an automatic flush.
+    /// Returns whether flushing the storage engine would allow a segment to be deleted. The engine
+    /// has flushed the records up to `flushed_until`. Overwrites of one key barely fill the
+    /// engine's write buffers, so they may never trigger an automatic flush.
     pub(crate) fn needs_flush(
         &self,
-        number: u64,
+        flushed_until: u64,
         retention: &ChangeRetention,
         shortfall_bytes: u64,
     ) -> bool {
-        self.closed
-            .bytes_after_first_unflushed(number)
-            .is_some_and(|bytes| shortfall_bytes > 0 || bytes >= self.for_closed(retention).bytes)
+        let Some(later_bytes) = self.closed.bytes_after_first_unflushed(flushed_until) else {
+            return false;
+        };
+
+        let is_outside_retention =
+            later_bytes >= self.retention_of_closed_segments(retention).bytes;
+        shortfall_bytes > 0 || is_outside_retention
     }
 
     /// Returns the part of the retention that the current segment does not cover.
-    const fn for_closed(&self, retention: &ChangeRetention) -> ChangeRetention {
+    const fn retention_of_closed_segments(&self, retention: &ChangeRetention) -> ChangeRetention {
         ChangeRetention { bytes: retention.bytes.saturating_sub(self.offset), ..*retention }
     }
 
@@ -411,6 +438,13 @@ impl WriteAheadLog {
 fn write_and_advance(file: &File, bytes: &[u8], offset: &mut u64) -> io::Result<()> {
     file.write_all_at(bytes, *offset)?;
     *offset += bytes.len() as u64;
+    Ok(())
+}
+
+/// Like [`write_and_advance`], but also empties the buffer.
+fn write_and_clear(file: &File, buffer: &mut Vec<u8>, offset: &mut u64) -> io::Result<()> {
+    write_and_advance(file, buffer, offset)?;
+    buffer.clear();
     Ok(())
 }
 

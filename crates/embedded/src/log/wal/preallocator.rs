@@ -74,8 +74,8 @@ pub(super) enum ZeroFill {
 
 impl PreallocationState {
     fn request(&mut self, name: SegmentName, zero_fill: ZeroFill) {
-        if self.ready.is_none() {
-            self.requested.get_or_insert(SegmentRequest { name, zero_fill });
+        if self.ready.is_none() && self.requested.is_none() {
+            self.requested = Some(SegmentRequest { name, zero_fill });
         }
     }
 
@@ -147,14 +147,17 @@ impl Drop for Preallocator {
     fn drop(&mut self) {
         self.shared.state.lock().is_stopping = true;
         self.shared.changed.notify_all();
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the log preallocation thread panicked");
+        if let Some(thread) = self.thread.take() {
+            let has_panicked = thread.join().is_err();
+            if has_panicked {
+                tracing::error!("the log preallocation thread panicked");
+            }
         }
 
-        // Best effort, because the segment is empty and the next startup would delete it anyway.
-        if let Some(Ok(PreparedSegment { name, .. })) = self.shared.state.lock().ready.take() {
+        // Delete a segment that was prepared but never used. This is best effort, because the next
+        // startup would delete the empty segment anyway.
+        let unused = self.shared.state.lock().ready.take();
+        if let Some(Ok(PreparedSegment { name, .. })) = unused {
             let _ = fs::remove_file(name.path);
         }
     }
@@ -212,10 +215,13 @@ fn delete_segments(paths: Vec<PathBuf>) {
 }
 
 impl PreparedSegment {
+    /// Fills the segment with zeros, one chunk at a time. Stops early if the writer is waiting for
+    /// the segment or the log is closing.
     fn fill(&mut self, shared: &Shared) {
         while self.zeros_until < SEGMENT_BYTES {
             let started = Instant::now();
-            if self.add_zeros().and_then(|()| self.file.sync_data()).is_err() {
+            let written = self.add_zeros().and_then(|()| self.file.sync_data());
+            if written.is_err() {
                 // Zeroing is only an optimization. If the disk is full, the next append reports it.
                 return;
             }
@@ -230,7 +236,7 @@ impl PreparedSegment {
 
     /// Extends the zero-filled region to the next chunk boundary.
     pub(super) fn add_zeros(&mut self) -> io::Result<()> {
-        let until = (self.zeros_until + CHUNK_BYTES) / CHUNK_BYTES * CHUNK_BYTES;
+        let until = (self.zeros_until + 1).next_multiple_of(CHUNK_BYTES);
         while self.zeros_until < until {
             // Each write ends at a multiple of `WRITE_BYTES`, so the first one may be shorter.
             let (_, zeros) = ZEROS.split_at(self.zeros_until as usize % WRITE_BYTES);

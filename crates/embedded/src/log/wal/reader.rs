@@ -19,7 +19,9 @@ const BUFFER_BYTES: usize = 64 << 10;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawWalRecord {
     pub id: RecordId,
+    /// The incarnation of the previous record, which is the random ID of the run that wrote it.
     pub predecessor_incarnation: u64,
+    /// The encoded commit record without its values.
     pub entry_headers: Bytes,
     /// Empty if the values were not requested.
     pub values: Bytes,
@@ -74,9 +76,15 @@ impl SegmentReader {
         self.offset
     }
 
-    /// Reads the next record. After a `RecordError`, the reader cannot be used again.
+    /// Reads the next record. The outer error is a failed read, and the inner error says why the
+    /// bytes are not a record. After a `RecordError`, the reader cannot be used again.
     pub(super) fn next(&mut self) -> io::Result<Result<RawWalRecord, RecordError>> {
         self.next_with(&mut |_| true)
+    }
+
+    /// Like [`Self::next`], but neither loads nor verifies the values.
+    pub(super) fn next_without_values(&mut self) -> io::Result<Result<RawWalRecord, RecordError>> {
+        self.next_with(&mut |_| false)
     }
 
     /// Moves to the given offset and keeps any buffered data. Must not be called after a

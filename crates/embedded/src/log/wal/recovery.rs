@@ -28,7 +28,7 @@ use super::{
 
 /// How far past the last valid record the number of a record behind a corrupt one may be. Random
 /// data can pass the header checksum by chance, so only plausible record numbers are accepted.
-const PLAUSIBLE_RECORDS_MAX: u64 = 1 << 32;
+const PLAUSIBLE_RECORDS_MAX: u64 = (1 << 32) - 1;
 
 /// The result of scanning the log for records that the state does not contain yet.
 #[derive(Debug)]
@@ -52,8 +52,9 @@ struct RecoveredSegment {
     name: SegmentName,
     /// The offset of the first record that must be replayed, if any.
     replayed_from: Option<u64>,
-    /// The offset at which the last record starts. The record ends at `end`.
-    last: u64,
+    /// The offset at which the last record starts.
+    last_offset: u64,
+    /// The offset at which the last record ends.
     end: u64,
 }
 
@@ -62,7 +63,7 @@ struct SegmentScan {
     /// The offset of the first record that must be replayed, if any.
     replayed_from: Option<u64>,
     /// The offset at which the last valid record starts, if there is one.
-    last: Option<u64>,
+    last_offset: Option<u64>,
     /// The offset at which reading stopped.
     end: u64,
     stop: StopReason,
@@ -96,6 +97,7 @@ impl WalRecovery {
             match &mut recovery.corruption {
                 None => recovery.read_segment(name)?,
                 Some(corruption) => {
+                    // Nothing after the corruption is replayed, so the segment belongs to the tail.
                     corruption.has_later_records |= first_number(&name)?.is_some();
                     corruption.later.push(name);
                 }
@@ -114,9 +116,11 @@ impl WalRecovery {
         let scan = self.scan_records(&name)?;
         self.corruption = self.find_corrupt_tail(&name, &scan)?;
 
-        let SegmentScan { replayed_from, last, end, .. } = scan;
-        match last {
-            Some(last) => self.segments.push(RecoveredSegment { name, replayed_from, last, end }),
+        let SegmentScan { replayed_from, last_offset, end, .. } = scan;
+        match last_offset {
+            Some(last_offset) => {
+                self.segments.push(RecoveredSegment { name, replayed_from, last_offset, end });
+            }
             None => self.unused.push(name),
         }
         Ok(())
@@ -126,7 +130,8 @@ impl WalRecovery {
     fn scan_records(&mut self, name: &SegmentName) -> io::Result<SegmentScan> {
         let mut reader = SegmentReader::open(name)?;
         let mut replayed_from = None;
-        let mut last = None;
+        let mut last_offset = None;
+        // Record numbers start at 1.
         let mut last_number = 0;
 
         let (end, stop) = loop {
@@ -134,11 +139,11 @@ impl WalRecovery {
             let record = match reader.next()? {
                 Ok(record) => record,
                 Err(error) => {
-                    let Some(next) = self.skip_applied_corruption(name, offset, last_number)?
-                    else {
+                    let resume_at = self.skip_applied_corruption(name, offset, last_number)?;
+                    let Some(resume_at) = resume_at else {
                         break (offset, StopReason::Unreadable(error));
                     };
-                    reader = SegmentReader::open_at(name, next)?;
+                    reader = SegmentReader::open_at(name, resume_at)?;
                     continue;
                 }
             };
@@ -148,13 +153,14 @@ impl WalRecovery {
                 break (offset, StopReason::OutOfSequence(reason));
             }
 
-            last = Some(offset);
+            last_offset = Some(offset);
             last_number = number;
-            if number > self.applied.number {
-                replayed_from.get_or_insert(offset);
+            let must_replay = number > self.applied.number;
+            if must_replay && replayed_from.is_none() {
+                replayed_from = Some(offset);
             }
         };
-        Ok(SegmentScan { replayed_from, last, end, stop })
+        Ok(SegmentScan { replayed_from, last_offset, end, stop })
     }
 
     /// Examines the bytes after the last valid record of a segment. Returns `None` if there are
@@ -165,14 +171,18 @@ impl WalRecovery {
         scan: &SegmentScan,
     ) -> io::Result<Option<CorruptTail>> {
         let last = self.last.number;
-        let plausible_numbers = last.saturating_add(1)..last.saturating_add(PLAUSIBLE_RECORDS_MAX);
+        let plausible_numbers = last.saturating_add(1)..=last.saturating_add(PLAUSIBLE_RECORDS_MAX);
         let tail = TailScan::search(name, scan.end, plausible_numbers)?;
         let bytes = tail.written_until - scan.end;
         if bytes == 0 {
             return Ok(None);
         }
 
-        let header_problem = if scan.last.is_none() { segment_header_problem(name)? } else { None };
+        let has_valid_record = scan.last_offset.is_some();
+        let header_problem = if has_valid_record { None } else { segment_header_problem(name)? };
+
+        // A torn write can explain neither an intact record that is out of sequence nor a wrong
+        // file header, so both count like valid records after the corruption.
         let is_out_of_sequence = matches!(scan.stop, StopReason::OutOfSequence(_));
         let has_later_records =
             tail.next_record.is_some() || is_out_of_sequence || header_problem.is_some();
@@ -192,25 +202,29 @@ impl WalRecovery {
     }
 
     /// Skips corruption among records that the state already contains. Returns the offset of the
-    /// next valid record, which must be no later than the first one to replay. `seen` is the last
-    /// record before the corruption.
+    /// next valid record, which must be no later than the first one to replay. `last_read` is the
+    /// number of the last record before the corruption.
     fn skip_applied_corruption(
         &self,
         name: &SegmentName,
         from: u64,
-        seen: u64,
+        last_read: u64,
     ) -> io::Result<Option<u64>> {
-        if seen >= self.applied.number {
+        if last_read >= self.applied.number {
             return Ok(None);
         }
 
-        let numbers = seen + 1..self.applied.number.saturating_add(2);
+        let first_unread = last_read + 1;
+        let first_replayed = self.applied.number.saturating_add(1);
+        let numbers = first_unread..=first_replayed;
         Ok(TailScan::search(name, from, numbers)?.next_record)
     }
 
     /// Accepts the next record if it is the successor of the previous one.
     fn accept_record(&mut self, record: RawWalRecord) -> Result<(), String> {
         let RawWalRecord { id, predecessor_incarnation, entry_headers, .. } = record;
+        // The state already contains these records. A record with the number of `applied` but
+        // another incarnation comes from a different history, so it must fail the checks below.
         if id.number < self.applied.number || id == self.applied {
             return Ok(());
         }
@@ -295,10 +309,11 @@ impl RecoveredSegment {
         // Rewrite the last record before syncing. If the process was killed, the record may exist
         // only in the page cache. If an earlier sync failed, the kernel may have marked those pages
         // as clean, so another sync would skip them unless they are written again.
-        let record_bytes = usize::try_from(self.end - self.last).map_err(io::Error::other)?;
+        let record_bytes =
+            usize::try_from(self.end - self.last_offset).map_err(io::Error::other)?;
         let mut record = vec![0; record_bytes];
-        file.read_exact_at(&mut record, self.last)?;
-        file.write_all_at(&record, self.last)?;
+        file.read_exact_at(&mut record, self.last_offset)?;
+        file.write_all_at(&record, self.last_offset)?;
 
         file.sync_all()?;
         segment::sync_parent(&self.name.path)
@@ -308,15 +323,17 @@ impl RecoveredSegment {
 /// Returns the index of the segment that contains the record after `applied`, or 0 if no segment
 /// starts that early.
 fn find_first_replayed_segment(names: &[SegmentName], applied: RecordId) -> io::Result<usize> {
+    let first_replayed = applied.number + 1;
     for (index, name) in names.iter().enumerate().rev() {
-        if first_number(name)?.is_some_and(|first| first <= applied.number + 1) {
+        if first_number(name)?.is_some_and(|first| first <= first_replayed) {
             return Ok(index);
         }
     }
     Ok(0)
 }
 
-/// Returns the ID that the oldest readable first record of a segment names as its predecessor.
+/// Returns the ID of the record that preceded the oldest record in the log. Segments whose first
+/// record is unreadable are ignored.
 fn predecessor_of_oldest_record(dir: &Path, store: &str) -> io::Result<RecordId> {
     for name in segment::list(dir, store)? {
         if let Some(first) = first_header(&name)? {

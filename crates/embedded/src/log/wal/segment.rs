@@ -83,6 +83,7 @@ impl SegmentName {
             return None;
         }
 
+        // An intact header with another checksum names another store or another segment number.
         let identity =
             contents.strip_prefix(FORMAT).and_then(<[u8]>::first_chunk::<IDENTITY_BYTES>);
         if is_intact && let Some(identity) = identity {
@@ -95,6 +96,7 @@ impl SegmentName {
     }
 }
 
+/// Returns the part of a file header that its checksum covers.
 fn checksummed_header(store: &str, number: u64) -> [u8; CHECKSUMMED_BYTES] {
     let identity = store.bytes().chain(std::iter::repeat(0)).take(IDENTITY_BYTES);
     let bytes = FORMAT.iter().copied().chain(identity).chain(number.to_le_bytes());

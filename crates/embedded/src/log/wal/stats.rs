@@ -6,13 +6,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// The value of `LogStats::retained_since` if the time is not known.
+const UNKNOWN_TIME: u64 = 0;
+
 #[derive(Default)]
 pub struct LogStats {
     bytes: AtomicU64,
     written_bytes: AtomicU64,
     syncs: AtomicU64,
-    /// The time from which all records are retained, in milliseconds since the epoch, or 0 if
-    /// unknown.
+    /// The time from which all records are retained, in milliseconds since the epoch, or
+    /// [`UNKNOWN_TIME`].
     retained_since: AtomicU64,
 }
 
@@ -34,13 +37,13 @@ impl LogStats {
 
     /// Returns how far back in time the log is known to be complete. Older records may also exist.
     pub(crate) fn retained_duration(&self) -> Duration {
-        let retained_since = self.retained_since.load(Ordering::Relaxed);
-        if retained_since == 0 {
+        let since_ms = self.retained_since.load(Ordering::Relaxed);
+        if since_ms == UNKNOWN_TIME {
             return Duration::ZERO;
         }
 
         // The time is in the future if the system clock was set back.
-        let retained_since = SystemTime::UNIX_EPOCH + Duration::from_millis(retained_since);
+        let retained_since = SystemTime::UNIX_EPOCH + Duration::from_millis(since_ms);
         retained_since.elapsed().unwrap_or_default()
     }
 
@@ -50,9 +53,9 @@ impl LogStats {
     }
 
     pub(super) fn record_size(&self, bytes: u64, retained_since: Option<SystemTime>) {
-        let retained_since = retained_since.and_then(millis_since_epoch).unwrap_or(0);
+        let since_ms = retained_since.and_then(millis_since_epoch).unwrap_or(UNKNOWN_TIME);
         self.bytes.store(bytes, Ordering::Relaxed);
-        self.retained_since.store(retained_since, Ordering::Relaxed);
+        self.retained_since.store(since_ms, Ordering::Relaxed);
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read as _, Seek as _, SeekFrom},
-    ops::Range,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -48,8 +48,7 @@ impl CorruptTail {
 
         for name in &self.later {
             // A preallocated segment that was never used contains only zeros.
-            let scan = TailScan::search(name, FIRST_RECORD, 0..0)?;
-            if scan.written_until == FIRST_RECORD {
+            if has_only_zeros_after_header(name)? {
                 fs::remove_file(&name.path)?;
             } else {
                 fs::rename(&name.path, unused_path(quarantine_dir, &name.path, 0)?)?;
@@ -80,14 +79,28 @@ pub(super) struct TailScan {
 }
 
 impl TailScan {
-    /// Searches for the header of a record whose number is in `numbers`.
-    pub(super) fn search(name: &SegmentName, from: u64, numbers: Range<u64>) -> io::Result<Self> {
+    /// Scans a segment from offset `from` to its end. Also searches for the header of a record
+    /// whose number is in `numbers`.
+    pub(super) fn search(
+        name: &SegmentName,
+        from: u64,
+        numbers: RangeInclusive<u64>,
+    ) -> io::Result<Self> {
+        Self::scan(name, from, Some(numbers))
+    }
+
+    /// Like [`Self::search`], but searches for no record if `numbers` is `None`.
+    fn scan(
+        name: &SegmentName,
+        from: u64,
+        numbers: Option<RangeInclusive<u64>>,
+    ) -> io::Result<Self> {
         let mut file = File::open(&name.path)?;
         let mut scan = Self { written_until: from, next_record: None };
         let mut chunk = Vec::new();
 
         for start in (from..file.metadata()?.len()).step_by(CHUNK_BYTES as usize) {
-            // Chunks overlap by the size of a header.
+            // Chunks overlap by the size of a header, so that a header on a boundary is found.
             chunk.clear();
             file.seek(SeekFrom::Start(start))?;
             file.by_ref().take(CHUNK_BYTES + HEADER_BYTES as u64).read_to_end(&mut chunk)?;
@@ -98,7 +111,9 @@ impl TailScan {
             }
             scan.written_until = start + written as u64;
 
-            if scan.next_record.is_none() && !numbers.is_empty() {
+            if scan.next_record.is_none()
+                && let Some(numbers) = &numbers
+            {
                 // Skip the header at `from`, because it may be valid although the rest of its
                 // record is corrupt.
                 scan.next_record = valid_headers(name, &chunk, start)
@@ -110,17 +125,21 @@ impl TailScan {
     }
 }
 
+fn has_only_zeros_after_header(name: &SegmentName) -> io::Result<bool> {
+    Ok(TailScan::scan(name, FIRST_RECORD, None)?.written_until == FIRST_RECORD)
+}
+
 /// Returns the length without trailing zeros. Compares 4 KiB at a time, because this affects
 /// startup time.
 pub(super) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
     let mut written = bytes;
-    while let Some((rest, last)) = written.split_last_chunk()
-        && *last == [0_u8; 4096]
+    while let Some((before, last_block)) = written.split_last_chunk()
+        && *last_block == [0_u8; 4096]
     {
-        written = rest;
+        written = before;
     }
 
-    written.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+    written.iter().rposition(|byte| *byte != 0).map_or(0, |last_nonzero| last_nonzero + 1)
 }
 
 /// Returns the valid record headers in a chunk that was read at offset `start` of a segment, each

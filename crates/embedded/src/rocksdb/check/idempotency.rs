@@ -17,7 +17,9 @@ impl IntegrityCheck<'_> {
             Some((&IDEMPOTENCY_RECORD_PREFIX, name)) => {
                 check.check_idempotency_record(key, name, value)
             }
-            Some((&QUEUE_PREFIX, rest)) => check.check_queue_entry(key, rest, value),
+            Some((&QUEUE_PREFIX, unprefixed_key)) => {
+                check.check_queue_entry(key, unprefixed_key, value)
+            }
             _ => check.finding(IDEMPOTENCY, Some(key), "this version knows no such record"),
         });
     }
@@ -40,17 +42,17 @@ impl IntegrityCheck<'_> {
             self.finding(IDEMPOTENCY, Some(key), message);
         }
 
-        let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
+        let Some(family) = self.column_family(IDEMPOTENCY) else { return };
         let queued =
-            self.db.get_pinned_cf_opt(requests, queue_key(record.stamp, name), &read_options());
+            self.db.get_pinned_cf_opt(family, queue_key(record.stamp, name), &read_options());
         if let Ok(None) = queued {
             let message = "it is not queued for its end, so it would be kept for ever";
             self.finding(IDEMPOTENCY, Some(key), message);
         }
     }
 
-    fn check_queue_entry(&mut self, key: &[u8], rest: &[u8], value: &[u8]) {
-        let Some((stamp, name)) = parse_queue_key(rest) else {
+    fn check_queue_entry(&mut self, key: &[u8], unprefixed_key: &[u8], value: &[u8]) {
+        let Some((stamp, name)) = parse_queue_key(unprefixed_key) else {
             return self.finding(IDEMPOTENCY, Some(key), "its key is not that of the queue");
         };
 
@@ -60,26 +62,27 @@ impl IntegrityCheck<'_> {
             self.finding(IDEMPOTENCY, Some(key), message);
         }
 
-        let Some(requests) = self.column_family(IDEMPOTENCY) else { return };
-        // An unreadable record has already been reported.
+        // A record that cannot be read or decoded has already been reported.
+        let Some(family) = self.column_family(IDEMPOTENCY) else { return };
         let Ok(stored) =
-            self.db.get_pinned_cf_opt(requests, idempotency_record_key(name), &read_options())
+            self.db.get_pinned_cf_opt(family, idempotency_record_key(name), &read_options())
         else {
             return;
         };
+        let Some(stored) = stored else {
+            return self.finding(
+                IDEMPOTENCY,
+                Some(key),
+                "the queue names a record that is not there",
+            );
+        };
+        let Ok(record) = IdempotencyRecord::decode(&stored) else { return };
 
-        match stored.map(|stored| IdempotencyRecord::decode(&stored)) {
-            None => {
-                self.finding(IDEMPOTENCY, Some(key), "the queue names a record that is not there")
-            }
-            // The record may be newer than its queue entry, because a key can be reused after its
-            // record has expired.
-            Some(Ok(record)) if record.stamp < stamp => {
-                let message =
-                    "the queue names a record that is not there; the key has an earlier one";
-                self.finding(IDEMPOTENCY, Some(key), message);
-            }
-            Some(_) => {}
+        // The record may be newer than its queue entry, because a key can be reused after its
+        // record has expired. Only an older record is wrong.
+        if record.stamp < stamp {
+            let message = "the queue names a record that is not there; the key has an earlier one";
+            self.finding(IDEMPOTENCY, Some(key), message);
         }
     }
 }

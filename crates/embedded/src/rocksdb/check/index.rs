@@ -19,6 +19,8 @@ impl IntegrityCheck<'_> {
             }
         });
 
+        // Each entry with a TTL has one index record, so equal counts mean that no record is
+        // missing.
         if matched < self.expiring {
             self.walk_again(ENTRIES, &mut |check, key, stored| check.check_is_indexed(key, stored));
         }

@@ -56,18 +56,23 @@ impl IntegrityCheck<'_> {
 
     /// Reports how the log ends. `missing` describes the acknowledged writes that it lacks, if any.
     fn check_log_tail(&mut self, log: &WalRecovery, missing: Option<String>) {
-        match (missing, log.corruption()) {
-            (Some(missing), None) => {
-                self.finding("the end", None, format!("acknowledged writes are missing: {missing}"))
+        let Some(corruption) = log.corruption() else {
+            if let Some(missing) = missing {
+                self.finding(
+                    "the end",
+                    None,
+                    format!("acknowledged writes are missing: {missing}"),
+                );
             }
-            (Some(missing), Some(corruption)) => {
-                self.finding("the log", None, format!("it is damaged: {corruption}; {missing}"))
-            }
-            (None, Some(corruption)) if corruption.has_later_records => {
-                self.finding("the log", None, format!("it is damaged: {corruption}"))
-            }
-            (None, Some(corruption)) => self.note_torn_write(corruption),
-            (None, None) => {}
+            return;
+        };
+
+        if let Some(missing) = missing {
+            self.finding("the log", None, format!("it is damaged: {corruption}; {missing}"));
+        } else if corruption.has_later_records {
+            self.finding("the log", None, format!("it is damaged: {corruption}"));
+        } else {
+            self.note_torn_write(corruption);
         }
     }
 

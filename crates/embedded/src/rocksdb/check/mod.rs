@@ -76,6 +76,7 @@ pub fn check_embedded(
     }
 
     let high_water_mark = StoredHighWaterMark::read(root, identity, database);
+    // A format 1 database has its own kind of high-water mark, which is checked with its log.
     if let Err(reason) = &high_water_mark
         && format_1_mark::acknowledged_sequence(database, identity).is_none()
     {
@@ -95,7 +96,9 @@ pub fn check_database(
     memory_mb: u64,
     observer: &mut dyn CheckObserver,
 ) -> CheckSummary {
-    check_database_against_mark(path, "", None, memory_mb, observer)
+    // The identity is needed only for the log and the high-water mark, which a checkpoint lacks.
+    let unknown_identity = "";
+    check_database_against_mark(path, unknown_identity, None, memory_mb, observer)
 }
 
 /// Checks the Raft log of a cluster node.
@@ -155,6 +158,7 @@ fn check_database_against_mark(
         observer,
         summary,
         progress: CheckProgress::default(),
+        // Nothing exceeds this limit, which stays in place if the stored position is unusable.
         limit: Position { revision: Revision(u64::MAX), stamp: Timestamp::from_micros(i64::MAX) },
         out_of_line: 0,
         expiring: 0,
@@ -247,8 +251,11 @@ impl<'a> IntegrityCheck<'a> {
             Err(error) => return self.finding(META, Some(POSITION_KEY), error.to_string()),
         };
 
-        if position != Position::default() {
-            self.limit = Position { stamp: position.stamp.max(latest_stamp(storage)), ..position };
+        let is_position_stored = position != Position::default();
+        if is_position_stored {
+            // Entries from before the store clock moved back are later than the position.
+            let stamp = position.stamp.max(latest_stamp(storage));
+            self.limit = Position { stamp, ..position };
         } else if self.has_entries() {
             let message = "the position is missing, so revisions can't be checked against it";
             self.finding(META, Some(POSITION_KEY), message);

@@ -54,7 +54,7 @@ impl<'a> IntegrityCheck<'a> {
         let Some(mut records) = self.iterator(column_family) else { return };
         records.seek_to_first();
 
-        let mut last: Option<Vec<u8>> = None;
+        let mut last_key: Option<Vec<u8>> = None;
         loop {
             while let Some((key, value)) = records.item() {
                 if self.observer.is_cancelled() {
@@ -62,23 +62,25 @@ impl<'a> IntegrityCheck<'a> {
                 }
                 visit(self, key, value);
 
-                let last = last.get_or_insert_default();
-                last.clear();
-                last.extend_from_slice(key);
+                // Reuse the buffer, to avoid an allocation for each record.
+                let buffer = last_key.get_or_insert_default();
+                buffer.clear();
+                buffer.extend_from_slice(key);
                 records.next();
             }
 
             let Err(error) = records.status() else { return };
-            read_errors.push(ReadFailure { after: last.clone(), error: error.to_string() });
+            read_errors.push(ReadFailure { after: last_key.clone(), error: error.to_string() });
 
             // Resume at an SST file that starts later, because its records may still be readable.
-            let next = match &last {
-                Some(last) => file_start_keys.iter().find(|start| *start > last),
+            let resume_key = match &last_key {
+                Some(last_key) => file_start_keys.iter().find(|start| *start > last_key),
+                // The very first read failed, so continue with the second file.
                 None => file_start_keys.get(1),
             };
-            let Some(next) = next else { return };
-            last = Some(next.clone());
-            records.seek(next);
+            let Some(resume_key) = resume_key else { return };
+            last_key = Some(resume_key.clone());
+            records.seek(resume_key);
         }
     }
 

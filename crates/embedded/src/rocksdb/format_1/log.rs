@@ -140,8 +140,9 @@ impl LogScanner {
         let Some(batch_header) = self.batch_header.take() else { return };
         let Some(last) = last_sequence(&batch_header) else { return };
 
+        // After a corrupt byte, this record may really be part of a stored value.
         let is_plausible = self.recovered < last && last <= self.max_plausible_sequence;
-        if is_plausible || !self.is_after_corruption {
+        if !self.is_after_corruption || is_plausible {
             self.contents.last = self.contents.last.max(last);
             self.contents.end = self.offset;
         }
@@ -157,17 +158,19 @@ struct Fragment<'a> {
 impl<'a> Fragment<'a> {
     /// Parses the fragment at the start of `block`, and returns it with the remaining bytes.
     fn parse(block: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        let (checksum, rest) = block.split_first_chunk::<4>()?;
-        let (length, rest) = rest.split_first_chunk::<2>()?;
-        let length = usize::from(u16::from_le_bytes(*length));
+        const KIND_BYTES: usize = 1;
+
+        let (checksum, after_checksum) = block.split_first_chunk::<4>()?;
+        let (length, after_length) = after_checksum.split_first_chunk::<2>()?;
+        let data_len = usize::from(u16::from_le_bytes(*length));
 
         // The checksum also covers the type byte.
-        let (covered, rest) = rest.split_at_checked(length + 1)?;
+        let (covered, remaining) = after_length.split_at_checked(KIND_BYTES + data_len)?;
         let (&kind, data) = covered.split_first()?;
 
         let is_valid =
             (FULL..=LAST).contains(&kind) && *checksum == masked(crc32c::crc32c(covered));
-        is_valid.then_some((Self { kind, data }, rest))
+        is_valid.then_some((Self { kind, data }, remaining))
     }
 }
 
@@ -176,5 +179,6 @@ impl<'a> Fragment<'a> {
 fn last_sequence(batch_header: &[u8]) -> Option<u64> {
     let (first, rest) = batch_header.split_first_chunk::<8>()?;
     let count = u32::from_le_bytes(*rest.first_chunk::<4>()?);
-    u64::from_le_bytes(*first).checked_add(u64::from(count))?.checked_sub(1)
+    let next_sequence = u64::from_le_bytes(*first).checked_add(u64::from(count))?;
+    next_sequence.checked_sub(1)
 }

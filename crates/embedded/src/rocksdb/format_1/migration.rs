@@ -60,14 +60,16 @@ impl Format1Migration<'_> {
 
         // The flush is atomic, so the position becomes durable only together with all earlier
         // writes.
-        flush(self.db, true)
+        let wait_until_done = true;
+        flush(self.db, wait_until_done)
     }
 
     /// Rewrites the expiry index record of each entry that has a TTL, so that the record says
     /// whether the value is stored inline or out of line.
     fn migrate_expiry_index(&self) -> Result<(), EngineError> {
         let expiry = column_family(self.db, EXPIRY)?;
-        if self.records(EXPIRY, IteratorMode::Start)?.next().is_none() {
+        let has_expiring_entries = self.records(EXPIRY, IteratorMode::Start)?.next().is_some();
+        if !has_expiring_entries {
             return Ok(());
         }
 
@@ -91,27 +93,28 @@ impl Format1Migration<'_> {
 
     /// Adds each idempotency record's size to its queue entry, and returns the total size.
     fn migrate_idempotency_queue(&self) -> Result<u64, EngineError> {
-        let requests = column_family(self.db, IDEMPOTENCY)?;
+        let family = column_family(self.db, IDEMPOTENCY)?;
         let queue_start = IteratorMode::From(&[QUEUE_PREFIX], Direction::Forward);
         let mut batch = WriteBatch::default();
         let mut total_bytes = 0;
 
         for queued in self.records(IDEMPOTENCY, queue_start)? {
             let (queue_key, _) = queued?;
-            let Some((stamp, key)) = queue_key.get(1..).and_then(parse_queue_key) else {
+            let unprefixed_key = queue_key.split_first().map(|(_prefix, unprefixed)| unprefixed);
+            let Some((stamp, key)) = unprefixed_key.and_then(parse_queue_key) else {
                 return Err(EngineError::Corrupt("the queue of idempotency records".into()));
             };
 
-            let stored = self.db.get_cf(requests, idempotency_record_key(key));
+            let stored = self.db.get_cf(family, idempotency_record_key(key));
             match stored.map_err(|error| self.read_error(error))? {
                 Some(stored) if IdempotencyRecord::decode(&stored)?.stamp == stamp => {
                     let size = idempotency_bytes(key, stored.len());
                     total_bytes += u64::from(size);
-                    batch.put_cf(requests, &queue_key, size.to_le_bytes());
+                    batch.put_cf(family, &queue_key, size.to_le_bytes());
                 }
                 // This queue entry is stale. Its record expired, and reusing the idempotency key
                 // created a new record with its own queue entry.
-                _ => batch.delete_cf(requests, &queue_key),
+                _ => batch.delete_cf(family, &queue_key),
             }
             self.write_if_large(&mut batch)?;
         }

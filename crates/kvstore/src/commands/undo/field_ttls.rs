@@ -152,7 +152,8 @@ impl HashCopy<'_> {
         // A deadline in the past removes the placeholder in the same write.
         let removal = to_raw_value(&[[placeholder, "", "0"]])?;
         let options = commit_options(&stage, self.head, self.to, self.overwrites)?;
-        Ok(self.append(&removal, &options).await? > 0)
+        let length = self.append(&removal, &options).await?;
+        Ok(if length > 0 { Copied } else { Expired })
     }
 
     /// Returns a JSON array of fields and the next cursor, or `None` if the hash has expired.
