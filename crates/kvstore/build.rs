@@ -17,6 +17,7 @@ fn main() {
         println!("cargo::rustc-env=KVSTORE_COMMIT={commit}");
     }
 
+    // Run again after a checkout, which changes `HEAD`, or a commit, which appends to `logs/HEAD`.
     for name in ["HEAD", "logs/HEAD"] {
         // A missing file would make Cargo run this script for every build.
         let path = git(&["rev-parse", "--git-path", name]).filter(|path| Path::new(path).exists());
@@ -26,6 +27,7 @@ fn main() {
     }
 }
 
+/// Returns the output of a Git command, or `None` if the command fails.
 fn git(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())

@@ -35,7 +35,8 @@ const LONG_PURGE_DELAY: Duration = Duration::from_secs(1);
 /// Within this distance of the budget, freed memory is released immediately. Even briefly retained
 /// memory adds up, because it stays resident when a buffer reuses only a part of it.
 const RESERVE_BYTES: u64 = 48 << 20;
-/// A server with a smaller budget is always within that distance, and is given headroom instead.
+/// A smaller budget counts as this size when the reserve is applied. Otherwise, a server with a
+/// small budget would always be within [`RESERVE_BYTES`] of it.
 const STRICT_BUDGET_BYTES_MIN: u64 = 256 << 20;
 /// How often the server checks whether memory has become scarce.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,9 +44,15 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The value of `mi_option_generic_collect`, which is the number of slow allocations after which a
 /// thread looks for its pages that other threads have emptied.
 const OPTION_COLLECT_INTERVAL: c_int = 34;
-/// The value of `mi_option_page_reclaim_on_free`. With 0, a thread takes back a page that it has
-/// filled when it frees a block there. With -1, any thread can release the page once it is empty.
+const COLLECT_INTERVAL_NORMAL: c_long = 10_000;
+const COLLECT_INTERVAL_CRITICAL: c_long = 1_000;
+
+/// The value of `mi_option_page_reclaim_on_free`.
 const OPTION_RECLAIM_ON_FREE: c_int = 35;
+/// A thread takes back a page that it has filled when it frees a block there.
+const RECLAIM_OWN_PAGES: c_long = 0;
+/// No thread takes a full page back, so any thread can release the page once it is empty.
+const RECLAIM_NEVER: c_long = -1;
 
 /// The value of `mi_option_allow_thp`, which enables transparent huge pages. A few live bytes can
 /// keep an entire 2 MiB huge page resident.
@@ -93,20 +100,25 @@ fn purge(budget_bytes: u64) -> ! {
     loop {
         let supply = MemorySupply::measure(budget_bytes);
 
-        let is_due = supply == MemorySupply::Scarce || purged_at.elapsed() >= LONG_PURGE_DELAY;
-        if is_due || supply != previous {
-            // `mi_collect` releases nothing while the delay is zero.
-            set_purge_delay(SHORT_PURGE_DELAY);
-            mi_collect(true);
+        let is_overdue = purged_at.elapsed() >= LONG_PURGE_DELAY;
+        let has_changed = supply != previous;
+        if supply == MemorySupply::Scarce || is_overdue || has_changed {
+            release_freed_memory();
             purged_at = Instant::now();
         }
 
         supply.set_options();
         previous = supply;
-
-        let is_ample = supply == MemorySupply::Ample;
-        thread::sleep(if is_ample { CHECK_INTERVAL } else { SHORT_PURGE_DELAY });
+        thread::sleep(supply.check_interval());
     }
+}
+
+/// Returns freed memory to the OS. This overwrites the purge delay, which the caller must restore.
+fn release_freed_memory() {
+    // `mi_collect` releases nothing while the delay is zero.
+    set_purge_delay(SHORT_PURGE_DELAY);
+    let force = true;
+    mi_collect(force);
 }
 
 /// How much of the budget is left. The less there is, the more speed the allocator gives up.
@@ -121,15 +133,29 @@ enum MemorySupply {
 
 impl MemorySupply {
     fn measure(budget_bytes: u64) -> Self {
+        let Some(resident_bytes) = resources::resident_bytes() else { return Self::Scarce };
         let critical_bytes = budget_bytes.max(STRICT_BUDGET_BYTES_MIN) - RESERVE_BYTES;
-        match resources::resident_bytes() {
-            Some(bytes) if bytes > critical_bytes => Self::Critical,
-            Some(bytes) if bytes <= budget_bytes / 4 * 3 => Self::Ample,
-            _ => Self::Scarce,
+        let scarce_bytes = budget_bytes / 4 * 3;
+
+        if resident_bytes > critical_bytes {
+            Self::Critical
+        } else if resident_bytes > scarce_bytes {
+            Self::Scarce
+        } else {
+            Self::Ample
         }
     }
 
-    /// During a burst, the purging thread cannot keep up, so the threads that free memory help.
+    /// Returns how long the purging thread sleeps before it measures again.
+    const fn check_interval(self) -> Duration {
+        match self {
+            Self::Ample => CHECK_INTERVAL,
+            Self::Scarce | Self::Critical => SHORT_PURGE_DELAY,
+        }
+    }
+
+    /// Sets how eagerly all threads release the memory that they free. Without their help, the
+    /// purging thread cannot keep up with a burst.
     fn set_options(self) {
         set_purge_delay(match self {
             Self::Ample => LONG_PURGE_DELAY,
@@ -138,9 +164,13 @@ impl MemorySupply {
         });
 
         // By default, each thread keeps the pages that others have emptied for a long time.
-        let is_critical = self == Self::Critical;
-        mi_option_set_default(OPTION_COLLECT_INTERVAL, if is_critical { 1_000 } else { 10_000 });
-        mi_option_set_default(OPTION_RECLAIM_ON_FREE, if is_critical { -1 } else { 0 });
+        if self == Self::Critical {
+            mi_option_set_default(OPTION_COLLECT_INTERVAL, COLLECT_INTERVAL_CRITICAL);
+            mi_option_set_default(OPTION_RECLAIM_ON_FREE, RECLAIM_NEVER);
+        } else {
+            mi_option_set_default(OPTION_COLLECT_INTERVAL, COLLECT_INTERVAL_NORMAL);
+            mi_option_set_default(OPTION_RECLAIM_ON_FREE, RECLAIM_OWN_PAGES);
+        }
     }
 }
 

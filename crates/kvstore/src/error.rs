@@ -46,6 +46,7 @@ impl ErrorFields {
             ClientError::ConditionFailed { problem, .. }
             | ClientError::Refused { problem }
             | ClientError::Failed { problem, .. } => {
+                // The problem type is a URN, whose last segment names the kind of error.
                 let last_segment = problem.kind.rsplit(':').next();
                 let kind = last_segment.filter(|kind| !kind.is_empty()).unwrap_or("failed");
 
@@ -235,13 +236,16 @@ pub(crate) fn report_usage(error: &clap::Error) -> Exit {
     let escaped = escape_for_terminal(&text);
 
     // Ignore a write error, because there is nowhere to report it.
-    let _ = if escaped == text && !systemd::logs_to_journal() {
+    let can_print_unchanged = escaped == text && !systemd::logs_to_journal();
+    let _ = if can_print_unchanged {
         error.print()
     } else {
         write!(std::io::stderr(), "{}", systemd::as_error(&escaped))
     };
 
-    if error.use_stderr() { Exit::Error } else { Exit::Ok }
+    // clap also returns `--help` and `--version` as errors, but prints them to stdout.
+    let is_usage_error = error.use_stderr();
+    if is_usage_error { Exit::Error } else { Exit::Ok }
 }
 
 /// Prints an error to stderr and returns the exit code.

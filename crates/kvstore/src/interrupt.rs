@@ -37,7 +37,7 @@ impl Interruption {
         Self { subject, advice, signals: &[SIGINT, SIGTERM], grace_period: Duration::ZERO }
     }
 
-    /// For a command that also listens for the signals itself.
+    /// Gives the command time for an orderly stop. Use this if it also listens for the signals.
     pub(crate) const fn with_grace_period(self) -> Self {
         Self { grace_period: GRACE_PERIOD, ..self }
     }
@@ -61,7 +61,8 @@ impl Interruption {
     fn end_process(self, signal: c_int, report: fn(&anyhow::Error) -> Exit) -> ! {
         thread::sleep(self.grace_period);
 
-        // A check must not print the removed files as corrupt.
+        // Silence stdout first. A running `kvstore check` would otherwise report the temporary
+        // files as corrupt when the cleanup removes them.
         if let Ok(null) = File::options().write(true).open("/dev/null") {
             let _ = rustix::stdio::dup2_stdout(null);
         }
@@ -71,6 +72,7 @@ impl Interruption {
         let message = format!("{} was interrupted by {name}; {}", self.subject, self.advice);
         let error = FatalError::new(Exit::Interrupted, message).into();
 
+        // Print from another thread, so that a blocked stderr cannot prevent the exit.
         let (sender, reported) = mpsc::channel();
         let _ = thread::Builder::new().spawn(move || sender.send(report(&error)));
         let _ = reported.recv_timeout(REPORT_TIMEOUT);

@@ -19,6 +19,7 @@ mod terminal;
 
 use std::io::Write;
 
+use anyhow::Context;
 use clap::FromArgMatches;
 
 use exit::Exit;
@@ -41,10 +42,11 @@ fn run() -> Exit {
     };
 
     let report = if commands::wants_json(&matches) { error::report_json } else { error::report };
-    if let Some(interruption) = cli.interruption()
-        && let Err(error) = interruption.watch(report)
-    {
-        return report(&anyhow::Error::new(error).context("failed to register signal handlers"));
+    if let Some(interruption) = cli.interruption() {
+        let watching = interruption.watch(report).context("failed to register signal handlers");
+        if let Err(error) = watching {
+            return report(&error);
+        }
     }
 
     commands::run(cli).unwrap_or_else(|error| report(&error))

@@ -33,9 +33,9 @@ impl MemoryLimit {
 /// Returns the default budget in MiB. It is at most half of the cgroup limit, because that limit
 /// also covers the page cache, socket buffers and the server's fixed overhead.
 pub(crate) fn default_budget_mb() -> u64 {
-    own_cgroup_limit().map_or(MEMORY_MB_DEFAULT, |bytes| {
-        ((bytes >> 20) / 2).clamp(MEMORY_MB_MIN, MEMORY_MB_DEFAULT)
-    })
+    let Some(limit_bytes) = own_cgroup_limit() else { return MEMORY_MB_DEFAULT };
+    let limit_mb = limit_bytes >> 20;
+    (limit_mb / 2).clamp(MEMORY_MB_MIN, MEMORY_MB_DEFAULT)
 }
 
 /// Returns the largest recommended budget, in bytes, under the memory limit `limit`. A quarter of
@@ -64,7 +64,8 @@ fn cgroup_limit(root: &Path, groups: &str) -> Option<u64> {
 /// Returns the lowest memory limit in one cgroup hierarchy. `line` has the form
 /// `ID:CONTROLLERS:PATH`, and the list of controllers is empty for cgroup v2.
 fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
-    let mut parts = line.splitn(3, ':').skip(1);
+    let mut parts = line.splitn(3, ':');
+    let _hierarchy_id = parts.next();
     let controllers = parts.next().unwrap_or_default();
     let path = parts.next().unwrap_or_default();
 

@@ -51,6 +51,8 @@ pub(crate) fn connections_max(requested: usize) -> usize {
 /// Returns the resident set size of the process in bytes.
 pub(crate) fn resident_bytes() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = statm.split_whitespace().nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
+    let mut fields = statm.split_whitespace();
+    let _total_pages = fields.next()?;
+    let resident_pages: u64 = fields.next()?.parse().ok()?;
+    Some(resident_pages * rustix::param::page_size() as u64)
 }

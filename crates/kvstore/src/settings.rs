@@ -103,6 +103,7 @@ impl ServerSettings {
     fn check(&self) -> anyhow::Result<()> {
         self.check_database()?;
         self.check_tls()?;
+        // These two methods validate the list of nodes. Their results are not needed here.
         self.other_nodes()?;
         self.cluster_node_urls()?;
         self.check_backups()?;

@@ -7,9 +7,9 @@ use std::fmt::Write as _;
 pub fn escape_json(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
-        if is_invisible_formatting(character)
-            || (character.is_control() && !character.is_ascii_whitespace())
-        {
+        // Line breaks and tabs remain, because they can only be the layout of a valid document.
+        let is_harmful_control = character.is_control() && !character.is_ascii_whitespace();
+        if is_harmful_control || is_invisible_formatting(character) {
             for unit in character.encode_utf16(&mut [0; 2]) {
                 // Writing to a `String` cannot fail.
                 let _ = write!(text, "\\u{unit:04x}");
@@ -37,14 +37,10 @@ pub fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            match character {
-                character if keep(character) => text.push(character),
-                '\\' => text.push_str("\\\\"),
-                character if is_invisible_formatting(character) => {
-                    text.extend(character.escape_unicode())
-                }
-                character if character.is_control() => text.extend(character.escape_default()),
-                character => text.push(character),
+            if keep(character) {
+                text.push(character);
+            } else {
+                push_printable(&mut text, character);
             }
         }
 
@@ -54,6 +50,20 @@ pub fn escape_except(bytes: &[u8], keep: impl Fn(char) -> bool) -> String {
         }
     }
     text
+}
+
+/// Appends a character, as an escape if it is a backslash or cannot be printed safely.
+#[inline]
+fn push_printable(text: &mut String, character: char) {
+    if character == '\\' {
+        text.push_str("\\\\");
+    } else if is_invisible_formatting(character) {
+        text.extend(character.escape_unicode());
+    } else if character.is_control() {
+        text.extend(character.escape_default());
+    } else {
+        text.push(character);
+    }
 }
 
 /// Returns whether a character can reorder or hide text. Such characters are escaped like control

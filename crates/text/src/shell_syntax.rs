@@ -49,7 +49,8 @@ impl ShellSyntax {
     #[must_use]
     pub fn find_in_path(path: &Path) -> Option<Self> {
         let text = path.to_string_lossy();
-        match text.strip_prefix('~').and_then(|rest| rest.split('/').next()) {
+        let user_after_tilde = text.strip_prefix('~').and_then(|rest| rest.split('/').next());
+        match user_after_tilde {
             Some("") => Some(Self::Home),
             Some(name) if is_user_name(name) => Some(Self::UserHome),
             _ => Self::find_untrimmed(&text),
@@ -63,7 +64,10 @@ impl ShellSyntax {
         let is_whole = is_quoted(text)
             || text.strip_prefix('$').is_some_and(is_upper_case_name)
             || delimiters.iter().any(|(open, close)| is_enclosed(text, open, close));
-        if is_whole { Self::find(text) } else { (text.trim() != text).then_some(Self::Whitespace) }
+        if is_whole {
+            return Self::find(text);
+        }
+        (text.trim() != text).then_some(Self::Whitespace)
     }
 
     /// Returns how to correct the text.
@@ -109,6 +113,7 @@ const fn is_name_char(character: char) -> bool {
     character.is_ascii_alphanumeric() || character == '_'
 }
 
+/// Returns whether the text looks like a variable name. A single letter does not count.
 fn is_name(text: &str) -> bool {
     text.len() >= 2
         && text.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -126,7 +131,7 @@ fn is_upper_case_name(text: &str) -> bool {
 /// Finds `$NAME`. In the middle of a file name, only an upper-case name counts, because names such
 /// as `Outer$Inner.class` are common.
 fn has_variable(text: &str) -> bool {
-    text.split('$').zip(text.split('$').skip(1)).any(|(before, after)| {
+    around_each(text, '$').any(|(before, after)| {
         let name = after.split(|character| !is_name_char(character)).next().unwrap_or_default();
         let starts_path_segment = before.is_empty() || before.ends_with('/');
         is_upper_case_name(name) || (is_name(name) && starts_path_segment)
@@ -135,10 +140,18 @@ fn has_variable(text: &str) -> bool {
 
 /// Finds `%NAME%`, but not the percent-encoding in `caf%C3%A9`.
 fn has_windows_variable(text: &str) -> bool {
-    text.split('%').skip(1).zip(text.split('%').skip(2)).any(|(name, after)| {
+    // The text before the first `%` cannot be a name between two `%`.
+    let Some((_, after_first)) = text.split_once('%') else { return false };
+    around_each(after_first, '%').any(|(name, after)| {
         let is_percent_encoding = after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
         is_name(name) && !is_percent_encoding
     })
+}
+
+/// Returns the parts before and after each separator. For example, `a$b$c` yields `(a, b)` and
+/// `(b, c)`.
+fn around_each(text: &str, separator: char) -> impl Iterator<Item = (&str, &str)> {
+    text.split(separator).zip(text.split(separator).skip(1))
 }
 
 #[cfg(test)]

@@ -18,25 +18,47 @@ impl StrayText {
     #[must_use]
     pub fn at(before: &str, rest: &str) -> Option<Self> {
         let before = before.trim_ascii_end();
-        match rest.chars().next()? {
-            _ if before.ends_with('\\') => None,
-            _ if rest.starts_with("```") || rest.starts_with("~~~") => Some(Self::MarkdownFence),
-            _ if before.ends_with('=') && rest.starts_with(['/', ',']) => None,
-            _ if rest.starts_with("//") || rest.starts_with("/*") => Some(Self::Comment),
-            '}' | ']' if before.ends_with(',') => Some(Self::CommaBeforeBracket),
-            ',' if !before.ends_with(':') && rest.lines().next()?.trim_end() == "," => {
-                Some(Self::TrailingComma)
+        let first = rest.chars().next()?;
+
+        // After a backslash, the cause is an invalid escape sequence.
+        if before.ends_with('\\') {
+            return None;
+        }
+        if rest.starts_with("```") || rest.starts_with("~~~") {
+            return Some(Self::MarkdownFence);
+        }
+
+        // In `dir = //host/share` or `port = ,`, the value itself is unquoted or missing.
+        let is_at_toml_value = before.ends_with('=');
+        if is_at_toml_value && matches!(first, '/' | ',') {
+            return None;
+        }
+        if rest.starts_with("//") || rest.starts_with("/*") {
+            return Some(Self::Comment);
+        }
+
+        match first {
+            '}' | ']' => before.ends_with(',').then_some(Self::CommaBeforeBracket),
+            ',' => {
+                // In `"name": ,`, the mistake is the missing value and not the comma.
+                let is_at_json_value = before.ends_with(':');
+                let ends_line = rest.lines().next()?.trim_end() == ",";
+                (ends_line && !is_at_json_value).then_some(Self::TrailingComma)
             }
-            quote @ ('\u{2018}'..='\u{201f}' | '«' | '»') => Some(Self::WrongQuote(quote)),
-            other => is_invisible(other).then_some(Self::Invisible(other)),
+            '\u{2018}'..='\u{201f}' | '«' | '»' => Some(Self::WrongQuote(first)),
+            _ => is_invisible(first).then_some(Self::Invisible(first)),
         }
     }
 
     /// Like [`Self::at`], but also recognizes syntax that TOML allows and JSON does not.
     #[must_use]
     pub fn in_json(before: &str, rest: &str) -> Option<Self> {
+        // After a backslash, the cause is an invalid escape sequence.
+        if before.ends_with('\\') {
+            return None;
+        }
+
         match rest.chars().next()? {
-            _ if before.ends_with('\\') => None,
             '#' => Some(Self::Comment),
             '\'' => Some(Self::WrongQuote('\'')),
             _ => Self::at(before, rest),

@@ -22,6 +22,9 @@ use x509_cert::{
 
 use crate::provider;
 
+/// The tag and the length that precede the content of a short DER element.
+const DER_HEADER_BYTES: usize = 2;
+
 /// Returns a verifier that accepts any certificate.
 ///
 /// It checks handshake signatures itself, because the checks that the other verifiers share (in
@@ -60,27 +63,21 @@ impl ServerCertVerifier for AcceptAnyCertificate {
         let key = public_key(certificate)?;
         let key_algorithm = key.algorithm.to_der().map_err(|_| CertificateError::BadEncoding)?;
 
-        let known = self
-            .0
-            .signature_verification_algorithms
-            .mapping
-            .iter()
-            .filter(|(scheme, _)| *scheme == signed.scheme);
-        // The algorithm identifier is the content of the DER sequence, without its two-byte header.
-        let matching = known.flat_map(|(_, algorithms)| *algorithms).find(|algorithm| {
-            key_algorithm.get(2..) == Some(algorithm.public_key_alg_id().as_ref())
-        });
+        // rustls identifies a key algorithm by the content of its DER sequence, without the header.
+        let key_algorithm_id = key_algorithm.get(DER_HEADER_BYTES..);
 
-        let is_valid = matching.is_some_and(|algorithm| {
-            algorithm
-                .verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())
-                .is_ok()
-        });
-        if is_valid {
-            Ok(HandshakeSignatureValid::assertion())
-        } else {
-            Err(CertificateError::BadSignature.into())
-        }
+        // In TLS 1.2, a signature scheme can stand for several algorithms, such as one per curve.
+        let schemes = self.0.signature_verification_algorithms.mapping.iter();
+        let algorithm = schemes
+            .filter(|(scheme, _)| *scheme == signed.scheme)
+            .flat_map(|(_, algorithms)| *algorithms)
+            .find(|algorithm| key_algorithm_id == Some(algorithm.public_key_alg_id().as_ref()))
+            .ok_or(CertificateError::BadSignature)?;
+
+        algorithm
+            .verify_signature(key.subject_public_key.raw_bytes(), message, signed.signature())
+            .map_err(|_| CertificateError::BadSignature)?;
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     fn verify_tls13_signature(

@@ -16,21 +16,23 @@ use crate::{
 };
 
 /// Returns a TLS configuration that trusts the first certificate in `path` and any certificate
-/// issued by a CA in `ca_file`.
+/// issued by a CA in `ca_file`. If `path` is unusable but there is a `ca_file`, only the CAs are
+/// trusted.
 pub fn config(path: &Path, ca_file: Option<&Path>) -> Result<ClientConfig, String> {
     let pem = read_pem(path).map_err(|error| error.to_string());
     let certificate =
         pem.and_then(|pem| CertificateDer::from_pem_slice(&pem).map_err(|error| error.to_string()));
 
-    match (certificate, ca_file.map(TrustSource::File)) {
-        (Ok(pinned), trust) => {
-            let ca_verifier = trust.map(verifier).transpose()?;
+    let ca_trust = ca_file.map(TrustSource::File);
+    match certificate {
+        Ok(pinned) => {
+            let ca_verifier = ca_trust.map(verifier).transpose()?;
             config_accepting(AcceptedCertificates::Pinned { pinned, ca_verifier })
         }
-        (Err(_), Some(trust)) => client_config(trust),
-        (Err(error), None) => {
-            Err(format!("cannot use the certificate {}: {error}", path.display()))
-        }
+        Err(error) => match ca_trust {
+            Some(trust) => client_config(trust),
+            None => Err(format!("cannot use the certificate {}: {error}", path.display())),
+        },
     }
 }
 
@@ -76,14 +78,12 @@ impl CertificatePolicy for LocalServerVerifier {
     ) -> Result<ServerCertVerified, Error> {
         match &self.accepted {
             AcceptedCertificates::Any => Ok(ServerCertVerified::assertion()),
-            AcceptedCertificates::Pinned { pinned, .. } if certificate == pinned => {
-                Ok(ServerCertVerified::assertion())
-            }
-            AcceptedCertificates::Pinned { ca_verifier: Some(ca_verifier), .. } => {
+            AcceptedCertificates::Pinned { pinned, ca_verifier } => {
+                if certificate == pinned {
+                    return Ok(ServerCertVerified::assertion());
+                }
+                let ca_verifier = ca_verifier.as_ref().ok_or(CertificateError::UnknownIssuer)?;
                 ca_verifier.verify_server_cert(certificate, intermediates, name, ocsp, now)
-            }
-            AcceptedCertificates::Pinned { ca_verifier: None, .. } => {
-                Err(CertificateError::UnknownIssuer.into())
             }
         }
     }

@@ -13,19 +13,13 @@ const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 
 /// Returns the last common name, which is the most specific one.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
+    // rustls exposes the subject only for a trust anchor, so parse the certificate as one.
     let mut parsed = RootCertStore::empty();
     parsed.add(certificate.clone()).ok()?;
     let subject = parsed.roots.first()?.subject.as_ref();
 
-    let mut found = None;
-    for name in children(subject, SET) {
-        for attribute in children(name, SEQUENCE) {
-            if let Some(value) = common_name_value(attribute) {
-                found = decode_text(value);
-            }
-        }
-    }
-    found
+    let attributes = children(subject, SET).flat_map(|name| children(name, SEQUENCE));
+    decode_text(attributes.filter_map(common_name_value).last()?)
 }
 
 /// Returns the encoded value of an attribute if the attribute is a common name.
@@ -57,14 +51,14 @@ fn children(mut der: &[u8], tag: u8) -> impl Iterator<Item = &[u8]> {
 /// Splits off the first DER element, and returns it with the remaining bytes. Only lengths up to
 /// 255 bytes are supported, which is enough for a subject.
 fn split_der_element(der: &[u8]) -> Option<(DerElement<'_>, &[u8])> {
-    let (tag, rest) = der.split_first()?;
-    let (length, rest) = rest.split_first()?;
-    let (length, rest) = match *length {
-        0..=SHORT_LENGTH_MAX => (length, rest),
-        ONE_LENGTH_BYTE_FOLLOWS => rest.split_first()?,
+    let (tag, after_tag) = der.split_first()?;
+    let (length_byte, after_length_byte) = after_tag.split_first()?;
+    let (length, after_header) = match *length_byte {
+        0..=SHORT_LENGTH_MAX => (length_byte, after_length_byte),
+        ONE_LENGTH_BYTE_FOLLOWS => after_length_byte.split_first()?,
         _ => return None,
     };
 
-    let (content, rest) = rest.split_at_checked(usize::from(*length))?;
-    Some((DerElement { tag: *tag, content }, rest))
+    let (content, after_element) = after_header.split_at_checked(usize::from(*length))?;
+    Some((DerElement { tag: *tag, content }, after_element))
 }

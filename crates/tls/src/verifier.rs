@@ -84,6 +84,7 @@ pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, S
 #[derive(Debug)]
 struct CertificateVerifier {
     webpki: Arc<WebPkiServerVerifier>,
+    /// The certificates from the trusted file, which a server may also present as its own.
     trusted: Vec<CertificateDer<'static>>,
 }
 
@@ -103,23 +104,24 @@ impl CertificatePolicy for CertificateVerifier {
 
         // WebPKI checks the validity period first and the name last, so these errors imply that the
         // certificate has not expired.
-        match rejection {
+        let is_waived_if_trusted = matches!(
+            rejection,
             CertificateError::UnknownIssuer
-            | CertificateError::Other(_)
-            | CertificateError::NotValidForNameContext { .. }
-                if self.trusted.contains(certificate) =>
-            {
-                verify_name(certificate, name)
-            }
-            // The certificate is both untrusted and marked as a CA certificate. Report that it is
-            // untrusted, because that is the more important problem.
-            CertificateError::Other(error)
-                if format!("{error:?}").contains("CaUsedAsEndEntity") =>
-            {
-                Err(CertificateError::UnknownIssuer.into())
-            }
-            rejection => Err(rejection.into()),
+                | CertificateError::Other(_)
+                | CertificateError::NotValidForNameContext { .. }
+        );
+        if is_waived_if_trusted && self.trusted.contains(certificate) {
+            return verify_name(certificate, name);
         }
+
+        // The certificate is both untrusted and marked as a CA certificate. Report that it is
+        // untrusted, because that is the more important problem.
+        if let CertificateError::Other(error) = &rejection
+            && format!("{error:?}").contains("CaUsedAsEndEntity")
+        {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        Err(rejection.into())
     }
 }
 
@@ -130,21 +132,27 @@ fn verify_name(
     name: &ServerName<'_>,
 ) -> Result<ServerCertVerified, Error> {
     match verify_server_name(&ParsedCertificate::try_from(certificate)?, name) {
+        Ok(()) => Ok(ServerCertVerified::assertion()),
+        // No presented names means that the certificate has no subject alternative names.
         Err(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
             expected,
             presented,
-        })) if presented.is_empty() => match common_name(certificate) {
-            Some(common) if common.eq_ignore_ascii_case(&name.to_str()) => {
-                Ok(ServerCertVerified::assertion())
-            }
-            common => Err(CertificateError::NotValidForNameContext {
-                expected,
-                presented: common.into_iter().collect(),
-            }
-            .into()),
-        },
-        result => result.map(|()| ServerCertVerified::assertion()),
+        })) if presented.is_empty() => verify_common_name(certificate, expected),
+        Err(error) => Err(error),
     }
+}
+
+fn verify_common_name(
+    certificate: &CertificateDer<'_>,
+    expected: ServerName<'static>,
+) -> Result<ServerCertVerified, Error> {
+    let common = common_name(certificate);
+    if common.as_ref().is_some_and(|common| common.eq_ignore_ascii_case(&expected.to_str())) {
+        return Ok(ServerCertVerified::assertion());
+    }
+
+    let presented = common.into_iter().collect();
+    Err(CertificateError::NotValidForNameContext { expected, presented }.into())
 }
 
 #[cfg(test)]

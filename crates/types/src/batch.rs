@@ -84,6 +84,15 @@ impl Mutation {
     pub(crate) fn is_increment(&self) -> bool {
         matches!(self, Self::Patch(Patch { edit, .. }) if edit.increment().is_some())
     }
+
+    /// Returns whether every TTL in the mutation is a duration in whole seconds.
+    fn has_whole_seconds(&self) -> bool {
+        match self {
+            Self::Put { ttl, .. } => ttl.is_none_or(Ttl::is_whole_seconds),
+            Self::Patch(patch) => patch.has_whole_seconds(),
+            Self::Update { .. } | Self::Delete | Self::Check => true,
+        }
+    }
 }
 
 /// One mutation of a batch.
@@ -119,7 +128,10 @@ pub struct WriteBatch {
     frees_space: bool,
     receipts: Vec<(ForwardId, Receipt)>,
     request_count: usize,
+    /// The data for [`Self::listed_headers`].
     listed: Option<Box<(Revision, Vec<Header>)>>,
+    /// Carries a [`CommitHold`], which asks the store to postpone its next commit until the batch
+    /// that follows this one is queued.
     hold: HoldSlot,
 }
 
@@ -169,17 +181,13 @@ impl WriteBatch {
     /// Fails if there are no items, or more than [`TRANSACTION_KEYS_MAX`] distinct keys.
     pub fn last_of_each(mut items: Vec<Item>) -> Result<Self, BatchError> {
         if items.len() > 1 {
-            // The flags are in reverse order, so each item pops its own and none gets the default.
-            let mut seen = HashSet::with_capacity(items.len());
-            let mut is_last: Vec<bool> =
-                items.iter().rev().map(|item| seen.insert(&item.key)).collect();
-            items.retain(|_| is_last.pop().unwrap_or_default());
+            keep_last_item_of_each_key(&mut items);
         }
 
         match items.len() {
             0 => Err(BatchError::Empty),
             1..=TRANSACTION_KEYS_MAX => Ok(Self::from_validated(items, None)),
-            items => Err(BatchError::TooLong { items }),
+            count => Err(BatchError::TooLong { items: count }),
         }
     }
 
@@ -271,7 +279,8 @@ impl WriteBatch {
         Self { idempotency: self.idempotency.map(|(key, _)| (key, hash)), ..self }
     }
 
-    /// Names the forwarded requests that this batch commits.
+    /// Attaches a receipt for each request that another cluster node forwarded to the leader and
+    /// that this batch commits.
     #[must_use]
     pub fn with_receipts(self, receipts: Vec<(ForwardId, Receipt)>) -> Self {
         Self { receipts, ..self }
@@ -323,17 +332,7 @@ impl WriteBatch {
     /// Returns whether every TTL in the batch is a duration in whole seconds.
     #[must_use]
     pub fn has_whole_seconds(&self) -> bool {
-        self.items.iter().all(|item| match &item.mutation {
-            Mutation::Patch(Patch { edit: Edit::IncrementFor { initial_ttl, .. }, .. })
-                if !initial_ttl.is_whole_seconds() =>
-            {
-                false
-            }
-            Mutation::Put { ttl, .. } | Mutation::Patch(Patch { expiry: Expiry::Set(ttl), .. }) => {
-                ttl.is_none_or(Ttl::is_whole_seconds)
-            }
-            _ => true,
-        })
+        self.items.iter().all(|item| item.mutation.has_whole_seconds())
     }
 
     /// Returns the patches in the batch with their keys.
@@ -353,6 +352,16 @@ impl WriteBatch {
     pub fn weight(&self) -> usize {
         self.items.iter().map(Item::weight).sum()
     }
+}
+
+fn keep_last_item_of_each_key(items: &mut Vec<Item>) {
+    // Seen from the end, the last item of a key is the first one to insert that key.
+    let mut seen = HashSet::with_capacity(items.len());
+    let mut is_last_reversed: Vec<bool> =
+        items.iter().rev().map(|item| seen.insert(&item.key)).collect();
+
+    // `retain` starts at the front, so each item pops its own flag and none gets the default.
+    items.retain(|_| is_last_reversed.pop().unwrap_or_default());
 }
 
 /// Returns the pairs for [`BatchError::DuplicateKeys`].

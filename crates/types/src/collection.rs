@@ -32,6 +32,7 @@ pub enum CollectionKind {
 }
 
 impl CollectionKind {
+    /// All kinds in the order of their declaration, so that `kind as usize` is a kind's index.
     const ALL: [Self; 5] = [Self::List, Self::Set, Self::SortedSet, Self::Stream, Self::Hash];
 
     /// Returns the name that the Redis command `TYPE` reports.

@@ -2,6 +2,12 @@
 
 use crate::Timestamp;
 
+/// Each byte of a varint carries seven bits of the number, starting with the lowest ones.
+const VARINT_PAYLOAD_BITS: usize = 7;
+const VARINT_PAYLOAD_MASK: u8 = 0x7f;
+/// This bit is set in every byte of a varint except the last.
+const VARINT_CONTINUES: u8 = 0x80;
+
 /// An error from decoding a stored record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -31,9 +37,9 @@ pub trait Writer {
 
 impl Writer for Vec<u8> {
     fn put_varint(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.push((number as u8) | 0x80);
-            number >>= 7;
+        while number > u64::from(VARINT_PAYLOAD_MASK) {
+            self.push((number as u8) | VARINT_CONTINUES);
+            number >>= VARINT_PAYLOAD_BITS;
         }
         self.push(number as u8);
     }
@@ -72,15 +78,16 @@ impl<'a> Reader<'a> for &'a [u8] {
 
     fn take_varint(&mut self) -> Result<u64, DecodeError> {
         let mut number = 0_u64;
-        for shift in (0..64).step_by(7) {
+        for shift in (0..64).step_by(VARINT_PAYLOAD_BITS) {
             let byte = self.take_u8()?;
-            let part = u64::from(byte & 0x7f);
+            let part = u64::from(byte & VARINT_PAYLOAD_MASK);
+            // Nine bytes provide 63 bits, so only one bit of the tenth byte fits in a `u64`.
             if shift == 63 && part > 1 {
                 return Err(DecodeError::OutOfRange);
             }
 
             number |= part << shift;
-            if byte & 0x80 == 0 {
+            if byte & VARINT_CONTINUES == 0 {
                 return Ok(number);
             }
         }

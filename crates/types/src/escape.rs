@@ -14,6 +14,7 @@ const ESCAPE_LEAD_BYTE: u8 = 0xF4;
 /// Converts bytes to a string. Valid UTF-8 without special characters stays as it is.
 #[must_use]
 pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
+    // `fold` with `|` has no early exit, so the compiler can vectorize the scan.
     let has_special_byte = bytes
         .iter()
         .fold(false, |is_special, byte| is_special | (*byte == 0) | (*byte == ESCAPE_LEAD_BYTE));
@@ -24,11 +25,7 @@ pub fn to_text(bytes: &[u8]) -> Cow<'_, str> {
     let mut text = String::with_capacity(bytes.len() + 16);
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            if character == '\0' || unescape_char(character).is_some() {
-                text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escape_byte));
-            } else {
-                text.push(character);
-            }
+            push_character(&mut text, character);
         }
         text.extend(chunk.invalid().iter().copied().filter_map(escape_byte));
     }
@@ -58,15 +55,28 @@ pub fn to_bytes(text: &str) -> Vec<u8> {
     bytes
 }
 
+/// Appends a character. NUL, and a character that would be mistaken for an escape, are escaped byte
+/// by byte.
+#[inline]
+fn push_character(text: &mut String, character: char) {
+    if character == '\0' || unescape_char(character).is_some() {
+        text.extend(character.encode_utf8(&mut [0; 4]).bytes().filter_map(escape_byte));
+    } else {
+        text.push(character);
+    }
+}
+
 /// Never returns `None`, because all 256 code points from [`ESCAPE_BASE`] on are characters.
 fn escape_byte(byte: u8) -> Option<char> {
     char::from_u32(ESCAPE_BASE + u32::from(byte))
 }
 
+/// Returns the byte that a character stands for, if the character is an escape.
 fn unescape_char(character: char) -> Option<u8> {
-    u8::try_from(u32::from(character).checked_sub(ESCAPE_BASE)?)
-        .ok()
-        .filter(|byte| *byte == 0 || !byte.is_ascii())
+    let byte = u8::try_from(u32::from(character).checked_sub(ESCAPE_BASE)?).ok()?;
+    // Other ASCII bytes are always valid UTF-8, so they are never escaped.
+    let can_be_escaped = byte == 0 || !byte.is_ascii();
+    can_be_escaped.then_some(byte)
 }
 
 #[cfg(test)]

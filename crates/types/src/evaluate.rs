@@ -129,11 +129,14 @@ impl<'a> Effects<'a> {
                     Err(reason) => self.rejected_patches.push(FailedPatch { index, reason }),
                 }
             }
-            Mutation::Delete if live.is_some() => {
-                self.report(Kind::Deleted, None);
-                self.changes.push(Change { item, before: *stored, after: None });
+            Mutation::Delete => {
+                if live.is_some() {
+                    self.report(Kind::Deleted, None);
+                    self.changes.push(Change { item, before: *stored, after: None });
+                } else {
+                    self.report(Kind::Missing, None);
+                }
             }
-            Mutation::Delete => self.report(Kind::Missing, None),
             Mutation::Check => self.report(Kind::Checked, None),
         }
         Ok(())
@@ -189,6 +192,7 @@ impl<'a> Effects<'a> {
 
 /// Returns the outcome of a batch whose idempotency key already has a live record.
 fn outcome_of_retry(batch: &WriteBatch, hash: &RequestHash, record: &IdempotencyRecord) -> Outcome {
+    // A record from an older version of kvstore has a hash that omits the media types.
     let is_same_request =
         record.hash == *hash || record.hash == RequestHash::without_media_types(batch.items());
     if is_same_request {
@@ -198,6 +202,7 @@ fn outcome_of_retry(batch: &WriteBatch, hash: &RequestHash, record: &Idempotency
     }
 }
 
+/// Returns the stored header, unless the entry has expired by the time `stamp`.
 fn live_header(stored: &Option<Header>, stamp: Timestamp) -> Option<Header> {
     stored.filter(|header| header.is_live(stamp))
 }
@@ -209,9 +214,9 @@ fn failed_conditions(
 ) -> Vec<FailedCondition> {
     let mut failed = Vec::new();
     for (index, (item, stored)) in batch.items().iter().zip(current).enumerate() {
-        let current = live_header(stored, stamp);
-        if item.condition.is_some_and(|condition| !condition.holds(current.as_ref())) {
-            failed.push(FailedCondition { index, current });
+        let live = live_header(stored, stamp);
+        if item.condition.is_some_and(|condition| !condition.holds(live.as_ref())) {
+            failed.push(FailedCondition { index, current: live });
         }
     }
     failed

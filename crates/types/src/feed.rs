@@ -140,15 +140,15 @@ impl FromStr for ChangesCursor {
     type Err = FeedCursorError;
 
     fn from_str(text: &str) -> Result<Self, FeedCursorError> {
-        let Some((feed, key)) = text.split_once("-k") else {
+        let Some((feed, hex_key)) = text.split_once("-k") else {
             return Ok(Self { feed: text.parse()?, known: KnownKeys::All });
         };
 
-        let key = decode_hex(key).ok_or(FeedCursorError)?;
-        let known = if key.is_empty() {
+        let key_bytes = decode_hex(hex_key).ok_or(FeedCursorError)?;
+        let known = if key_bytes.is_empty() {
             KnownKeys::None
         } else {
-            KnownKeys::UpTo(Key::from_bytes(&key).map_err(|_| FeedCursorError)?)
+            KnownKeys::UpTo(Key::from_bytes(&key_bytes).map_err(|_| FeedCursorError)?)
         };
         Ok(Self { feed: feed.parse()?, known })
     }

@@ -100,32 +100,16 @@ impl IdempotencyRecord {
     #[must_use]
     pub fn replay(&self, batch: &WriteBatch) -> Applied {
         let increments = batch.items().iter().filter(|item| item.mutation.is_increment()).count();
-        let mut numbers = decode_increment_results(&self.memo, increments).into_iter();
+        let mut results = decode_increment_results(&self.memo, increments).into_iter();
 
         let mut items = Vec::with_capacity(self.items.len());
         let mut values = Vec::new();
         for (index, (recorded, item)) in self.items.iter().zip(batch.items()).enumerate() {
-            let header = match &item.mutation {
-                Mutation::Put { value, ttl } => {
-                    Some(self.header(recorded, value.len(), Expiry::Set(*ttl)))
-                }
-                Mutation::Update { value } => {
-                    Some(self.header(recorded, value.len(), Expiry::Keep))
-                }
-                Mutation::Patch(Patch { expiry, .. }) => {
-                    // The result of any other patch is not recorded, so its length is given as 0.
-                    let mut length = 0;
-                    if item.mutation.is_increment()
-                        && let Some(number) = numbers.next()
-                    {
-                        length = number.len();
-                        values.push((index, number));
-                    }
-                    Some(self.header(recorded, length, *expiry))
-                }
-                Mutation::Delete | Mutation::Check => None,
-            };
-            items.push(ItemOutcome { kind: recorded.kind, header });
+            let result = if item.mutation.is_increment() { results.next() } else { None };
+            items.push(self.replay_item(recorded, &item.mutation, result.as_ref()));
+            if let Some(result) = result {
+                values.push((index, result));
+            }
         }
 
         Applied { revision: self.revision, stamp: self.stamp, items, values, replayed: true }
@@ -189,6 +173,28 @@ impl IdempotencyRecord {
         Ok(Self { hash, revision, stamp, items, memo })
     }
 
+    /// Rebuilds the outcome of one item. `result` is the new value if the item is an increment.
+    fn replay_item(
+        &self,
+        recorded: &RecordedItem,
+        mutation: &Mutation,
+        result: Option<&Value>,
+    ) -> ItemOutcome {
+        let header = match mutation {
+            Mutation::Put { value, ttl } => {
+                Some(self.header(recorded, value.len(), Expiry::Set(*ttl)))
+            }
+            Mutation::Update { value } => Some(self.header(recorded, value.len(), Expiry::Keep)),
+            Mutation::Patch(Patch { expiry, .. }) => {
+                // The result of any other patch is not recorded, so its length is given as 0.
+                let value_len = result.map_or(0, Value::len);
+                Some(self.header(recorded, value_len, *expiry))
+            }
+            Mutation::Delete | Mutation::Check => None,
+        };
+        ItemOutcome { kind: recorded.kind, header }
+    }
+
     /// Rebuilds the header that an item has stored.
     fn header(&self, recorded: &RecordedItem, value_len: usize, expiry: Expiry) -> Header {
         let expires_at = match expiry {
@@ -207,10 +213,11 @@ impl IdempotencyRecord {
     }
 }
 
+/// Builds [`IdempotencyRecord::memo`]. For example, the JSON result 5 and the `text/plain` result 7
+/// become `5,"7",text/plain\n`.
 fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
     let mut memo = Vec::new();
-    let mut types = Vec::new();
-    let mut has_types = false;
+    let mut types = MediaTypeLines::default();
 
     for (index, number) in numbers.enumerate() {
         if index > 0 {
@@ -218,26 +225,39 @@ fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec
         }
         if number.media_type.as_ref().is_some_and(MediaType::is_json) {
             memo.extend_from_slice(&number.bytes);
-            continue;
+        } else {
+            memo.extend([&b"\""[..], &number.bytes, b"\""].concat());
+            types.add(number.media_type.as_ref());
         }
-
-        memo.extend([&b"\""[..], &number.bytes, b"\""].concat());
-        if let Some(media_type) = &number.media_type {
-            types.extend_from_slice(media_type.as_str().as_bytes());
-            has_types = true;
-        }
-        types.push(b'\n');
     }
 
-    if has_types {
+    if types.has_any_type {
         memo.push(b',');
-        memo.extend(types);
+        memo.extend(types.lines);
     }
     memo
 }
 
+/// The end of a memo, which has one line for each quoted result.
+#[derive(Default)]
+struct MediaTypeLines {
+    lines: Vec<u8>,
+    has_any_type: bool,
+}
+
+impl MediaTypeLines {
+    fn add(&mut self, media_type: Option<&MediaType>) {
+        if let Some(media_type) = media_type {
+            self.lines.extend_from_slice(media_type.as_str().as_bytes());
+            self.has_any_type = true;
+        }
+        self.lines.push(b'\n');
+    }
+}
+
 /// Decodes the results of `increments` increments from `memo`.
 fn decode_increment_results(memo: &Bytes, increments: usize) -> Vec<Value> {
+    // One more part follows the results. It lists the media types, which may contain commas.
     let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
     let numbers: Vec<_> = parts.by_ref().take(increments).collect();
 

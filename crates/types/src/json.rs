@@ -11,6 +11,11 @@ use serde::{
 
 use crate::limits::{INLINE_VALUE_BYTES_MAX, JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 
+/// The size of a short field such as `"a":"1",`, for estimating how many fields an object has.
+const SHORT_FIELD_BYTES: usize = 8;
+/// Limits that estimate, because a large document may have only a few long fields.
+const FIELDS_HINT_MAX: usize = 100;
+
 /// Validates a JSON document. The error describes the construct that some clients could not parse.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
     // Counters and Redis hashes are rewritten constantly, and have forms that need no parser.
@@ -20,18 +25,21 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
     parse_strictly(text)
 }
 
+/// Accepts a positive integer that is short enough to fit in a `u64`.
 fn is_short_integer(text: &[u8]) -> bool {
     text.len() < 20
         && matches!(text, [b'1'..=b'9', rest @ ..] if rest.iter().all(u8::is_ascii_digit))
 }
 
-/// Accepts an object that has only strings without escape sequences, and no whitespace around them.
+/// Accepts an object that has only strings without escape sequences, and no whitespace around them,
+/// such as `{"a":"1","b":"2"}`. `None` does not mean that the text is invalid, only that the full
+/// parser must decide.
 fn check_plain_object(text: &[u8]) -> Option<()> {
     if text.len() > INLINE_VALUE_BYTES_MAX || !text.ends_with(b"\"}") || has_special_byte(text) {
         return None;
     }
 
-    let mut names = HashSet::with_capacity(text.len() / 8);
+    let mut names = HashSet::with_capacity(text.len() / SHORT_FIELD_BYTES);
     let mut rest = text;
     while rest != b"}" {
         let opening = if names.is_empty() { b"{\"" } else { b",\"" };
@@ -47,25 +55,28 @@ fn check_plain_object(text: &[u8]) -> Option<()> {
 
 /// Returns whether the text contains a control character or a backslash.
 fn has_special_byte(text: &[u8]) -> bool {
+    // `fold` with `|` has no early exit, so the compiler can vectorize the scan.
     text.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'\\'))
 }
 
 /// Removes `opening`, the string after it and its closing quote.
 fn take_string<'a>(rest: &mut &'a [u8], opening: &[u8; 2]) -> Option<&'a [u8]> {
     let text = rest.strip_prefix(opening)?;
-    let (string, after) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
-    *rest = after.get(1..)?;
+    let (string, from_quote) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
+    let (_quote, after_quote) = from_quote.split_first()?;
+    *rest = after_quote;
     Some(string)
 }
 
 fn parse_strictly(text: &str) -> Result<(), String> {
     let mut deserializer = serde_json::Deserializer::from_str(text);
     let has_number = &Cell::new(false);
-    let visitor =
-        StrictJsonVisitor { depth: 0, has_number, fields_hint: (text.len() / 8).min(100) };
+    let fields_hint = (text.len() / SHORT_FIELD_BYTES).min(FIELDS_HINT_MAX);
+    let visitor = StrictJsonVisitor { depth: 0, has_number, fields_hint };
     let checked = visitor.deserialize(&mut deserializer).and_then(|()| deserializer.end());
     checked.map_err(|error| json_error(&error))?;
 
+    // The visitor sees only parsed numbers, so measuring their text needs a separate scan.
     if has_number.get() && longest_number(text) > JSON_NUMBER_CHARS_MAX {
         return Err(format!("a number has more than {JSON_NUMBER_CHARS_MAX} characters"));
     }
@@ -91,24 +102,36 @@ pub struct JsonString<'a>(#[serde(borrow)] pub Cow<'a, str>);
 fn longest_number(text: &str) -> usize {
     let mut longest = 0;
     let mut current_len = 0;
-    let mut in_string = false;
-    let mut escaped = false;
 
-    for byte in text.bytes() {
+    let mut bytes = text.bytes();
+    while let Some(byte) = bytes.next() {
         match byte {
-            _ if escaped => escaped = false,
-            b'\\' if in_string => escaped = true,
-            b'"' => in_string = !in_string,
-            b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' if !in_string => {
+            b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' => {
                 current_len += 1;
                 longest = longest.max(current_len);
-                continue;
+            }
+            b'"' => {
+                skip_string(&mut bytes);
+                current_len = 0;
+            }
+            _ => current_len = 0,
+        }
+    }
+    longest
+}
+
+/// Consumes the rest of a JSON string whose opening quote has already been consumed.
+#[inline]
+pub(crate) fn skip_string(bytes: &mut std::str::Bytes<'_>) {
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => return,
+            b'\\' => {
+                let _escaped = bytes.next();
             }
             _ => {}
         }
-        current_len = 0;
     }
-    longest
 }
 
 /// A visitor that recursively checks a value for excessive nesting and duplicate field names.
@@ -139,8 +162,9 @@ impl<'de> DeserializeSeed<'de> for StrictJsonVisitor<'_> {
     }
 }
 
+/// Defines visitor methods that accept any value of their type, and record whether it is a number.
 macro_rules! accept_scalars {
-    ($is_number:literal: $($visit:ident($type:ty)),+) => {
+    (is_number = $is_number:literal: $($visit:ident($type:ty)),+) => {
         $(fn $visit<E>(self, _: $type) -> Result<(), E> {
             self.has_number.set(self.has_number.get() | $is_number);
             Ok(())
@@ -155,8 +179,8 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
         f.write_str("JSON")
     }
 
-    accept_scalars!(true: visit_i64(i64), visit_u64(u64), visit_f64(f64));
-    accept_scalars!(false: visit_bool(bool), visit_str(&str));
+    accept_scalars!(is_number = true: visit_i64(i64), visit_u64(u64), visit_f64(f64));
+    accept_scalars!(is_number = false: visit_bool(bool), visit_str(&str));
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())
@@ -173,8 +197,9 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
         let mut names = HashSet::with_capacity(self.fields_hint);
 
         while let Some(name) = fields.next_key::<JsonString<'de>>()? {
-            if let Some(name) = names.replace(name.0) {
-                let truncated_name: String = name.chars().take(80).collect();
+            let duplicate = names.replace(name.0);
+            if let Some(duplicate) = duplicate {
+                let truncated_name: String = duplicate.chars().take(80).collect();
                 return Err(A::Error::custom(format_args!(
                     "the field {truncated_name:?} occurs twice"
                 )));

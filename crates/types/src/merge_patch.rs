@@ -4,7 +4,9 @@
 //! Each document is scanned only once, regardless of its depth, because writes are evaluated one at
 //! a time and a slow patch would delay all other writes.
 
-use std::{borrow::Cow, collections::HashMap};
+use std::{borrow::Cow, collections::HashMap, str::Bytes};
+
+use crate::json::skip_string;
 
 /// Applies `patch` to `target` and returns the new document. Both inputs must be valid JSON.
 pub(crate) fn merge(target: Option<&str>, patch: &str) -> String {
@@ -24,7 +26,8 @@ enum MergeChange<'a> {
 
 impl<'a> MergeChange<'a> {
     fn read(patch: &mut JsonScanner<'a>) -> Self {
-        if !patch.enter_object() {
+        let is_object = patch.enter_object();
+        if !is_object {
             return Self::Value(patch.value());
         }
 
@@ -46,7 +49,7 @@ fn write_merged(target: Option<&mut JsonScanner<'_>>, change: &MergeChange<'_>, 
     match change {
         MergeChange::Value(text) => {
             if let Some(target) = target {
-                target.value();
+                target.skip_value();
             }
             out.push_str(text);
         }
@@ -64,7 +67,9 @@ fn write_merged_object(
     let mut by_name: HashMap<&str, FieldChange<'_>> = changes
         .iter()
         .enumerate()
-        .map(|(index, (name, change))| (&**name, FieldChange { index, change, is_used: false }))
+        .map(|(index, (name, change))| {
+            (&**name, FieldChange { index, change, is_in_target: false })
+        })
         .collect();
 
     out.push('{');
@@ -72,15 +77,23 @@ fn write_merged_object(
     if let Some(target) = target {
         write_existing_fields(target, &mut by_name, &mut object);
     }
+    write_new_fields(changes, &by_name, &mut object);
+    out.push('}');
+}
 
+/// Writes the fields that only the patch has, in the order of the patch.
+fn write_new_fields(
+    changes: &[(Cow<'_, str>, MergeChange<'_>)],
+    by_name: &HashMap<&str, FieldChange<'_>>,
+    object: &mut ObjectWriter<'_>,
+) {
     for (index, (name, change)) in changes.iter().enumerate() {
-        let is_new_field =
-            by_name.get(&**name).is_some_and(|last| last.index == index && !last.is_used);
-        if is_new_field && !change.removes() {
+        let Some(field) = by_name.get(&**name) else { continue };
+        let is_last_occurrence = field.index == index;
+        if is_last_occurrence && !field.is_in_target && !change.removes() {
             write_merged(None, change, object.begin_field(name));
         }
     }
-    out.push('}');
 }
 
 /// Copies, changes or removes each field of the target. A target that is not an object is skipped.
@@ -89,8 +102,9 @@ fn write_existing_fields(
     changes: &mut HashMap<&str, FieldChange<'_>>,
     object: &mut ObjectWriter<'_>,
 ) {
-    if !target.enter_object() {
-        target.value();
+    let is_object = target.enter_object();
+    if !is_object {
+        target.skip_value();
         return;
     }
 
@@ -100,9 +114,9 @@ fn write_existing_fields(
             continue;
         };
 
-        field.is_used = true;
+        field.is_in_target = true;
         if field.change.removes() {
-            target.value();
+            target.skip_value();
         } else {
             write_merged(Some(target), field.change, object.begin_field(&name));
         }
@@ -114,8 +128,7 @@ struct FieldChange<'a> {
     /// The position of the change among the fields of the patch.
     index: usize,
     change: &'a MergeChange<'a>,
-    /// Whether the target has the field.
-    is_used: bool,
+    is_in_target: bool,
 }
 
 /// Writes the fields of a JSON object, separated by commas.
@@ -160,9 +173,17 @@ impl<'a> JsonScanner<'a> {
         });
     }
 
+    fn skip_whitespace(&mut self) {
+        self.skip(&[]);
+    }
+
+    fn skip_value(&mut self) {
+        self.value();
+    }
+
     /// Consumes the opening brace if the next value is an object, and returns whether it is.
     fn enter_object(&mut self) -> bool {
-        self.skip(&[]);
+        self.skip_whitespace();
         let is_object = self.rest.starts_with('{');
         if is_object {
             self.take(1);
@@ -182,58 +203,47 @@ impl<'a> JsonScanner<'a> {
         let name = self.value();
         self.skip(&[':']);
 
-        let plain = name.trim_matches('"');
-        let is_plain = plain.len() + 2 == name.len() && !plain.contains('\\');
-        Some(if is_plain {
-            Cow::Borrowed(plain)
-        } else {
+        let unquoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"'));
+        Some(match unquoted {
+            Some(plain) if !plain.contains('\\') => Cow::Borrowed(plain),
             // Only invalid JSON has a name that cannot be unescaped.
-            Cow::Owned(serde_json::from_str(name).unwrap_or_default())
+            _ => Cow::Owned(serde_json::from_str(name).unwrap_or_default()),
         })
     }
 
     /// Consumes the next value and returns its source text.
     fn value(&mut self) -> &'a str {
-        self.skip(&[]);
-        let mut depth = 0_usize;
-        let mut in_string = false;
-        let mut is_escaped = false;
+        self.skip_whitespace();
 
-        for (at, byte) in self.rest.bytes().enumerate() {
-            let is_last_byte = match byte {
-                _ if is_escaped => {
-                    is_escaped = false;
-                    false
-                }
-                b'\\' if in_string => {
-                    is_escaped = true;
-                    false
-                }
-                b'"' => {
-                    in_string = !in_string;
-                    !in_string && depth == 0
-                }
-                _ if in_string => false,
-                b'{' | b'[' => {
-                    depth += 1;
-                    false
-                }
-                // A number or literal ends at the first delimiter.
-                b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r' if depth == 0 => {
-                    return self.take(at);
-                }
-                b'}' | b']' => {
-                    depth -= 1;
-                    depth == 0
-                }
-                _ => false,
-            };
-            if is_last_byte {
-                return self.take(at + 1);
-            }
+        let mut unread = self.rest.bytes();
+        match unread.next() {
+            Some(b'"') => skip_string(&mut unread),
+            Some(b'{' | b'[') => skip_container(&mut unread),
+            _ => return self.take(scalar_len(self.rest)),
         }
-        self.take(usize::MAX)
+        self.take(self.rest.len() - unread.len())
     }
+}
+
+/// Consumes the rest of an object or array whose opening bracket has already been consumed.
+fn skip_container(bytes: &mut Bytes<'_>) {
+    let mut depth = 1_usize;
+    while depth > 0 {
+        match bytes.next() {
+            Some(b'"') => skip_string(bytes),
+            Some(b'{' | b'[') => depth += 1,
+            Some(b'}' | b']') => depth -= 1,
+            Some(_) => {}
+            None => return,
+        }
+    }
+}
+
+/// Returns the length of a leading number or literal, which ends at the first delimiter.
+fn scalar_len(text: &str) -> usize {
+    text.bytes()
+        .position(|byte| matches!(byte, b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r'))
+        .unwrap_or(text.len())
 }
 
 #[cfg(test)]

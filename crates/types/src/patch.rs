@@ -91,21 +91,12 @@ impl Patch {
     /// # Errors
     /// See [`PatchError`].
     pub fn apply(&self, current: Option<Value>) -> Result<Value, PatchError> {
-        let value = match (&self.edit, current) {
-            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, None) => {
-                json_value(by.to_string())
-            }
-            (_, None) => return Err(PatchError::Absent),
-            (Edit::Keep, Some(current)) => current,
-            (Edit::Increment(by) | Edit::IncrementFor { by, .. }, Some(current)) => {
-                let sum = parse_integer(&current)
-                    .ok_or(PatchError::NotInteger)?
-                    .checked_add(*by)
-                    .ok_or(PatchError::SumTooLarge)?;
-                Value::from_stored(sum.to_string().into(), current.into_parts().media_type)
-            }
-            (Edit::Merge(patch), Some(current)) => {
-                json_value(merge(Some(json_text(&current)?), patch))
+        let value = match &self.edit {
+            Edit::Keep => current.ok_or(PatchError::Absent)?,
+            Edit::Increment(by) | Edit::IncrementFor { by, .. } => incremented(current, *by)?,
+            Edit::Merge(patch) => {
+                let document = current.ok_or(PatchError::Absent)?;
+                json_value(merge(Some(json_text(&document)?), patch))
             }
         };
 
@@ -115,17 +106,34 @@ impl Patch {
         Ok(value)
     }
 
+    /// Returns the entry's expiry time after the patch. `before` is `None` for a missing key.
     pub(crate) fn expires_at(
         &self,
         stamp: Timestamp,
         before: Option<&Header>,
     ) -> Option<Timestamp> {
-        match (&self.edit, self.expiry, before) {
-            (Edit::IncrementFor { initial_ttl, .. }, _, None) => {
-                Some(initial_ttl.expires_at(stamp))
-            }
-            (_, Expiry::Keep, _) => before.and_then(|header| header.expires_at),
-            (_, Expiry::Set(ttl), _) => ttl.map(|ttl| ttl.expires_at(stamp)),
+        let creates_entry = before.is_none();
+        if creates_entry && let Edit::IncrementFor { initial_ttl, .. } = &self.edit {
+            return Some(initial_ttl.expires_at(stamp));
+        }
+
+        match self.expiry {
+            Expiry::Keep => before.and_then(|header| header.expires_at),
+            Expiry::Set(ttl) => ttl.map(|ttl| ttl.expires_at(stamp)),
+        }
+    }
+
+    /// Returns whether every TTL in the patch is a duration in whole seconds.
+    pub(crate) fn has_whole_seconds(&self) -> bool {
+        if let Edit::IncrementFor { initial_ttl, .. } = &self.edit
+            && !initial_ttl.is_whole_seconds()
+        {
+            return false;
+        }
+
+        match self.expiry {
+            Expiry::Keep => true,
+            Expiry::Set(ttl) => ttl.is_none_or(Ttl::is_whole_seconds),
         }
     }
 
@@ -137,6 +145,16 @@ impl Patch {
         let bytes = value_len + patch.len() as u64;
         if bytes <= INLINE_VALUE_BYTES_MAX as u64 { 0 } else { bytes * 2 }
     }
+}
+
+/// Adds `by` to a counter and keeps its media type. A missing counter starts at 0 and is JSON.
+#[inline]
+fn incremented(current: Option<Value>, by: i64) -> Result<Value, PatchError> {
+    let Some(counter) = current else { return Ok(json_value(by.to_string())) };
+
+    let number = parse_integer(&counter).ok_or(PatchError::NotInteger)?;
+    let sum = number.checked_add(by).ok_or(PatchError::SumTooLarge)?;
+    Ok(Value::from_stored(sum.to_string().into(), counter.into_parts().media_type))
 }
 
 fn json_value(text: String) -> Value {

@@ -85,10 +85,15 @@ impl KeyRange {
     /// Returns whether every possible key in the range starts with `prefix`.
     #[must_use]
     pub fn lies_within(&self, prefix: &str) -> bool {
+        if prefix.is_empty() {
+            return true;
+        }
+        if self.prefix.as_ref().is_some_and(|range_prefix| range_prefix.starts_with(prefix)) {
+            return true;
+        }
+
         // If both bounds have the prefix, so does every string between them.
-        prefix.is_empty()
-            || self.prefix.as_ref().is_some_and(|own| own.starts_with(prefix))
-            || (has_prefix(self.start.as_ref(), prefix) && has_prefix(self.end.as_ref(), prefix))
+        has_prefix(self.start.as_ref(), prefix) && has_prefix(self.end.as_ref(), prefix)
     }
 
     /// Returns the inclusive lower bound, which is the greatest of the start key, the prefix and
@@ -110,15 +115,10 @@ impl KeyRange {
     #[must_use]
     pub fn text_after_prefix(&self) -> Option<String> {
         let mut text = self.prefix.as_deref()?.to_owned();
+        // Increment the last character. If it is `char::MAX`, drop it and try the previous one.
         while let Some(last) = text.pop() {
-            // Strings are ordered by Unicode scalar values, which exclude the surrogate range.
-            let next = if last == '\u{d7ff}' {
-                Some('\u{e000}')
-            } else {
-                char::from_u32(u32::from(last) + 1)
-            };
-            if let Some(next) = next {
-                text.push(next);
+            if let Some(incremented) = next_char(last) {
+                text.push(incremented);
                 return Some(text);
             }
         }
@@ -143,6 +143,15 @@ impl KeyRange {
             (Some(a), Some(b)) => Some(a.min(b)),
             (a, b) => a.or(b),
         }
+    }
+}
+
+/// Returns the next Unicode scalar value, which skips the surrogate range.
+fn next_char(character: char) -> Option<char> {
+    if character == '\u{d7ff}' {
+        Some('\u{e000}')
+    } else {
+        char::from_u32(u32::from(character) + 1)
     }
 }
 

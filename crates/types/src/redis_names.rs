@@ -21,8 +21,8 @@ const PREFIXES: [&str; REDIS_DATABASES as usize] = [
 /// Separates the beginning of a shortened name from its hash.
 const HASH_MARKER: &str = "~blake3:";
 const HASH_DIGITS: usize = 32;
-/// Stands for the empty name. No other name maps to it, because the two bytes that it escapes are
-/// valid UTF-8 together, and are therefore never escaped.
+/// Stands for the empty name, because a key cannot be empty. It starts with escapes for the bytes
+/// C2 and A0. No other name maps to it, because that pair is valid UTF-8 and is never escaped.
 const EMPTY_NAME: &str = "\u{10FEC2}\u{10FEA0}empty";
 
 /// The number of characters that a shortened key keeps from its database prefix and its name.
@@ -57,14 +57,21 @@ pub fn split_database(key: &str) -> (u8, &str) {
 #[inline]
 pub fn stored_key(database: u8, name: &[u8]) -> Option<Cow<'_, str>> {
     let prefix = database_prefix(database)?;
-    if !(1..=REDIS_NAME_BYTES_MAX).contains(&name.len()) {
-        return name.is_empty().then(|| [prefix, EMPTY_NAME].concat().into());
+    if name.is_empty() {
+        return Some([prefix, EMPTY_NAME].concat().into());
+    }
+    if name.len() > REDIS_NAME_BYTES_MAX {
+        return None;
     }
 
-    let limit = KEY_CHARS_MAX - prefix.len();
-    // A character has at most four bytes, so this much shows whether the name fits.
-    let text = escape::to_text(name.get(..=limit * 4).unwrap_or(name));
-    if text.len() > limit && text.chars().count() > limit {
+    // Convert only the beginning of a long name. A character has at most four bytes, so one byte
+    // more than four per allowed character proves that the name does not fit.
+    let chars_max = KEY_CHARS_MAX - prefix.len();
+    let beginning = name.get(..chars_max * 4 + 1).unwrap_or(name);
+    let text = escape::to_text(beginning);
+
+    // Comparing the bytes first avoids counting the characters of a short name.
+    if text.len() > chars_max && text.chars().count() > chars_max {
         return Some(shorten(prefix, &text, name).into());
     }
 
@@ -83,7 +90,13 @@ pub fn name_of(text: &str) -> Vec<u8> {
 #[must_use]
 pub fn is_original_name(key: &str, name: &[u8]) -> bool {
     let (database, text) = split_database(key);
-    is_shortened(key) && name_of(text) != name && stored_key(database, name).as_deref() == Some(key)
+    if !is_shortened(key) {
+        return false;
+    }
+
+    // The shortened name also maps to this key, but it is not the original.
+    let is_shortened_name = name_of(text) == name;
+    !is_shortened_name && stored_key(database, name).as_deref() == Some(key)
 }
 
 #[cold]

@@ -8,6 +8,13 @@ const KEPT_EXPIRY: u64 = u64::MAX;
 /// Stands for an expiry that is cleared. [`Ttl::code`] never returns it.
 const NO_EXPIRY: u64 = 0;
 
+// The tags that distinguish the kinds of mutation.
+const DELETE_TAG: u8 = 0;
+const UNTYPED_VALUE_TAG: u8 = 1;
+const CHECK_TAG: u8 = 2;
+const TYPED_VALUE_TAG: u8 = 3;
+const PATCH_TAG: u8 = 4;
+
 impl RequestHash {
     /// Hashes a request that is given as a sequence of byte strings.
     #[must_use]
@@ -75,17 +82,17 @@ fn put_condition(buffer: &mut Vec<u8>, condition: Option<Condition>) {
 fn put_mutation<'a>(buffer: &mut Vec<u8>, mutation: &'a Mutation) -> Option<&'a [u8]> {
     match mutation {
         Mutation::Delete => {
-            buffer.push(0);
+            buffer.push(DELETE_TAG);
             None
         }
         Mutation::Check => {
-            buffer.push(2);
+            buffer.push(CHECK_TAG);
             None
         }
         Mutation::Put { value, ttl } => Some(put_value(buffer, value, Expiry::Set(*ttl))),
         Mutation::Update { value } => Some(put_value(buffer, value, Expiry::Keep)),
         Mutation::Patch(patch) => {
-            buffer.push(4);
+            buffer.push(PATCH_TAG);
             put_expiry(buffer, patch.expiry);
             put_edit(buffer, &patch.edit)
         }
@@ -94,7 +101,7 @@ fn put_mutation<'a>(buffer: &mut Vec<u8>, mutation: &'a Mutation) -> Option<&'a 
 
 /// Encodes a write of a value, except for the bytes of the value, which it returns.
 fn put_value<'a>(buffer: &mut Vec<u8>, value: &'a Value, expiry: Expiry) -> &'a [u8] {
-    buffer.push(if value.media_type.is_some() { 3 } else { 1 });
+    buffer.push(if value.media_type.is_some() { TYPED_VALUE_TAG } else { UNTYPED_VALUE_TAG });
     put_expiry(buffer, expiry);
     if let Some(media_type) = &value.media_type {
         buffer.put_bytes(media_type.as_str().as_bytes());

@@ -85,9 +85,10 @@ impl RestoreBatch {
 
         let mut seen = HashMap::with_capacity(items.len());
         let mut duplicates = Vec::new();
-        for (at, item) in items.iter().enumerate() {
-            if let Some(before) = seen.insert(&item.key, at) {
-                duplicates.push((at, before));
+        for (index, item) in items.iter().enumerate() {
+            let previous_index = seen.insert(&item.key, index);
+            if let Some(previous_index) = previous_index {
+                duplicates.push((index, previous_index));
             }
         }
 
@@ -180,7 +181,8 @@ pub fn evaluate_restore<'a>(
         |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
 
     if batch.expected != revision {
-        return without_changes(if is_retry(batch, current, stamp.max(proposed)) {
+        let now = stamp.max(proposed);
+        return without_changes(if is_retry(batch, current, now) {
             RestoreOutcome::Restored { applied: revision }
         } else {
             RestoreOutcome::RevisionMismatch { applied: revision }
@@ -202,13 +204,13 @@ pub fn evaluate_restore<'a>(
 
     let missing = batch.items.iter().zip(current).filter(|(_, stored)| stored.is_none());
     let entries: Vec<_> = missing.map(|(item, _)| item).collect();
-    let greatest = entries.iter().map(|item| item.header.revision).fold(revision, Ord::max);
-    let latest = entries.iter().map(|item| item.header.updated_at).fold(stamp, Ord::max);
+    let new_revision = entries.iter().map(|item| item.header.revision).fold(revision, Ord::max);
+    let new_stamp = entries.iter().map(|item| item.header.updated_at).fold(stamp, Ord::max);
     RestoreEvaluation {
-        outcome: RestoreOutcome::Restored { applied: greatest },
+        outcome: RestoreOutcome::Restored { applied: new_revision },
         entries,
-        revision: greatest,
-        stamp: latest,
+        revision: new_revision,
+        stamp: new_stamp,
     }
 }
 

@@ -41,8 +41,11 @@ impl MediaType {
             return Err(MediaTypeError);
         }
 
-        let essence = text.split(';').next().unwrap_or_default().trim_ascii();
-        Ok(Self((!essence.eq_ignore_ascii_case(Self::JSON)).then(|| Arc::new(text.into()))))
+        let without_parameters = text.split(';').next().unwrap_or_default().trim_ascii();
+        if without_parameters.eq_ignore_ascii_case(Self::JSON) {
+            return Ok(Self::json());
+        }
+        Ok(Self(Some(Arc::new(text.into()))))
     }
 
     /// Returns the media type of JSON values.

@@ -96,7 +96,7 @@ impl<'a> WireEntry<'a> {
         unknown: impl FnMut(&str, &'a RawValue) -> Result<(), String>,
     ) -> serde_json::Result<Self> {
         let mut deserializer = serde_json::Deserializer::from_str(text);
-        let entry = deserializer.deserialize_map(EntryVisitor(unknown))?;
+        let entry = deserializer.deserialize_map(EntryVisitor { on_unknown_field: unknown })?;
         deserializer.end().map(|()| entry)
     }
 }
@@ -104,11 +104,13 @@ impl<'a> WireEntry<'a> {
 /// Ignores unknown fields, because newer servers may add fields to their responses.
 impl<'de> Deserialize<'de> for WireEntry<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(EntryVisitor(|_: &str, _| Ok(())))
+        deserializer.deserialize_map(EntryVisitor { on_unknown_field: |_: &str, _| Ok(()) })
     }
 }
 
-struct EntryVisitor<F>(F);
+struct EntryVisitor<F> {
+    on_unknown_field: F,
+}
 
 impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for EntryVisitor<F> {
     type Value = WireEntry<'a>;
@@ -120,13 +122,19 @@ impl<'a, F: FnMut(&str, &'a RawValue) -> Result<(), String>> Visitor<'a> for Ent
     fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut texts: [Option<&RawValue>; COUNT] = [None; COUNT];
         while let Some((JsonString(name), text)) = map.next_entry()? {
-            match WireEntry::NAMES.iter().zip(&mut texts).find(|(known, _)| **known == name) {
-                Some((known, Some(_))) => return Err(A::Error::duplicate_field(known)),
-                Some((_, slot)) => *slot = Some(text),
-                None => self.0(&name, text).map_err(A::Error::custom)?,
+            let mut slots = WireEntry::NAMES.iter().zip(&mut texts);
+            let Some((known_name, slot)) = slots.find(|(known, _)| **known == name) else {
+                (self.on_unknown_field)(&name, text).map_err(A::Error::custom)?;
+                continue;
+            };
+
+            if slot.is_some() {
+                return Err(A::Error::duplicate_field(known_name));
             }
+            *slot = Some(text);
         }
 
+        // Treat `null` as a missing field, unless the field can hold any JSON value.
         for (field, slot) in WireEntry::FIELDS.iter().zip(&mut texts) {
             slot.take_if(|text| field.field_type != FieldType::Json && text.get() == "null");
         }

@@ -110,7 +110,8 @@ impl ServerArgs {
         SettingsArgs::server_in_environment().filter(|server| server.url == url)
     }
 
-    /// An unreadable token file only causes a warning, because some requests need no token.
+    /// Returns the root token of the local server. An unreadable token file only causes a warning,
+    /// because some requests need no token.
     fn local_token(&self) -> Option<String> {
         let local = &self.local_server()?.settings;
         let Some(path) = &local.token_file else { return local.token.clone() };
@@ -248,24 +249,32 @@ fn hint(error: &ClientError) -> Option<&'static str> {
         ClientError::BadAnswer(_) => {
             Some("check that --url or KVSTORE_URL points to a kvstore server")
         }
-        ClientError::Refused { problem } if problem.kind.ends_with("-do-not-fit") => None,
-        ClientError::Refused { problem } if problem.kind.ends_with("forbidden") => Some(
-            "use a token with the required permission, which you can create with `kvstore token`",
-        ),
-        ClientError::Refused { problem } if problem.kind.ends_with("token-not-found") => {
-            Some("run `kvstore token list` to see the existing tokens")
-        }
-        // Without a problem type, the rejection came from a proxy and not from kvstore.
-        ClientError::Refused { problem } if problem.status == 413 && problem.kind.is_empty() => {
-            Some(
-                "raise the proxy's request size limit (client_max_body_size in nginx), or send \
-                 less data per request",
-            )
-        }
-        ClientError::Refused { problem } | ClientError::Failed { problem, .. } => {
-            Some(hint_for_status(problem.status))
-        }
+        ClientError::Refused { problem } => hint_for_refusal(&problem.kind, problem.status),
+        ClientError::Failed { problem, .. } => Some(hint_for_status(problem.status)),
     }
+}
+
+/// Returns the hint for a request that was rejected with this problem type and HTTP status.
+fn hint_for_refusal(problem_type: &str, status: u16) -> Option<&'static str> {
+    // The general hint for status 409 is to wait, which does not resolve a conflict such as a
+    // token name that is already in use.
+    let is_token_or_membership_conflict = problem_type.ends_with("-do-not-fit");
+    if is_token_or_membership_conflict {
+        return None;
+    }
+
+    // Without a problem type, the rejection came from a proxy and not from kvstore.
+    let is_from_proxy = problem_type.is_empty();
+    Some(if problem_type.ends_with("forbidden") {
+        "use a token with the required permission, which you can create with `kvstore token`"
+    } else if problem_type.ends_with("token-not-found") {
+        "run `kvstore token list` to see the existing tokens"
+    } else if is_from_proxy && status == 413 {
+        "raise the proxy's request size limit (client_max_body_size in nginx), or send less data \
+         per request"
+    } else {
+        hint_for_status(status)
+    })
 }
 
 const fn hint_for_status(status: u16) -> &'static str {
@@ -315,7 +324,11 @@ fn readable_ca_file(server: &ServerSettings) -> Option<PathBuf> {
 
 /// Returns the server's certificate file, unless it is a self-signed one that cannot be read.
 fn pinned_certificate(server: &ServerSettings) -> Option<PathBuf> {
-    certificate_file(server).filter(|path| !server.tls_self_signed || is_readable(path))
+    let path = certificate_file(server)?;
+    if server.tls_self_signed && !is_readable(&path) {
+        return None;
+    }
+    Some(path)
 }
 
 /// The server's files may be readable only by the server's user.

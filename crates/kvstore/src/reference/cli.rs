@@ -89,6 +89,7 @@ fn settings_page_is_up_to_date() {
     assert_page("settings.md", &page);
 }
 
+/// Completes the command as clap does before parsing, but without the generated help entries.
 fn built(command: Command) -> Command {
     let mut command = command.disable_help_flag(true).disable_help_subcommand(true);
     command.build();
@@ -123,20 +124,12 @@ fn command_section(command: &Command, heading_level: &str) -> String {
         (arguments_of::<ServerArgs>(), "[connection options](#connection-options)"),
         (arguments_of::<ServerSettings>(), "[settings](settings.md)"),
     ] {
-        let accepts_all = shared
-            .iter()
-            .all(|argument| command.get_arguments().any(|own| own.get_id() == argument.get_id()));
-        if accepts_all {
-            options.retain(|own| shared.iter().all(|argument| own.get_id() != argument.get_id()));
+        if accepts_all(command, &shared) {
+            options.retain(|option| !contains_argument(&shared, option));
             notes.push(format!("Accepts the {link}."));
         }
     }
-
-    let after_help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-    if let Some(list) = after_help.lines().find_map(|line| line.strip_prefix("Exit codes: ")) {
-        let codes: Vec<_> = list.split("; ").filter_map(|item| item.split(' ').next()).collect();
-        notes.push(format!("[Exit codes](#exit-codes): {}.", codes.join(", ")));
-    }
+    notes.extend(exit_codes_note(command));
 
     if !notes.is_empty() {
         section += &format!("{}\n\n", notes.join(" "));
@@ -144,6 +137,22 @@ fn command_section(command: &Command, heading_level: &str) -> String {
     section += &options_table(options.into_iter());
     section.extend(command.get_subcommands().map(|subcommand| command_section(subcommand, "###")));
     section
+}
+
+fn accepts_all(command: &Command, arguments: &[Arg]) -> bool {
+    arguments.iter().all(|argument| contains_argument(command.get_arguments(), argument))
+}
+
+fn contains_argument<'a>(arguments: impl IntoIterator<Item = &'a Arg>, wanted: &Arg) -> bool {
+    arguments.into_iter().any(|argument| argument.get_id() == wanted.get_id())
+}
+
+/// Lists the numbers from the help line `Exit codes: 0 meaning; 2 meaning`, if there is one.
+fn exit_codes_note(command: &Command) -> Option<String> {
+    let after_help = command.get_after_help()?.to_string();
+    let list = after_help.lines().find_map(|line| line.strip_prefix("Exit codes: "))?;
+    let codes: Vec<_> = list.split("; ").filter_map(|item| item.split(' ').next()).collect();
+    Some(format!("[Exit codes](#exit-codes): {}.", codes.join(", ")))
 }
 
 fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
@@ -218,19 +227,22 @@ fn exit_codes() -> Vec<[String; 2]> {
         _ => None,
     });
 
-    let rows = variants.flatten().filter_map(|variant| {
-        let (_, syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. })) =
-            variant.discriminant?
-        else {
-            return None;
-        };
-        let lines = variant.attrs.iter().filter_map(|attribute| {
-            string_literal(&attribute.meta.require_name_value().ok()?.value)
-        });
-        Some([code.to_string(), lines.collect()])
-    });
-
-    let rows: Vec<_> = rows.collect();
+    let rows: Vec<_> = variants.flatten().filter_map(exit_code_row).collect();
     assert!(!rows.is_empty(), "the enum {name} was not found");
     rows
+}
+
+/// Returns the discriminant and the doc comment of a variant.
+fn exit_code_row(variant: syn::Variant) -> Option<[String; 2]> {
+    let (_equals_sign, discriminant) = variant.discriminant?;
+    let syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. }) = discriminant else {
+        return None;
+    };
+
+    // Each line of a doc comment is an attribute of the form `#[doc = "..."]`.
+    let doc_lines = variant
+        .attrs
+        .iter()
+        .filter_map(|attribute| string_literal(&attribute.meta.require_name_value().ok()?.value));
+    Some([code.to_string(), doc_lines.collect()])
 }

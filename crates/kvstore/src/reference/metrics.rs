@@ -78,17 +78,15 @@ impl Visit<'_> for MetricCallCollector {
     }
 
     fn visit_macro(&mut self, call: &syn::Macro) {
-        let name = call.path.segments.last().unwrap().ident.to_string();
-        if let Some(metric_type) =
-            METRIC_TYPES.into_iter().find(|known| *known == name.trim_start_matches("describe_"))
-        {
-            let arguments = call.parse_body_with(parse_arguments).unwrap();
-            self.calls.push(MetricMacroCall {
-                metric_type,
-                is_description: name != metric_type,
-                arguments,
-            });
-        }
+        let macro_name = call.path.segments.last().unwrap().ident.to_string();
+        let is_description = macro_name.starts_with("describe_");
+        let type_name = macro_name.trim_start_matches("describe_");
+        let Some(metric_type) = METRIC_TYPES.into_iter().find(|known| *known == type_name) else {
+            return;
+        };
+
+        let arguments = call.parse_body_with(parse_arguments).unwrap();
+        self.calls.push(MetricMacroCall { metric_type, is_description, arguments });
     }
 }
 
@@ -97,8 +95,9 @@ fn parse_arguments(input: ParseStream<'_>) -> syn::Result<Vec<Expr>> {
     let mut arguments = Vec::new();
     while !input.is_empty() {
         arguments.push(input.parse()?);
-        if input.parse::<Option<Token![=>]>>()?.is_some() {
-            input.parse::<Expr>()?;
+        let arrow: Option<Token![=>]> = input.parse()?;
+        if arrow.is_some() {
+            let _label_value: Expr = input.parse()?;
         }
         input.parse::<Option<Token![,]>>()?;
     }
@@ -112,15 +111,8 @@ fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
     }
 
     let mut metrics = BTreeMap::<String, DocumentedMetric>::new();
-    for call in collector.calls {
-        let name = match &call.arguments[0] {
-            Expr::Path(path) => collector
-                .constants
-                .get(&path.path.segments.last().unwrap().ident.to_string())
-                .cloned(),
-            other => string_literal(other),
-        };
-        let Some(name) = name else {
+    for call in &collector.calls {
+        let Some(name) = call.metric_name(&collector.constants) else {
             // Names computed at run time are checked by the integration tests, which scrape a real
             // server.
             assert!(
@@ -130,16 +122,36 @@ fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
             continue;
         };
 
-        let metric = metrics.entry(name).or_default();
-        let mut literals = call.arguments[1..].iter().filter_map(string_literal);
-        if call.is_description {
-            metric.type_and_description =
-                literals.next().map(|description| (call.metric_type, description));
-        } else {
-            metric.labels.extend(literals);
-        }
+        metrics.entry(name).or_default().add_call(call);
     }
     metrics
+}
+
+impl MetricMacroCall {
+    /// Returns the value of the first argument, if it is a literal or one of the `constants`.
+    fn metric_name(&self, constants: &BTreeMap<String, String>) -> Option<String> {
+        match &self.arguments[0] {
+            Expr::Path(path) => {
+                let constant_name = path.path.segments.last().unwrap().ident.to_string();
+                constants.get(&constant_name).cloned()
+            }
+            other => string_literal(other),
+        }
+    }
+}
+
+impl DocumentedMetric {
+    /// Records the description or the labels that a macro call provides.
+    fn add_call(&mut self, call: &MetricMacroCall) {
+        let (_name, other_arguments) = call.arguments.split_first().unwrap();
+        let mut literals = other_arguments.iter().filter_map(string_literal);
+        if call.is_description {
+            self.type_and_description =
+                literals.next().map(|description| (call.metric_type, description));
+        } else {
+            self.labels.extend(literals);
+        }
+    }
 }
 
 fn section_of(name: &str) -> &'static str {

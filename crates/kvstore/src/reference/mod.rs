@@ -57,6 +57,16 @@ fn code_list(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String 
 
 /// Parses the files in `crates/*/src` that contain any of these strings.
 fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
+    source_files()
+        .into_iter()
+        .map(|path| fs::read_to_string(path).unwrap())
+        .filter(|source| needles.iter().any(|needle| source.contains(needle)))
+        .map(|source| syn::parse_file(&source).unwrap())
+        .collect()
+}
+
+/// Returns the paths of all Rust files in `crates/*/src`.
+fn source_files() -> Vec<PathBuf> {
     let mut pending: Vec<_> =
         children(&repository_root().join("crates")).map(|path| path.join("src")).collect();
 
@@ -65,10 +75,7 @@ fn parse_sources(needles: &[&str]) -> Vec<syn::File> {
         if path.is_dir() {
             pending.extend(children(&path));
         } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let source = fs::read_to_string(&path).unwrap();
-            if needles.iter().any(|needle| source.contains(needle)) {
-                files.push(syn::parse_file(&source).unwrap());
-            }
+            files.push(path);
         }
     }
     files

@@ -93,19 +93,22 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
     loop {
         match serve_store(&settings, &metrics, &shutdown).await? {
             ServeOutcome::Exit(exit) => return Ok(exit),
-            // Reuse the same addresses, even if the OS originally chose the ports.
-            ServeOutcome::Reopen(addresses) => {
-                settings.listen = addresses.http;
-                settings.redis_listen = addresses.redis.map(RedisListen::Address);
-            }
+            ServeOutcome::Reopen(addresses) => prepare_for_reopening(&mut settings, addresses),
         }
+    }
+}
 
-        // The token file may have changed since startup.
-        if let Some(path) = &settings.token_file
-            && let Ok(token) = settings::read_token(path)
-        {
-            settings.token = Some(token);
-        }
+/// Updates the settings with everything that was decided or has changed since startup.
+fn prepare_for_reopening(settings: &mut ServerSettings, addresses: ListenAddresses) {
+    // Reuse the same addresses, even if the OS originally chose the ports.
+    settings.listen = addresses.http;
+    settings.redis_listen = addresses.redis.map(RedisListen::Address);
+
+    // The token file may have changed since startup.
+    if let Some(path) = &settings.token_file
+        && let Ok(token) = settings::read_token(path)
+    {
+        settings.token = Some(token);
     }
 }
 
@@ -159,8 +162,8 @@ async fn serve_store(
 
     // A cluster node loads the tokens with a stale read. A linearizable read needs a quorum, and
     // the node cannot reach its peers until it is serving.
-    let consistency =
-        if peer_handler.is_some() { Consistency::Stale } else { Consistency::Linearizable };
+    let is_cluster_node = peer_handler.is_some();
+    let consistency = if is_cluster_node { Consistency::Stale } else { Consistency::Linearizable };
     exit_if_interrupted(shutdown, service.reload_tokens(consistency)).await;
     check_root_token(settings, &service, &*store).await?;
 
@@ -175,6 +178,7 @@ async fn serve_store(
     };
     let app = HttpApp::new(service.clone(), api_options);
 
+    // A self-signed certificate is stored in the data directory, which exists only now.
     let tls = match configured_tls {
         Some(tls) => Some(tls),
         None => ServerTls::self_signed(settings, addresses.http)?,
@@ -261,7 +265,8 @@ impl Server {
 
         stop.cancel();
         tasks.cancel();
-        if !store.maintenance().is_some_and(|files| files.can_be_reopened()) {
+        let can_be_reopened = store.maintenance().is_some_and(|files| files.can_be_reopened());
+        if !can_be_reopened {
             return Err(stop_after_failure(&*store, &reason, serving, archiver).await.into());
         }
 
@@ -313,6 +318,7 @@ impl Frontend {
                     kvstore_api::serve(listeners.http, app.clone(), options, stop.clone());
                 tokio::join!(serving_http, serving_redis)
             };
+            // This future never completes. It only runs the steps that cause `serving` to end.
             let stopping = async {
                 stop_after_signal(shutdown, app, &redis, store, drain, &release_redis, stop).await;
                 reject_late_writes(&service, drain).await
@@ -361,7 +367,8 @@ async fn stop_after_signal(
     stop.cancel();
 }
 
-/// Leaves the last quarter of the drain for the commits in progress, and for the responses.
+/// Rejects the writes that are still waiting after three quarters of `drain`, which leaves the last
+/// quarter for the commits in progress and for the responses. Never returns.
 async fn reject_late_writes(service: &Service, drain: Duration) -> Infallible {
     tokio::time::sleep(drain * 3 / 4).await;
     service.reject_waiting_writes().await;

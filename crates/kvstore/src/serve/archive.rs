@@ -72,7 +72,10 @@ fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
         (Ok(dir), Ok(data_dir)) => dir.starts_with(data_dir),
         _ => false,
     };
-    is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&dir.join("files")).is_some()
+
+    // `find_enclosing_dir` only examines the ancestors of a path, so pass it a path below `dir`.
+    let child = dir.join("files");
+    is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&child).is_some()
 }
 
 /// Checks whether this node may bootstrap a new cluster, and returns the reason if it must not. If
@@ -91,7 +94,9 @@ pub(crate) async fn bootstrap_blocker(
     }
     let Some(archive) = new_archive else { return Ok(None) };
 
-    match kvstore_archive::validate_location(archive, &[]).await {
+    // A new cluster starts a new store, so any archive at the location belongs to another store.
+    let own_store_names = [];
+    match kvstore_archive::validate_location(archive, &own_store_names).await {
         Ok(()) => Ok(None),
         Err(ArchiveError::OtherStore { location, written }) => Ok(Some(format!(
             "cannot bootstrap an empty cluster because {location} already contains the archive of \

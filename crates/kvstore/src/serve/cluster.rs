@@ -54,6 +54,7 @@ pub(crate) fn corruption_error(store: &dyn Store, reason: &str) -> Option<FatalE
         return None;
     }
 
+    // The status lists this node first.
     let id = status.cluster?.nodes.first()?.id;
     let message = format!(
         "this node's data is corrupt: {reason}. Check the disk. If the other nodes are still \
@@ -76,11 +77,16 @@ struct PeerClients {
 impl PeerClients {
     async fn connect(&self, url: &str) -> io::Result<BoxStream> {
         let cached = self.by_url.lock().get(url).cloned();
-        let client = cached.map_or_else(|| self.client(url), Ok)?;
+        let client = match cached {
+            Some(client) => client,
+            None => self.client(url)?,
+        };
 
         let connected = match client.link().await {
+            Ok(stream) => Ok((client, stream)),
+            // This error means that the peer rejects plain HTTP.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => self.connect_tls(url).await,
-            connected => connected.map(|stream| (client, stream)),
+            Err(error) => Err(error),
         };
 
         match connected {

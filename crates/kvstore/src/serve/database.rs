@@ -29,6 +29,8 @@ pub(crate) async fn open(
     );
     let store = open_postgres(config).await.map_err(|error| open_error(settings, &error))?;
 
+    // A node without Redis needs the cache wrapper too. Such a node cannot invalidate cached
+    // entries, so its wrapper disables the cache on all nodes.
     let cache = CacheConfig {
         budget: budget.clone(),
         ..settings.cache().unwrap_or_else(CacheConfig::none)
@@ -116,8 +118,8 @@ fn open_error(settings: &ServerSettings, error: &OpenError) -> FatalError {
         }
     };
 
-    // The message may end with an SQL statement.
-    let message = error.to_string();
-    let error = message.trim_end_matches(';');
-    FatalError::new(Exit::Error, format!("{error}; the database is configured by {setting_names}"))
+    // The reason may end with an SQL statement, whose semicolon would be doubled below.
+    let text = error.to_string();
+    let reason = text.trim_end_matches(';');
+    FatalError::new(Exit::Error, format!("{reason}; the database is configured by {setting_names}"))
 }

@@ -26,8 +26,12 @@ pub(crate) fn write(text: &[u8]) {
 
     // A writable pipe accepts at least `PIPE_BUF` bytes without blocking.
     for chunk in text.chunks(PIPE_BUF) {
-        let is_written = wait_until_writable() && stderr.write_all(chunk).is_ok();
-        if !is_written {
+        let written = if wait_until_writable() {
+            stderr.write_all(chunk)
+        } else {
+            Err(io::ErrorKind::TimedOut.into())
+        };
+        if written.is_err() {
             metrics::counter!("kvstore_log_lines_lost_total").increment(1);
             return;
         }
@@ -39,9 +43,10 @@ fn wait_until_writable() -> bool {
     static IS_STUCK: AtomicBool = AtomicBool::new(false);
 
     let wait = if IS_STUCK.load(Ordering::Relaxed) { NO_WAIT } else { WAIT_MAX };
-    let is_writable = poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait)) != Ok(0);
-    IS_STUCK.store(!is_writable, Ordering::Relaxed);
-    is_writable
+    let ready_count = poll(&mut [PollFd::new(&io::stderr(), PollFlags::OUT)], Some(&wait));
+    let has_timed_out = ready_count == Ok(0);
+    IS_STUCK.store(has_timed_out, Ordering::Relaxed);
+    !has_timed_out
 }
 
 /// Creates a writer for each log event. When logging to the journal, the writer prefixes the line

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvstore_client::{Client, ClientError};
+use kvstore_client::{Client, ClientError, Readiness};
 use kvstore_service::{NodeProbeState, OtherNodes, StoreState};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -48,10 +48,14 @@ fn log_transition(client: &Client, before: NodeProbeState, after: NodeProbeState
     let node = client.url();
     let state = after.as_str();
     let is_first_probe = before == NodeProbeState::NotProbed;
+    let has_changed = after.can_serve() != before.can_serve();
+    if !is_first_probe && !has_changed {
+        return;
+    }
 
-    if after.can_serve() && !before.can_serve() {
+    if after.can_serve() {
         tracing::info!(node, state, "another node is ready");
-    } else if !after.can_serve() && (before.can_serve() || is_first_probe) {
+    } else {
         tracing::warn!(node, state, reason, "another node is not ready");
     }
 }
@@ -62,23 +66,31 @@ async fn probe(client: &Client) -> (NodeProbeState, String) {
         timeout(Duration::from_millis(OTHER_NODE_PROBE_TIMEOUT_MS), client.readiness()).await;
 
     match result {
-        Ok(Ok(readiness)) => match StoreState::from_name(&readiness.state) {
-            Some(state) if !readiness.ready && NodeProbeState::Reported(state).can_serve() => (
-                NodeProbeState::Reported(StoreState::Unreachable),
-                "the node's database read timed out".into(),
-            ),
-            Some(state) if readiness.ready == NodeProbeState::Reported(state).can_serve() => {
-                (NodeProbeState::Reported(state), "reported by the node".into())
-            }
-            _ => (
-                NodeProbeState::Foreign,
-                format!("the node reported the unexpected state {:?}", readiness.state),
-            ),
-        },
+        Ok(Ok(readiness)) => interpret_response(&readiness),
         Ok(Err(error @ (ClientError::Connect { .. } | ClientError::Interrupted { .. }))) => {
             (NodeProbeState::Unresponsive, error.to_string())
         }
         Ok(Err(error)) => (NodeProbeState::Foreign, error.to_string()),
         Err(_) => (NodeProbeState::Unresponsive, "the request timed out".into()),
     }
+}
+
+/// Returns the state and the reason for a node that responded. A response that kvstore would never
+/// send makes the node `Foreign`, which means that some other program is at its address.
+fn interpret_response(readiness: &Readiness) -> (NodeProbeState, String) {
+    if let Some(state) = StoreState::from_name(&readiness.state) {
+        let reported = NodeProbeState::Reported(state);
+        if readiness.ready == reported.can_serve() {
+            return (reported, "reported by the node".into());
+        }
+
+        // The store's state is healthy, but the node's own test read did not complete.
+        if !readiness.ready {
+            let unreachable = NodeProbeState::Reported(StoreState::Unreachable);
+            return (unreachable, "the node's database read timed out".into());
+        }
+    }
+
+    let reason = format!("the node reported the unexpected state {:?}", readiness.state);
+    (NodeProbeState::Foreign, reason)
 }

@@ -18,11 +18,11 @@ pub(crate) fn server(
     address: Option<SocketAddr>,
     http: &ServeOptions,
 ) -> RespServer {
-    let settings = RespSettings {
+    let resp_settings = RespSettings {
         protects_db0: settings.redis_protect_db0,
         connections_max: http.connections.max(),
     };
-    RespServer::new(service.clone(), settings, address)
+    RespServer::new(service.clone(), resp_settings, address)
 }
 
 /// Serves the listener, if there is one, until `release` is canceled, and its connections until

@@ -48,15 +48,20 @@ impl ReloadWatcher {
                 _ = self.ticks.tick() => false,
             };
 
-            let content = fingerprint(&self.files);
-            let is_stable = content == self.hash_at_last_poll;
-            self.hash_at_last_poll = content;
-
-            if is_signaled || (is_stable && content != self.hash_at_last_reload) {
-                self.hash_at_last_reload = content;
+            let has_stable_change = self.poll_files();
+            if is_signaled || has_stable_change {
+                self.hash_at_last_reload = self.hash_at_last_poll;
                 return;
             }
         }
+    }
+
+    /// Hashes the files. Returns whether they differ from the last reload and are now stable.
+    fn poll_files(&mut self) -> bool {
+        let hash = fingerprint(&self.files);
+        let is_stable = hash == self.hash_at_last_poll;
+        self.hash_at_last_poll = hash;
+        is_stable && hash != self.hash_at_last_reload
     }
 }
 

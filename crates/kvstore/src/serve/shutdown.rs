@@ -49,23 +49,28 @@ impl ShutdownSignals {
         tracing::info!(signal = name, "shutting down; send a second signal to exit immediately");
         shutdown.cancel();
 
-        let first = Instant::now();
-        let name = loop {
-            let name = self.next().await;
-            if first.elapsed() > SIGNAL_DEBOUNCE {
-                break name;
-            }
-        };
-
+        let second_name = self.next_after_debounce().await;
         log_writer::write(
-            format!("received a second signal ({name}); exiting immediately\n").as_bytes(),
+            format!("received a second signal ({second_name}); exiting immediately\n").as_bytes(),
         );
         exit::now(Exit::Interrupted)
     }
+
+    /// Like [`Self::next`], but ignores the signals that arrive within [`SIGNAL_DEBOUNCE`].
+    async fn next_after_debounce(&mut self) -> &'static str {
+        let started = Instant::now();
+        loop {
+            let name = self.next().await;
+            if started.elapsed() > SIGNAL_DEBOUNCE {
+                return name;
+            }
+        }
+    }
 }
 
-/// Runs a step of the startup that can take long, such as a recovery or a connection attempt. After
-/// a signal, the process exits without it. That is as safe as a crash, and no client is waiting yet.
+/// Runs a step of the startup that can take long, such as a recovery or a connection attempt. If
+/// the step does not finish soon after a signal, the process exits. Abandoning the step is as safe
+/// as a crash, and no client is waiting yet.
 pub(super) async fn exit_if_interrupted<T>(
     shutdown: &CancellationToken,
     step: impl Future<Output = T>,

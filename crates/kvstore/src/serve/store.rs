@@ -57,16 +57,20 @@ async fn open_data_dir(
 
     let clock = Arc::new(SystemClock::default());
     let election_timeout = Duration::from_millis(settings.election_timeout_ms);
-    let opening = tokio::task::spawn_blocking(move || match membership {
-        Some(membership) => open_cluster_with_timeout(&config, clock, membership, election_timeout)
-            .map(|(store, accept)| (store, Some(cluster::peer_connection_handler(accept)))),
-        None => open_embedded(&config, clock).map(|store| (store, None)),
+    let opening = tokio::task::spawn_blocking(move || -> Result<OpenStore, OpenError> {
+        let Some(membership) = membership else {
+            return Ok((open_embedded(&config, clock)?, None));
+        };
+        let (store, accept) =
+            open_cluster_with_timeout(&config, clock, membership, election_timeout)?;
+        Ok((store, Some(cluster::peer_connection_handler(accept))))
     });
 
     let opened = opening.await.context("the task that opens the store was interrupted")?;
     Ok(opened.map_err(FatalError::from)?)
 }
 
+/// Shuts the store down. Only a timeout is an error, because a failed flush loses no writes.
 pub(super) async fn close(store: &dyn Store) -> Result<(), FatalError> {
     match store.shutdown().await {
         Err(error @ StoreError::Unknown(_)) => Err(FatalError::new(

@@ -54,14 +54,20 @@ pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
 /// `kvstore_embedded::cluster` therefore comes after the one from `kvstore_embedded`, and the
 /// caller must put the result before `filter`.
 fn cluster_aliases(filter: &str) -> String {
-    let suffixes =
-        ["kvstore_embedded", "kvstore_embedded::cluster"].into_iter().flat_map(|target| {
-            filter.split(',').filter_map(move |directive| directive.strip_prefix(target))
-        });
-    suffixes
-        .filter(|suffix| suffix.is_empty() || suffix.starts_with('='))
-        .map(|suffix| format!("kvstore_cluster{suffix},"))
-        .collect()
+    let mut aliases = String::new();
+    for target in ["kvstore_embedded", "kvstore_embedded::cluster"] {
+        for level in filter.split(',').filter_map(|directive| level_suffix(directive, target)) {
+            aliases += &format!("kvstore_cluster{level},");
+        }
+    }
+    aliases
+}
+
+/// If a directive applies to exactly `target`, returns its level, such as `=debug`. The result is
+/// empty for a directive without a level.
+fn level_suffix<'a>(directive: &'a str, target: &str) -> Option<&'a str> {
+    let suffix = directive.strip_prefix(target)?;
+    (suffix.is_empty() || suffix.starts_with('=')).then_some(suffix)
 }
 
 /// Installs the metrics recorder and returns the handle that renders `/metrics`.

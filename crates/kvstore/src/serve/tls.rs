@@ -46,7 +46,8 @@ impl ServerTls {
     /// Returns an error that names the invalid file and the reason.
     pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
-        Self::start(certificate, key, settings.ca_file.as_deref(), false).map(Some)
+        let is_self_signed = false;
+        Self::start(certificate, key, settings.ca_file.as_deref(), is_self_signed).map(Some)
     }
 
     /// Loads or generates the self-signed certificate, if `--tls-self-signed` is set. The data
@@ -73,7 +74,10 @@ impl ServerTls {
             let certificate = files.certificate.display();
             tracing::info!(%certificate, "generated a self-signed certificate");
         }
-        Self::start(&files.certificate, &files.key, None, true).map(Some)
+
+        let ca_file = None;
+        let is_self_signed = true;
+        Self::start(&files.certificate, &files.key, ca_file, is_self_signed).map(Some)
     }
 
     fn start(
@@ -90,7 +94,8 @@ impl ServerTls {
             Arc::new(TlsIdentity::read(certificate, key, ca_file).map_err(|error| anyhow!(error))?);
 
         let mut upkeep = JoinSet::new();
-        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, renewal(is_self_signed)));
+        let advice = renewal_advice(is_self_signed);
+        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, advice));
         Ok(Self { identity, is_self_signed, _upkeep: upkeep })
     }
 
@@ -103,7 +108,7 @@ impl ServerTls {
     /// Returns a health check that reports a problem while clients reject the certificate.
     pub(crate) fn health_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
-        let renewal = renewal(self.is_self_signed);
+        let renewal = renewal_advice(self.is_self_signed);
         Arc::new(move || check_usable(&identity, renewal).err())
     }
 
@@ -131,6 +136,7 @@ fn required_names(address: SocketAddr) -> Vec<String> {
     names
 }
 
+/// Returns this machine's host name, unless it is `localhost` or is not a valid DNS name.
 fn host_name() -> Option<String> {
     // Try both files, because a sandbox may hide one of them.
     let host = fs::read_to_string("/proc/sys/kernel/hostname")
@@ -144,12 +150,16 @@ fn host_name() -> Option<String> {
 }
 
 /// Returns the advice for a certificate that is about to expire.
-const fn renewal(is_self_signed: bool) -> &'static str {
+const fn renewal_advice(is_self_signed: bool) -> &'static str {
     if is_self_signed { "restart the server to renew it" } else { "replace the certificate file" }
 }
 
 /// Reloads the certificate when its files change, and warns once a day when it is about to expire.
-async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatcher, renewal: &str) {
+async fn watch_certificate(
+    identity: Arc<TlsIdentity>,
+    mut reloads: ReloadWatcher,
+    renewal: &'static str,
+) {
     metrics::describe_gauge!(
         "kvstore_tls_certificate_expiry_timestamp_seconds",
         metrics::Unit::Seconds,
@@ -157,45 +167,87 @@ async fn watch_certificate(identity: Arc<TlsIdentity>, mut reloads: ReloadWatche
          Requires TLS."
     );
     let expiry_gauge = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
+    let mut monitor = CertificateMonitor {
+        identity,
+        renewal,
+        expiry_gauge,
+        last_reload: Ok(()),
+        warned_at: None,
+    };
 
     let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut warned_at: Option<Instant> = None;
-    let mut last_reload = Ok(());
 
     loop {
-        let is_requested = tokio::select! {
-            _ = ticks.tick() => false,
-            () = reloads.next() => true,
-        };
-
-        // Try a rejected certificate again, because it may have become valid.
-        let is_reload = is_requested || (last_reload.is_err() && identity.has_regular_files());
-        if is_reload {
-            last_reload = identity.reload();
+        tokio::select! {
+            _ = ticks.tick() => monitor.check_periodically(),
+            () = reloads.next() => monitor.reload_on_request(),
         }
+        monitor.warn_once_a_day();
+    }
+}
 
-        expiry_gauge.set(identity.not_after() as f64);
-        job_health::record_without_retry("reload the TLS certificate", &last_reload);
-        job_health::record_without_retry("serve TLS", &check_usable(&identity, renewal));
+/// The state of the task that watches the certificate.
+struct CertificateMonitor {
+    identity: Arc<TlsIdentity>,
+    /// The advice on how to renew the certificate.
+    renewal: &'static str,
+    expiry_gauge: metrics::Gauge,
+    /// The result of the latest reload. The health report shows an error until a reload works.
+    last_reload: Result<(), String>,
+    /// When the last expiry warning for the active certificate was logged.
+    warned_at: Option<Instant>,
+}
 
-        match &last_reload {
-            Ok(()) if is_reload => {
-                tracing::info!("reloaded the TLS certificate, which new connections will use");
-                warned_at = None;
-            }
-            Err(reason) if is_requested => tracing::error!(
+impl CertificateMonitor {
+    /// Reloads the certificate after SIGHUP or a change of its files.
+    fn reload_on_request(&mut self) {
+        self.reload();
+        if let Err(reason) = &self.last_reload {
+            tracing::error!(
                 reason,
                 "rejected the new TLS certificate; continuing to use the previous one"
-            ),
-            _ => {}
+            );
+        }
+    }
+
+    /// Refreshes the status, and retries a rejected certificate, which may have become valid. A
+    /// failed retry is not logged, because the rejection already was.
+    fn check_periodically(&mut self) {
+        // A pipe can be read only once, so a retry would block or find it empty.
+        let should_retry = self.last_reload.is_err() && self.identity.has_regular_files();
+        if should_retry {
+            self.reload();
+        } else {
+            self.publish_status();
+        }
+    }
+
+    fn reload(&mut self) {
+        self.last_reload = self.identity.reload();
+        self.publish_status();
+
+        if self.last_reload.is_ok() {
+            tracing::info!("reloaded the TLS certificate, which new connections will use");
+            self.warned_at = None;
+        }
+    }
+
+    /// Updates the expiry metric and the health report.
+    fn publish_status(&self) {
+        self.expiry_gauge.set(self.identity.not_after() as f64);
+        job_health::record_without_retry("reload the TLS certificate", &self.last_reload);
+        job_health::record_without_retry("serve TLS", &check_usable(&self.identity, self.renewal));
+    }
+
+    fn warn_once_a_day(&mut self) {
+        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < DAY) {
+            return;
         }
 
-        if warned_at.is_none_or(|at| at.elapsed() >= DAY) {
-            let has_warned = warn_about_expiry(&identity, renewal);
-            if has_warned {
-                warned_at = Some(Instant::now());
-            }
+        let has_warned = warn_about_expiry(&self.identity, self.renewal);
+        if has_warned {
+            self.warned_at = Some(Instant::now());
         }
     }
 }

@@ -66,6 +66,8 @@ impl SettingsArgs {
         settings.check()
     }
 
+    /// Merges the defaults, the settings file, and the flags and variables. `expand_paths` decides
+    /// how shell syntax in the file's paths is handled.
     fn merged(&self, expand_paths: fn(Command) -> Command) -> anyhow::Result<ServerSettings> {
         let mut settings = self.parsed.clone();
         if self.source("memory_mb").is_none() {
@@ -79,10 +81,11 @@ impl SettingsArgs {
                 file.display()
             );
 
+            // Each layer overrides the previous ones. `Serialized::defaults` only wraps a value.
             let layers = Figment::from(Serialized::defaults(&settings))
-                .merge(Serialized::defaults(file::read(file, expand_paths)?));
-            let all = layers.merge(Serialized::defaults(self.explicit_settings()?));
-            settings = all.extract().context(
+                .merge(Serialized::defaults(file::read(file, expand_paths)?))
+                .merge(Serialized::defaults(self.explicit_settings()?));
+            settings = layers.extract().context(
                 "the settings are invalid; `kvstore serve --help` lists the valid settings",
             )?;
         }
@@ -109,9 +112,12 @@ impl SettingsArgs {
         let matches = command.try_get_matches_from(["settings"]).ok()?;
         let args = Self::from_arg_matches(&matches).ok()?;
 
+        // A variable that is set may still have been ignored, for example because it is empty.
         let is_given = SERVER_VARIABLES.iter().any(|(_, name)| args.source(name).is_some());
         let settings = args.merged(with_lenient_path_expansion).ok()?;
-        if !is_given || settings.listen.port() == 0 {
+        // With port 0, the OS chooses the port, so the settings do not reveal the server's URL.
+        let is_port_known = settings.listen.port() != 0;
+        if !is_given || !is_port_known {
             return None;
         }
 
@@ -129,6 +135,7 @@ impl SettingsArgs {
         self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
     }
 
+    /// Returns the settings that came from flags or environment variables.
     fn explicit_settings(&self) -> anyhow::Result<Dict> {
         let parsed = Value::serialize(&self.parsed)?.into_dict().unwrap_or_default();
         Ok(parsed.into_iter().filter(|(name, _)| self.source(name).is_some()).collect())

@@ -28,6 +28,7 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
     let given =
         parse_toml(&text).with_context(|| format!("cannot read the settings file {file_name}"))?;
 
+    // Ignore the environment, so that each parsed value comes only from the file.
     let command = expand_paths(ServerSettings::augment_args(Command::new("settings")))
         .mut_args(|argument| argument.env(None));
 
@@ -53,32 +54,35 @@ fn parse_toml(text: &str) -> anyhow::Result<serde_json::Map<String, RawSetting>>
 
 /// Explains the syntax error at a byte offset, if its cause is well known.
 fn stray_text_error(text: &str, offset: usize) -> Option<anyhow::Error> {
-    let (before, rest) = text.split_at_checked(offset)?;
+    let (before, after) = text.split_at_checked(offset)?;
     let line = before.split('\n').count();
-    let column = before.rsplit('\n').next()?.chars().count() + 1;
+    let start_of_line = before.rsplit('\n').next()?;
+    let column = start_of_line.chars().count() + 1;
 
-    let stray = StrayText::at(before, rest)?;
+    let stray = StrayText::at(before, after)?;
     Some(anyhow!(stray.message(&format!("line {line}, column {column}"))))
 }
 
 /// Parses a value with the parser of the corresponding flag.
 fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Value> {
     let flag = format!("--{}", name.replace('_', "-"));
+    let argument = command.get_arguments().find(|argument| argument.get_id() == name);
     // A settings file cannot refer to another settings file.
-    let Some(argument) =
-        command.get_arguments().find(|argument| argument.get_id() == name && name != "config")
-    else {
+    let Some(argument) = argument.filter(|argument| argument.get_id() != "config") else {
         return Err(unknown_setting_error(command, &flag, given));
     };
 
     let text = to_flag_value(argument, given)?;
-    if !argument.get_action().takes_values() {
+    let is_switch = !argument.get_action().takes_values();
+    if is_switch {
         return Ok(text.parse::<bool>().context("expected true or false")?.into());
     }
-    if text.is_empty() && argument.get_value_delimiter().is_some() {
+    let is_list = argument.get_value_delimiter().is_some();
+    if is_list && text.is_empty() {
         return Ok(Vec::<String>::new().into());
     }
 
+    // Parse a command line that has only this flag, and take the one setting from the result.
     let matches = command
         .clone()
         .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
@@ -108,6 +112,7 @@ fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> a
         return anyhow!("the settings file does not support sections; remove the line in brackets");
     }
 
+    // Pass the unknown flag to clap, whose error suggests the most similar flag.
     let parse_error = command.clone().try_get_matches_from(["settings", flag]).err();
     let nearest =
         parse_error.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
@@ -124,20 +129,22 @@ fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> a
 /// Converts a clap error to a single-line error.
 fn to_single_line(error: &clap::Error) -> anyhow::Error {
     let text = error.to_string();
-    let text = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+    let first_paragraph = text.split("\n\n").next().unwrap_or_default();
+    let words: Vec<_> = first_paragraph.trim_start_matches("error: ").split_whitespace().collect();
     let tip = shell_syntax_tip(error).map(|tip| format!("; {tip}")).unwrap_or_default();
-    anyhow!("{}{tip}", text.split_whitespace().collect::<Vec<_>>().join(" "))
+    anyhow!("{}{tip}", words.join(" "))
 }
 
-/// Returns the number of the line that defines a key.
+/// Returns the number of the line that defines a key, or 1 if no such line is found.
 fn line_of(text: &str, key: &str) -> usize {
-    text.lines().position(|line| defines_key(line, key)).map_or(1, |before| before + 1)
+    text.lines().position(|line| defines_key(line, key)).map_or(1, |index| index + 1)
 }
 
+/// Recognizes `key = ...`, `"key" = ...`, `[key]` and `key.field = ...`.
 fn defines_key(line: &str, key: &str) -> bool {
     const PADDING: [char; 5] = ['"', '\'', '[', ' ', '\t'];
-    let rest = line.trim_start_matches(PADDING).strip_prefix(key);
-    rest.is_some_and(|rest| rest.trim_start_matches(PADDING).starts_with(['=', ']', '.']))
+    let Some(after_key) = line.trim_start_matches(PADDING).strip_prefix(key) else { return false };
+    after_key.trim_start_matches(PADDING).starts_with(['=', ']', '.'])
 }
 
 #[cfg(test)]

@@ -55,24 +55,31 @@ pub(super) fn parse_listen(text: &str) -> Result<SocketAddr, &'static str> {
 }
 
 pub(super) fn parse_redis_listen(text: &str) -> Result<RedisListen, &'static str> {
-    let address = parse_address(&text.replacen("localhost:", "127.0.0.1:", 1));
-    match (text.parse(), address) {
-        (Ok(port), _) => Ok(RedisListen::Port(port)),
-        (_, Some(address)) if text.starts_with(':') => {
-            Ok(RedisListen::ImplicitLoopback(address.port()))
-        }
-        (_, Some(address)) => Ok(RedisListen::Address(address)),
-        (_, None) => Err("expected a port up to 65535, such as 6379, or an IP address and a \
-            port, such as 127.0.0.1:6379 or [::]:6379"),
+    if let Ok(port) = text.parse() {
+        return Ok(RedisListen::Port(port));
+    }
+
+    let address = parse_address(&text.replacen("localhost:", "127.0.0.1:", 1)).ok_or(
+        "expected a port up to 65535, such as 6379, or an IP address and a port, such as \
+         127.0.0.1:6379 or [::]:6379",
+    )?;
+    if text.starts_with(':') {
+        Ok(RedisListen::ImplicitLoopback(address.port()))
+    } else {
+        Ok(RedisListen::Address(address))
     }
 }
 
 /// Returns whether two listeners would need the same port on the same interface.
 pub(super) fn overlap(first: SocketAddr, second: SocketAddr) -> bool {
+    // With port 0, the OS gives each listener a free port.
+    if first.port() != second.port() || first.port() == 0 {
+        return false;
+    }
+
     let has_wildcard = first.ip().is_unspecified() || second.ip().is_unspecified();
-    first.port() == second.port()
-        && first.port() != 0
-        && (first.ip() == second.ip() || (has_wildcard && first.is_ipv4() == second.is_ipv4()))
+    let is_same_family = first.is_ipv4() == second.is_ipv4();
+    first.ip() == second.ip() || (has_wildcard && is_same_family)
 }
 
 /// Parses a socket address. `:PORT` is short for `127.0.0.1:PORT`.

@@ -2,7 +2,7 @@
 //! validation, `EnvFilter` would treat a misspelled level as a module name and disable logging for
 //! all other modules.
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use tracing_subscriber::filter::LevelFilter;
 
 /// The level for all other targets, if the filter only sets levels for specific targets.
@@ -23,34 +23,32 @@ const SYNONYMS: &[(&str, &str)] = &[
 /// Returns an error that names the invalid part.
 pub(super) fn parse(text: &str) -> anyhow::Result<String> {
     let text = text.trim().trim_matches(['"', '\'']);
-
-    let mut directives = Vec::new();
-    let mut has_default = false;
-    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
-        if let Some(level) = level(part) {
-            has_default = true;
-            directives.push(level);
-        } else if let Some(directive) = target_directive(part) {
-            directives.push(directive);
-        } else {
-            bail!(
-                "{part:?} is not a valid log level; set --log (KVSTORE_LOG) to error, warn, info, \
-                 debug, trace or off, or to target=level pairs"
-            );
-        }
-    }
-
-    if directives.is_empty() {
+    let parts: Vec<_> = text.split(',').map(str::trim).filter(|part| !part.is_empty()).collect();
+    if parts.is_empty() {
         bail!(
             "the log level is empty; set --log (KVSTORE_LOG) to error, warn, info, debug, trace \
              or off, or omit it"
         );
     }
 
+    let mut directives: Vec<_> = parts.iter().copied().map(directive).collect::<Result<_, _>>()?;
+
+    // A level without a target is the default for all targets.
+    let has_default = parts.iter().any(|part| level(part).is_some());
     if !has_default {
         directives.insert(0, DEFAULT_LEVEL.to_owned());
     }
     Ok(directives.join(","))
+}
+
+/// Parses one part of the comma-separated filter.
+fn directive(part: &str) -> anyhow::Result<String> {
+    level(part).or_else(|| target_directive(part)).with_context(|| {
+        format!(
+            "{part:?} is not a valid log level; set --log (KVSTORE_LOG) to error, warn, info, \
+             debug, trace or off, or to target=level pairs"
+        )
+    })
 }
 
 /// Parses a directive that applies to one target, with or without a level.
@@ -64,7 +62,9 @@ fn target_directive(text: &str) -> Option<String> {
     }
 }
 
+/// Returns the name that `tracing` uses for a level, or `None` if the text is not a level.
 fn level(text: &str) -> Option<String> {
+    // `LevelFilter` would parse an empty string as `error`.
     if text.is_empty() {
         return None;
     }

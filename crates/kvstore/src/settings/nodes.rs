@@ -35,8 +35,8 @@ impl ServerSettings {
             StorageBackend::Postgres => {}
         }
 
-        let own = self.own_client();
-        let nodes = self.configured_nodes(own.as_ref())?;
+        let this_node = self.own_client();
+        let nodes = self.configured_nodes(this_node.as_ref())?;
         ensure!(
             nodes.len() <= OTHER_NODES_MAX,
             "{VARIABLE} lists {} other nodes; it must list at most {OTHER_NODES_MAX}",
@@ -56,16 +56,17 @@ impl ServerSettings {
             StorageBackend::Postgres => return Ok(None),
         }
 
+        let excluded = None;
         let mut nodes: Vec<_> =
-            self.configured_nodes(None)?.iter().map(|node| node.url().to_owned()).collect();
+            self.configured_nodes(excluded)?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {
             return Ok(None);
         }
 
-        if let Some(own) = self.own_client()
-            && !nodes.iter().any(|url| url == own.url())
+        if let Some(this_node) = self.own_client()
+            && !nodes.iter().any(|url| url == this_node.url())
         {
-            nodes.push(own.url().to_owned());
+            nodes.push(this_node.url().to_owned());
         }
         nodes.sort();
 
@@ -125,7 +126,9 @@ impl ServerSettings {
         let mut nodes: Vec<Client> = Vec::new();
         for url in urls(text)? {
             let node = self.client(&url).with_context(|| format!("{VARIABLE} is invalid"))?;
-            if excluded.into_iter().chain(&nodes).all(|known| known.url() != node.url()) {
+            let is_excluded = excluded.is_some_and(|excluded| excluded.url() == node.url());
+            let is_duplicate = nodes.iter().any(|known| known.url() == node.url());
+            if !is_excluded && !is_duplicate {
                 nodes.push(node);
             }
         }

@@ -8,7 +8,7 @@ use figment::value::Dict;
 use serde_json::Value;
 
 use super::{
-    ServerSettings, SettingsArgs, file, paths::with_path_expansion, stray_text::first_setting,
+    ServerSettings, SettingsArgs, file, paths::with_path_expansion, stray_text::before_next_setting,
 };
 
 /// The placeholder that is shown instead of a secret.
@@ -70,12 +70,7 @@ pub(crate) fn explain(
     let mut explained = Vec::new();
     for argument in flags.get_arguments().filter(|argument| !argument.is_hide_set()) {
         let name = argument.get_id().as_str();
-        let value = match name {
-            "config" => args.file().map(|path| path.display().to_string()),
-            "redis_listen" => settings.redis_address().map(|address| address.to_string()),
-            name => values.get(name).and_then(display_value),
-        };
-
+        let value = effective_value(name, args, settings, &values);
         explained.push(EffectiveSetting {
             name: name.to_owned(),
             value: value.map(|value| without_secrets(argument, value)),
@@ -83,6 +78,22 @@ pub(crate) fn explain(
         });
     }
     Ok(explained)
+}
+
+/// Returns the text of a setting, if it is set. `values` is the serialized form of `settings`.
+fn effective_value(
+    name: &str,
+    args: &SettingsArgs,
+    settings: &ServerSettings,
+    values: &Value,
+) -> Option<String> {
+    match name {
+        // The path of the settings file is not serialized.
+        "config" => args.file().map(|path| path.display().to_string()),
+        // Show the whole address, even if only a port was given.
+        "redis_listen" => settings.redis_address().map(|address| address.to_string()),
+        name => values.get(name).and_then(display_value),
+    }
 }
 
 fn origin_of(argument: &Arg, args: &SettingsArgs, file_settings: &Dict) -> SettingOrigin {
@@ -104,33 +115,37 @@ fn origin_of(argument: &Arg, args: &SettingsArgs, file_settings: &Dict) -> Setti
 
 /// Hides the parts of a setting's value that are or may be secret.
 fn without_secrets(argument: &Arg, value: String) -> String {
-    let text = match argument.get_id().as_str() {
-        "redis_url" => without_password(&value),
-        _ if argument.is_hide_env_values_set() => HIDDEN.to_owned(),
-        _ => value,
+    let text = if argument.get_id() == "redis_url" {
+        without_password(&value)
+    } else if argument.is_hide_env_values_set() {
+        HIDDEN.to_owned()
+    } else {
+        value
     };
 
     // A value that runs on into other settings may contain their secrets.
-    match first_setting(&text) {
-        Some(first) => format!("{first} {HIDDEN}"),
+    match before_next_setting(&text) {
+        Some(own_part) => format!("{own_part} {HIDDEN}"),
         None => text,
     }
 }
 
 /// Hides the password in a URL.
 fn without_password(url: &str) -> String {
-    let Some((scheme, rest)) = url.split_once("://") else { return HIDDEN.to_owned() };
-    let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(end);
-
-    match authority.rsplit_once('@') {
-        None if rest.contains('@') => HIDDEN.to_owned(),
-        None => url.to_owned(),
-        Some((user, host)) => {
-            let user = user.split_once(':').map_or(user, |(name, _)| name);
-            format!("{scheme}://{user}:{HIDDEN}@{host}{path}")
-        }
+    let Some((scheme, after_scheme)) = url.split_once("://") else { return HIDDEN.to_owned() };
+    if !after_scheme.contains('@') {
+        return url.to_owned();
     }
+
+    let authority_end = after_scheme.find(['/', '?', '#']).unwrap_or(after_scheme.len());
+    let (authority, path) = after_scheme.split_at(authority_end);
+    let Some((credentials, host)) = authority.rsplit_once('@') else {
+        // The `@` may follow a password with an unescaped `/`, `?` or `#`, so hide everything.
+        return HIDDEN.to_owned();
+    };
+
+    let user = credentials.split_once(':').map_or(credentials, |(user, _password)| user);
+    format!("{scheme}://{user}:{HIDDEN}@{host}{path}")
 }
 
 /// Formats a value as it would be written on the command line.

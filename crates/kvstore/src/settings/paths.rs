@@ -74,11 +74,7 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
         return Ok(literal);
     }
 
-    let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
-    let expanded = match (home, literal.strip_prefix("~")) {
-        (Some(home), Ok(rest)) => Some(home.join(rest)),
-        _ => None,
-    };
+    let expanded = expand_tilde(&literal);
 
     // Prefer the expanded path if it exists and the literal path is an empty directory. The user
     // has probably moved the data to the home directory and left the empty directory behind.
@@ -96,6 +92,14 @@ fn expand(literal: PathBuf) -> anyhow::Result<PathBuf> {
         bail!("the path {syntax}; {}, or create the path first if it is correct", syntax.advice());
     }
     Ok(path)
+}
+
+/// Replaces a leading `~` with the home directory. Returns `None` if the path does not start with
+/// `~`, or if `HOME` is not an absolute path.
+fn expand_tilde(path: &Path) -> Option<PathBuf> {
+    let below_home = path.strip_prefix("~").ok()?;
+    let home = PathBuf::from(std::env::var_os("HOME")?);
+    home.is_absolute().then(|| home.join(below_home))
 }
 
 /// Returns whether the text is an S3 location. Shell syntax in such a location is not rejected
@@ -117,8 +121,10 @@ fn missing_part(path: &Path) -> PathBuf {
 /// Returns `false` only if the path certainly does not exist. After any other error, such as a
 /// denied permission, the path counts as existing, because it may contain the store.
 fn may_exist(path: &Path) -> bool {
-    !fs::symlink_metadata(path)
-        .is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+    match fs::symlink_metadata(path) {
+        Ok(_) => true,
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
 }
 
 fn is_empty_dir(path: &Path) -> bool {

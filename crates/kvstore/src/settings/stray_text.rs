@@ -12,7 +12,7 @@ pub(super) struct SettingMistake {
 
 impl SettingMistake {
     pub(super) fn find(text: &str) -> Option<Self> {
-        let (description, advice) = if first_setting(text).is_some() {
+        let (description, advice) = if before_next_setting(text).is_some() {
             (
                 "runs on into another line or setting",
                 "put each setting on its own line, and save env files with LF line endings",
@@ -32,14 +32,14 @@ impl SettingMistake {
     }
 }
 
-/// Returns the start of a value that runs on into other settings, as the first value in an env file
-/// with CR line endings does. The rest may contain secrets.
-pub(super) fn first_setting(text: &str) -> Option<&str> {
-    for (at, separator) in text.trim_end().match_indices(['\r', '\n', ' ', '\t']) {
-        let rest = text.get(at + 1..)?;
-        let is_lone_carriage_return = separator == "\r" && !rest.starts_with('\n');
-        if is_lone_carriage_return || starts_with_assignment(rest) {
-            return text.get(..at);
+/// If a value runs on into other settings, returns the part before them. The remainder may contain
+/// secrets. For example, an env file with CR line endings can produce `8000\rKVSTORE_TOKEN=abc`.
+pub(super) fn before_next_setting(text: &str) -> Option<&str> {
+    for (offset, separator) in text.trim_end().match_indices(['\r', '\n', ' ', '\t']) {
+        let after = text.get(offset + separator.len()..)?;
+        let is_lone_carriage_return = separator == "\r" && !after.starts_with('\n');
+        if is_lone_carriage_return || starts_with_assignment(after) {
+            return text.get(..offset);
         }
     }
     None
@@ -53,7 +53,8 @@ fn starts_with_assignment(text: &str) -> bool {
 }
 
 fn is_placeholder(text: &str) -> bool {
-    text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
-        || (text.starts_with('<') && text.ends_with('>'))
-        || ["null", "undefined"].contains(&text)
+    let has_template_variable = text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"));
+    let is_in_angle_brackets = text.starts_with('<') && text.ends_with('>');
+    let is_missing_value = ["null", "undefined"].contains(&text);
+    has_template_variable || is_in_angle_brackets || is_missing_value
 }

@@ -54,6 +54,8 @@ fn check(token: &str) -> anyhow::Result<()> {
     if let Some(character) = invisible_character(token) {
         bail!("the token (KVSTORE_TOKEN) contains {character}; remove it");
     }
+
+    // Shell syntax without a space, such as `$TOKEN`, is a valid token and only causes a warning.
     if token.contains(' ')
         && let Some(syntax) = ShellSyntax::find_in_secret(token)
     {
@@ -74,7 +76,10 @@ fn stray_text(token: &str) -> Option<StrayText> {
     let offset = if is_fenced {
         0
     } else {
+        // Skip a byte order mark, for which `invisible_character` has a better description.
         token.find(|character: char| !character.is_ascii() && character != '\u{feff}')?
     };
-    StrayText::at("", token.get(offset..)?)
+
+    let preceding_syntax = "";
+    StrayText::at(preceding_syntax, token.get(offset..)?)
 }

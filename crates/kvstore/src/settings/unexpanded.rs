@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{
     ServerSettings,
-    stray_text::{SettingMistake, first_setting},
+    stray_text::{SettingMistake, before_next_setting},
 };
 
 /// The value of a setting that is a string or a list of strings.
@@ -34,22 +34,34 @@ impl SettingText {
             _ => None,
         };
 
-        match directory {
-            Some(path) if path.to_string_lossy().contains("://") => {
-                Some(warning(name, "is a directory name that looks like a URL", "use a local path"))
-            }
-            Some(path) => {
-                stray_text_warning(name, text).or_else(|| literal_path_warning(name, path))
-            }
-            None if *is_secret && text.contains('/') && Path::new(text).is_file() => {
-                Some(warning(name, "is the path of a file", "use the file's contents"))
-            }
-            None if *is_secret => secret_warning(name, text),
-            // The list of nodes may span several lines.
-            None if name == "replica_nodes" => value_warning(name, text.trim()),
-            None => value_warning(name, text),
+        if let Some(path) = directory {
+            return directory_warning(name, text, path);
         }
+
+        if *is_secret {
+            let is_file_path = text.contains('/') && Path::new(text).is_file();
+            if is_file_path {
+                return Some(warning(name, "is the path of a file", "use the file's contents"));
+            }
+            return secret_warning(name, text);
+        }
+
+        // The list of nodes may span several lines.
+        let checked_text = if name == "replica_nodes" { text.trim() } else { text };
+        value_warning(name, checked_text)
     }
+}
+
+/// Returns a warning for a setting with the value `text`, which names the directory `path`.
+fn directory_warning(name: &str, text: &str, path: &Path) -> Option<String> {
+    if path.to_string_lossy().contains("://") {
+        return Some(warning(
+            name,
+            "is a directory name that looks like a URL",
+            "use a local path",
+        ));
+    }
+    stray_text_warning(name, text).or_else(|| literal_path_warning(name, path))
 }
 
 /// Adds a tip to a usage error if shell syntax may have made the value invalid, as in `--port
@@ -59,17 +71,19 @@ pub(crate) fn with_shell_syntax_tip(mut error: clap::Error) -> clap::Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
 
-    if let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
-        && let Some(first) = first_setting(value)
-        && let Some(stray) = SettingMistake::find(value)
-        && let Some(flag) = error.get(ContextKind::InvalidArg)
-    {
-        // Replace the error, because it would quote the other settings.
-        let SettingMistake { description, advice } = stray;
-        let message = format!("the value {first:?} for '{flag}' {description}; {advice}\n");
-        return clap::Error::raw(error.kind(), message);
-    }
-    error
+    run_on_value_error(&error).unwrap_or(error)
+}
+
+/// Returns a replacement for a usage error whose value runs on into other settings. The original
+/// error would quote those settings, which may be secret.
+fn run_on_value_error(error: &clap::Error) -> Option<clap::Error> {
+    let ContextValue::String(value) = error.get(ContextKind::InvalidValue)? else { return None };
+    let own_part = before_next_setting(value)?;
+    let SettingMistake { description, advice } = SettingMistake::find(value)?;
+    let flag = error.get(ContextKind::InvalidArg)?;
+
+    let message = format!("the value {own_part:?} for '{flag}' {description}; {advice}\n");
+    Some(clap::Error::raw(error.kind(), message))
 }
 
 /// Describes the shell syntax in the value of a usage error, unless the error already does.
@@ -124,15 +138,20 @@ impl ServerSettings {
 
     /// Adds the probable cause to an error about these settings.
     pub(super) fn explain_stray_text(&self, mut error: anyhow::Error) -> anyhow::Error {
-        for SettingText { name, text, .. } in self.texts() {
-            let Some(SettingMistake { description, advice }) = SettingMistake::find(&text) else {
-                continue;
-            };
-            if first_setting(&text).is_some() {
-                // Replace the error, because it may quote the other settings.
-                return anyhow!("{name} {description}; {advice}");
+        let settings = self.texts();
+
+        // If a value runs on into other settings, replace the error, which may quote their secrets.
+        let run_on = settings.iter().find(|setting| before_next_setting(&setting.text).is_some());
+        if let Some(SettingText { name, text, .. }) = run_on
+            && let Some(SettingMistake { description, advice }) = SettingMistake::find(text)
+        {
+            return anyhow!("{name} {description}; {advice}");
+        }
+
+        for SettingText { name, text, .. } in &settings {
+            if let Some(SettingMistake { description, advice }) = SettingMistake::find(text) {
+                error = anyhow!("{error:#}; {name} {description}, so {advice}");
             }
-            error = anyhow!("{error:#}; {name} {description}, so {advice}");
         }
         error
     }
@@ -143,24 +162,37 @@ impl ServerSettings {
         self.texts().iter().filter_map(|setting| setting.warning(archive_dir)).collect()
     }
 
-    /// Derives the list from the flags, so that a new setting is checked too.
+    /// Returns the settings whose values are text. The list is derived from the flags, so that a
+    /// new setting is checked too.
     fn texts(&self) -> Vec<SettingText> {
         let values = serde_json::to_value(self).unwrap_or_default();
         let flags = Self::augment_args(Command::new("settings"));
 
         let texts = flags.get_arguments().filter_map(|flag| {
             let name = flag.get_id().to_string();
-            let text = match values.get(&name) {
-                None if name == "config" => self.config.as_ref()?.display().to_string(),
-                Some(Value::Array(items)) => {
-                    items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(",")
-                }
-                value => value?.as_str()?.to_owned(),
+            let text = if name == "config" {
+                // The path of the settings file is not serialized.
+                self.config.as_ref()?.display().to_string()
+            } else {
+                as_text(values.get(&name)?)?
             };
+
+            // A URL is hidden because of its password, but it is checked like any other value.
             let is_secret = flag.is_hide_env_values_set() && !name.ends_with("_url");
             Some(SettingText { name, text, is_secret })
         });
         texts.collect()
+    }
+}
+
+/// Returns a string, or a list of strings joined with commas. Returns `None` for other values.
+fn as_text(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Array(items) => {
+            Some(items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","))
+        }
+        _ => None,
     }
 }
 

@@ -15,9 +15,9 @@ impl ServerSettings {
     /// Returns one message for each doubtful setting. The messages contain no secrets.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = self.shell_syntax_warnings();
-        if let Ok(Some(archive)) = self.archive_location()
-            && archive.directory().is_none()
-        {
+        let archive = self.archive_location().ok().flatten();
+        let archives_to_bucket = archive.is_some_and(|archive| archive.directory().is_none());
+        if archives_to_bucket {
             warnings.extend(aws_variable_warnings());
         }
 
@@ -70,18 +70,25 @@ impl ServerSettings {
 
     fn cache_warning(&self) -> Option<&'static str> {
         let url = self.redis_url.as_deref().unwrap_or_default();
-        match self.storage {
-            StorageBackend::Embedded if !url.is_empty() => Some(
+        let is_embedded = match self.storage {
+            StorageBackend::Embedded => true,
+            StorageBackend::Postgres => false,
+        };
+
+        if is_embedded && !url.is_empty() {
+            return Some(
                 "ignoring REDIS_URL, which names a Redis server to use as a cache in front of \
                  PostgreSQL; to serve the Redis protocol, use --redis-listen, and to copy data \
                  from Redis, use `kvstore import --from-redis`",
-            ),
-            _ if self.redis_ca_file.is_some() && !url.starts_with("rediss://") => Some(
+            );
+        }
+        if self.redis_ca_file.is_some() && !url.starts_with("rediss://") {
+            return Some(
                 "ignoring redis_ca_file because REDIS_URL does not start with rediss://; to \
                  enable TLS on this server's own Redis port, use --tls-cert",
-            ),
-            StorageBackend::Embedded | StorageBackend::Postgres => None,
+            );
         }
+        None
     }
 
     /// Reports limits that the operator changed but that the memory budget overrides.
@@ -89,9 +96,8 @@ impl ServerSettings {
         let mut warnings = Vec::new();
 
         let body_bytes_max = (self.memory_mb << 20) / 8;
-        if self.max_value_bytes != VALUE_BYTES_MAX_DEFAULT
-            && self.max_value_bytes as u64 > body_bytes_max
-        {
+        let is_value_limit_changed = self.max_value_bytes != VALUE_BYTES_MAX_DEFAULT;
+        if is_value_limit_changed && self.max_value_bytes as u64 > body_bytes_max {
             warnings.push(format!(
                 "max_value_bytes is {}, but a request body can use only an eighth of the memory \
                  budget, which is {body_bytes_max} bytes; raise --memory-mb",
@@ -100,7 +106,8 @@ impl ServerSettings {
         }
 
         let connections_max = self.connections_allowed_by_memory();
-        if self.max_connections > connections_max.max(CONNECTIONS_MAX_DEFAULT) {
+        let is_connection_limit_raised = self.max_connections > CONNECTIONS_MAX_DEFAULT;
+        if is_connection_limit_raised && self.max_connections > connections_max {
             warnings.push(format!(
                 "max_connections is {}, but the memory budget allows only {connections_max} \
                  connections; raise --memory-mb",

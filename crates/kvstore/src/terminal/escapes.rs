@@ -13,26 +13,31 @@ use kvstore_types::escape::{has_escapes, to_bytes, to_text};
 pub(crate) fn escape_for_terminal(message: &str) -> String {
     let escaped =
         escape_except(message.as_bytes(), |character| matches!(character, '\n' | '\t' | '\\'));
+    show_binary(restore_binary_characters(&escaped))
+}
 
+/// Turns each `\u{...}` escape that represents a binary byte back into its private-use character,
+/// so that [`show_binary`] can show the byte. All other escapes remain unchanged.
+fn restore_binary_characters(escaped: &str) -> String {
     let mut text = String::with_capacity(escaped.len());
-    let mut rest = escaped.as_str();
-    while let Some((before, after)) = rest.split_once('\\') {
-        text.push_str(before);
-        if let Some((character, after)) = unicode_escape(after)
+    let mut unread = escaped;
+    while let Some((plain, after_backslash)) = unread.split_once('\\') {
+        text.push_str(plain);
+        if let Some((character, after_escape)) = unicode_escape(after_backslash)
             && binary_byte(character).is_some()
         {
             text.push(character);
-            rest = after;
-        } else if let Some(after) = after.strip_prefix('\\') {
+            unread = after_escape;
+        } else if let Some(after_pair) = after_backslash.strip_prefix('\\') {
+            // Consume `\\` as a pair, so that a `u{...}` that follows it stays literal text.
             text.push_str(r"\\");
-            rest = after;
+            unread = after_pair;
         } else {
             text.push('\\');
-            rest = after;
+            unread = after_backslash;
         }
     }
-
-    show_binary(text + rest)
+    text + unread
 }
 
 /// Replaces the private-use characters that represent the binary bytes of a Redis key, field or
@@ -59,26 +64,32 @@ pub(crate) fn show_binary(text: String) -> String {
 /// Returns a message if a backslash does not start a known escape sequence.
 pub(crate) fn unescape(shown: &str) -> Result<String, String> {
     let mut bytes = Vec::with_capacity(shown.len());
-    let mut rest = shown;
-    while let Some((before, after)) = rest.split_once('\\') {
-        bytes.extend(to_bytes(before));
-        if let Some((character, after)) = unicode_escape(after) {
-            bytes.extend(to_bytes(character.encode_utf8(&mut [0; 4])));
-            rest = after;
-        } else if let Some((byte, after)) = byte_escape(after) {
-            bytes.push(byte);
-            rest = after;
-        } else {
-            let start: String = after.chars().take(3).collect();
-            return Err(format!(
-                "the escape sequence at \\{start} is invalid; write a byte as \\x81, a character \
-                 as \\u{{1b}}, and a backslash as \\\\"
-            ));
-        }
+    let mut unread = shown;
+    while let Some((plain, after_backslash)) = unread.split_once('\\') {
+        bytes.extend(to_bytes(plain));
+        unread = decode_escape(after_backslash, &mut bytes)?;
     }
 
-    bytes.extend(to_bytes(rest));
+    bytes.extend(to_bytes(unread));
     Ok(to_text(&bytes).into_owned())
+}
+
+/// Appends the value of the escape that follows a backslash, and returns the remaining text.
+fn decode_escape<'a>(after_backslash: &'a str, bytes: &mut Vec<u8>) -> Result<&'a str, String> {
+    if let Some((character, after_escape)) = unicode_escape(after_backslash) {
+        bytes.extend(to_bytes(character.encode_utf8(&mut [0; 4])));
+        return Ok(after_escape);
+    }
+    if let Some((byte, after_escape)) = byte_escape(after_backslash) {
+        bytes.push(byte);
+        return Ok(after_escape);
+    }
+
+    let start: String = after_backslash.chars().take(3).collect();
+    Err(format!(
+        "the escape sequence at \\{start} is invalid; write a byte as \\x81, a character as \
+         \\u{{1b}}, and a backslash as \\\\"
+    ))
 }
 
 /// Returns the byte that a private-use character represents in a Redis name.
@@ -106,14 +117,19 @@ fn unicode_escape(text: &str) -> Option<(char, &str)> {
 /// Like [`unicode_escape`], for an escape that represents one byte, such as `x81` or `n`.
 fn byte_escape(text: &str) -> Option<(u8, &str)> {
     let (letter, rest) = text.split_at_checked(1)?;
+    if letter == "x" {
+        return hex_byte(rest);
+    }
+
     let byte = match letter {
-        "x" => return hex_byte(rest),
         "a" => 0x07,
         "b" => 0x08,
         "n" => b'\n',
         "r" => b'\r',
         "t" => b'\t',
-        "\\" | "\"" | "'" => letter.bytes().next()?,
+        "\\" => b'\\',
+        "\"" => b'"',
+        "'" => b'\'',
         _ => return None,
     };
     Some((byte, rest))

@@ -94,9 +94,11 @@ pub(crate) async fn closed() -> io::Error {
 
 fn is_stdout_closed() -> bool {
     let stdout = io::stdout();
+    // `poll` reports `ERR` for a pipe without a reader, even if no event is requested.
     let mut poll_fds = [PollFd::new(&stdout, PollFlags::empty())];
-    let polled = poll(&mut poll_fds, Some(&Timespec::default()));
-    polled.is_ok() && poll_fds.iter().any(|polled| polled.revents().contains(PollFlags::ERR))
+    let no_wait = Timespec::default();
+    let polled = poll(&mut poll_fds, Some(&no_wait));
+    polled.is_ok() && poll_fds.iter().any(|fd| fd.revents().contains(PollFlags::ERR))
 }
 
 /// Writes all bytes to stdout and flushes it.

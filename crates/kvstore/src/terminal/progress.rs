@@ -116,9 +116,8 @@ impl TerminalProgress {
     /// Records the current progress. Call this at least once a second. More frequent calls are
     /// throttled.
     pub(crate) fn update(&mut self, amount: ProgressAmount) {
-        if !self.printer.bar.is_hidden()
-            && self.last_frame.is_none_or(|last| last.elapsed() >= REDRAW_INTERVAL)
-        {
+        let is_redraw_due = self.last_frame.is_none_or(|last| last.elapsed() >= REDRAW_INTERVAL);
+        if is_redraw_due && !self.printer.bar.is_hidden() {
             self.last_frame = Some(Instant::now());
             self.draw(amount);
         }
@@ -154,10 +153,13 @@ impl TerminalProgress {
         let completion = self.total.completed_and_total(amount);
         let rates = self.rates(amount, elapsed);
 
-        let time = match self.seconds_left(amount, elapsed) {
-            Some(left) => format!("{:#} left", HumanDuration(Duration::from_secs(left))),
-            None if completion.is_some() => "? left".to_owned(),
-            None => format!("{:#}", HumanDuration(elapsed)),
+        let is_total_known = completion.is_some();
+        let time = if let Some(left) = self.seconds_left(amount, elapsed) {
+            format!("{:#} left", HumanDuration(Duration::from_secs(left)))
+        } else if is_total_known {
+            "? left".to_owned()
+        } else {
+            format!("{:#}", HumanDuration(elapsed))
         };
 
         let bytes = HumanBytes(amount.bytes);
@@ -231,10 +233,12 @@ impl TerminalProgress {
                 line.keys = done;
                 line.keys_total = total_count;
             }
-            ProgressTotal::Items(_) if self.unit == ProgressUnit::Records => {
-                line.records_total = total_count;
+            ProgressTotal::Items(_) => {
+                if self.unit == ProgressUnit::Records {
+                    line.records_total = total_count;
+                }
             }
-            ProgressTotal::Items(_) | ProgressTotal::Unknown => {}
+            ProgressTotal::Unknown => {}
         }
 
         self.printer.json(&line);

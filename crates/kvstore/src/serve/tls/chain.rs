@@ -67,8 +67,11 @@ pub(super) struct ValidityPeriod {
 
 /// The contents of a certificate file, and the CA certificates that were configured with it.
 pub(super) struct CertificateChain {
+    /// The server's own certificate, which is the first one in the file.
     leaf: ChainLink,
+    /// The remaining certificates in the file.
     others: Vec<ChainLink>,
+    /// The certificates in `--ca-file`.
     authorities: Vec<ChainLink>,
 }
 
@@ -114,6 +117,7 @@ impl CertificateChain {
             return Err(ChainFault::MarkedAsCa);
         }
 
+        // No known CA vouches for the chain, so verify it up to the highest CAs that its file has.
         let top_cas = self.others.iter().filter(|link| self.is_top_ca(link));
         add_roots_valid_at(&mut roots, top_cas, time);
         match self.verify_against(&roots, time) {
@@ -125,43 +129,56 @@ impl CertificateChain {
     /// Returns the validity period of the certificate whose expiry ends the chain's validity.
     /// Certificates that clients do not need have no effect.
     pub(super) fn limiting_period(&self, now: u64) -> ValidityPeriod {
-        let own = self.leaf.period();
+        let leaf_period = self.leaf.period();
         let verdict = self.verify(now);
 
         let issuer_periods = self.issuers().map(ChainLink::period);
-        let earlier = issuer_periods.filter(|period| period.not_after < own.not_after);
+        let earlier = issuer_periods.filter(|period| period.not_after < leaf_period.not_after);
         let limiting = earlier.filter(|period| match verdict {
-            Ok(_) => period.not_after >= now && self.verify(period.not_after + 1).is_err(),
+            Ok(_) => period.not_after >= now && self.is_invalid_after(period),
+            // The chain has already failed, and the fault identifies the expired issuer.
             Err(ChainFault::IssuerExpired { not_after }) => period.not_after == not_after,
             Err(_) => false,
         });
 
-        limiting.min_by_key(|period| period.not_after).unwrap_or(own)
+        limiting.min_by_key(|period| period.not_after).unwrap_or(leaf_period)
+    }
+
+    /// Returns whether the chain fails verification in the first second after `period`.
+    fn is_invalid_after(&self, period: &ValidityPeriod) -> bool {
+        self.verify(period.not_after + 1).is_err()
     }
 
     /// Returns whether this chain stops short of a CA, judging by the chain that it replaces.
     pub(super) fn is_less_complete_than(&self, previous: &Self) -> bool {
-        let top = self.top();
+        // A self-signed certificate has no CA, which is a loss only if the previous one had a CA.
         if self.leaf.is_self_signed() {
             return !previous.leaf.is_self_signed();
         }
 
-        if top.is_self_signed() || top.fields.issuer == previous.top().fields.issuer {
+        let top = self.top();
+        let reaches_root = top.is_self_signed();
+        let requires_same_ca = top.fields.issuer == previous.top().fields.issuer;
+        if reaches_root || requires_same_ca {
             return false;
         }
 
+        // An intermediate certificate in either file suggests that the leaf needs one too.
         let mut others = self.others.iter().chain(&previous.others);
         let expects_intermediate = others.any(|link| !link.is_self_signed());
-        let has_only_leaf = top.der == self.leaf.der;
-        (expects_intermediate && has_only_leaf)
-            || previous.others.iter().any(|link| link.issued(top))
+        let ends_at_leaf = top.der == self.leaf.der;
+        let lacks_intermediate = expects_intermediate && ends_at_leaf;
+
+        let has_lost_issuer = previous.others.iter().any(|link| link.issued(top));
+        lacks_intermediate || has_lost_issuer
     }
 
     /// Returns a host name or address that only `previous` is valid for.
     pub(super) fn lost_name(&self, previous: &Self) -> Option<String> {
         let leaf = ParsedCertificate::try_from(&self.leaf.der).ok()?;
         previous.leaf.names().into_iter().find(|name| {
-            // Only another wildcard covers an arbitrary label.
+            // A wildcard is not a valid server name, so test it with a made-up label, which only
+            // another wildcard covers.
             ServerName::try_from(name.replace('*', "any-label"))
                 .is_ok_and(|name| verify_server_name(&leaf, &name).is_err())
         })
@@ -172,12 +189,13 @@ impl CertificateChain {
         self.top().fields.issuer.to_string()
     }
 
-    /// rustls ignores key usage, but OpenSSL does not.
+    /// Rejects a chain with an issuer that may not sign certificates. rustls ignores key usage, but
+    /// OpenSSL does not.
     fn check_key_usage_of_issuers(&self) -> Result<(), ChainFault> {
         for link in self.path().filter(|link| !link.is_self_signed()) {
-            let mut issuers = self.issuers().filter(|ca| ca.issued(link)).peekable();
-            let has_issuer = issuers.peek().is_some();
-            if has_issuer && !issuers.any(|ca| ca.allows(KeyUsage::key_cert_sign)) {
+            let issuers: Vec<_> = self.issuers().filter(|ca| ca.issued(link)).collect();
+            let can_any_sign = issuers.iter().any(|ca| ca.allows(KeyUsage::key_cert_sign));
+            if !issuers.is_empty() && !can_any_sign {
                 return Err(ChainFault::IssuerCannotSign(link.fields.issuer.to_string()));
             }
         }
@@ -186,20 +204,24 @@ impl CertificateChain {
 
     /// Returns whether `link` is a CA certificate that is self-signed or has no known issuer.
     fn is_top_ca(&self, link: &ChainLink) -> bool {
-        link.is_ca() && (link.is_self_signed() || !self.issuers().any(|ca| ca.issued(link)))
+        let has_known_issuer = self.issuers().any(|ca| ca.issued(link));
+        link.is_ca() && (link.is_self_signed() || !has_known_issuer)
     }
 
+    /// Returns the certificate at which the path from the leaf through the file ends.
     fn top(&self) -> &ChainLink {
         self.path().last().unwrap_or(&self.leaf)
     }
 
-    /// Follows the issuer names through the file. The number of steps is limited, because two CAs
-    /// can sign each other.
+    /// Starts at the leaf and follows the issuer names through the file. The number of steps is
+    /// limited, because two CAs can sign each other.
     fn path(&self) -> impl Iterator<Item = &ChainLink> {
+        let certificates_in_file = 1 + self.others.len();
         successors(Some(&self.leaf), |link| self.others.iter().find(|ca| ca.issued(link)))
-            .take(self.others.len() + 1)
+            .take(certificates_in_file)
     }
 
+    /// Returns every certificate that could be an issuer, from the file and from `--ca-file`.
     fn issuers(&self) -> impl Iterator<Item = &ChainLink> {
         self.others.iter().chain(&self.authorities)
     }
@@ -226,23 +248,27 @@ impl ChainLink {
     /// Applies the checks that a client makes even if it trusts this very certificate.
     fn check_as_server_certificate(&self, time: u64) -> Result<(), ChainFault> {
         let ValidityPeriod { not_before, not_after } = self.period();
-        let usage = self.fields.get::<ExtendedKeyUsage>().ok().flatten();
+        let extended_usage = self.fields.get::<ExtendedKeyUsage>().ok().flatten();
+        let is_for_servers =
+            extended_usage.is_none_or(|(_, purposes)| purposes.0.contains(&ID_KP_SERVER_AUTH));
+        let is_for_handshakes = self.allows(|usage| {
+            usage.digital_signature() || usage.key_encipherment() || usage.key_agreement()
+        });
 
         if time > not_after {
             Err(ChainFault::Expired)
         } else if time < not_before {
             Err(ChainFault::NotValidYet)
-        } else if usage.is_some_and(|(_, usage)| !usage.0.contains(&ID_KP_SERVER_AUTH)) {
+        } else if !is_for_servers {
             Err(ChainFault::NotForServers)
-        } else if !self
-            .allows(|key| key.digital_signature() || key.key_encipherment() || key.key_agreement())
-        {
+        } else if !is_for_handshakes {
             Err(ChainFault::CannotSign)
         } else {
             Ok(())
         }
     }
 
+    /// A certificate without the key usage extension allows every purpose.
     fn allows(&self, purpose: fn(&KeyUsage) -> bool) -> bool {
         self.fields.get::<KeyUsage>().ok().flatten().is_none_or(|(_, usage)| purpose(&usage))
     }
@@ -260,6 +286,7 @@ impl ChainLink {
         (not_before..=not_after).contains(&time)
     }
 
+    /// Returns whether `other` names this certificate as its issuer. No signature is checked.
     fn issued(&self, other: &Self) -> bool {
         self.fields.subject == other.fields.issuer
     }

@@ -81,7 +81,7 @@ impl TlsIdentity {
     /// would reject the new one.
     pub(crate) fn reload(&self) -> Result<(), String> {
         let new = LoadedCertificate::read(&self.certificate, &self.key, self.ca_file.as_deref())?;
-        if let Some(reason) = new.reason_to_keep(&self.current.load()) {
+        if let Some(reason) = new.reason_to_reject(&self.current.load()) {
             return Err(format!("the certificate in {} {reason}", self.certificate.display()));
         }
         self.current.store(Arc::new(new));
@@ -124,6 +124,7 @@ impl TlsIdentity {
         let current = self.current.load();
         let is_unknown = match current.verdict_now().ok()? {
             ChainTrust::KnownCa => false,
+            // An operator who sets `--ca-file` expects the chain to lead to one of those CAs.
             ChainTrust::OwnFile => self.ca_file.is_some(),
             ChainTrust::Unverified | ChainTrust::UnknownAlgorithm => true,
         };
@@ -171,25 +172,28 @@ impl LoadedCertificate {
     }
 
     /// Returns why this certificate must not replace `previous`.
-    fn reason_to_keep(&self, previous: &Self) -> Option<String> {
-        let (trust, previous_trust) = match (&self.verdict, previous.verdict_now()) {
-            (Ok(trust), Ok(previous_trust)) => (*trust, previous_trust),
-            (Ok(_), Err(_)) => return None,
-            // Clients that tolerate a fault still need renewals.
-            (Err(fault), Err(previous_fault)) if *fault == previous_fault => return None,
-            (Err(fault), _) => return Some(format!("{fault}; replace the file")),
+    fn reason_to_reject(&self, previous: &Self) -> Option<String> {
+        let previous_verdict = previous.verdict_now();
+        let trust = match &self.verdict {
+            Ok(trust) => *trust,
+            // Clients that tolerate the previous certificate's fault still need renewals.
+            Err(_) if self.verdict == previous_verdict => return None,
+            Err(fault) => return Some(format!("{fault}; replace the file")),
         };
 
-        if trust == ChainTrust::UnknownAlgorithm && previous_trust != trust {
+        // A certificate without faults is always better than a faulty one.
+        let Ok(previous_trust) = previous_verdict else { return None };
+
+        if trust == ChainTrust::UnknownAlgorithm && previous_trust != ChainTrust::UnknownAlgorithm {
             let reason = "uses a signature algorithm that some clients reject, including kvstore's; \
                 sign it with SHA-256 or SHA-384, or restart the server to use it anyway";
             return Some(reason.to_owned());
         }
 
+        let has_known_ca = trust == ChainTrust::KnownCa;
         let had_known_ca = previous_trust == ChainTrust::KnownCa;
-        if trust != ChainTrust::KnownCa
-            && (had_known_ca || self.chain.is_less_complete_than(&previous.chain))
-        {
+        let was_better = had_known_ca || self.chain.is_less_complete_than(&previous.chain);
+        if !has_known_ca && was_better {
             return Some(format!(
                 "has the unknown issuer {}; append the missing intermediate certificates, or if \
                  the CA has changed, add it to --ca-file or restart the server",
@@ -298,18 +302,20 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let pem = kvstore_tls::read_pem(path)
         .map_err(|error| format!("cannot read the key {file_name}: {error}"))?;
 
-    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
-        _ if is_encrypted(&pem) => {
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| {
+        if is_encrypted(&pem) {
             format!(
                 "the key in {file_name} is protected by a passphrase; remove the passphrase, for \
                  example with `openssl pkey -in {file_name} -out new.pem`"
             )
+        } else if matches!(error, PemError::NoItemsFound) {
+            format!(
+                "{file_name} contains no key; use a PEM file with the line -----BEGIN PRIVATE \
+                 KEY-----"
+            )
+        } else {
+            format!("the key in {file_name} is invalid: {}", describe_pem_error(&error))
         }
-        PemError::NoItemsFound => format!(
-            "{file_name} contains no key; use a PEM file with the line -----BEGIN PRIVATE \
-             KEY-----"
-        ),
-        error => format!("the key in {file_name} is invalid: {}", describe_pem_error(&error)),
     })
 }
 

@@ -81,20 +81,20 @@ struct GeneratedPem {
 }
 
 fn is_usable(certificate: &Path, key: &Path, names: &[String]) -> bool {
-    let is_valid_long_enough = TlsIdentity::read(certificate, key, None).is_ok_and(|identity| {
-        identity.not_after() > seconds_now() + REMAINING_VALIDITY_MIN.as_secs()
-    });
-    is_valid_long_enough
-        && CertificateDer::from_pem_file(certificate)
-            .is_ok_and(|certificate| names.iter().all(|name| covers_name(&certificate, name)))
+    let ca_file = None;
+    let Ok(identity) = TlsIdentity::read(certificate, key, ca_file) else { return false };
+    let expires_soon = identity.not_after() <= seconds_now() + REMAINING_VALIDITY_MIN.as_secs();
+    if expires_soon {
+        return false;
+    }
+
+    let Ok(der) = CertificateDer::from_pem_file(certificate) else { return false };
+    names.iter().all(|name| covers_name(&der, name))
 }
 
 fn covers_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
-    let (Ok(certificate), Ok(name)) =
-        (ParsedCertificate::try_from(certificate), ServerName::try_from(name))
-    else {
-        return false;
-    };
+    let Ok(certificate) = ParsedCertificate::try_from(certificate) else { return false };
+    let Ok(name) = ServerName::try_from(name) else { return false };
     verify_server_name(&certificate, &name).is_ok()
 }
 
