@@ -150,6 +150,7 @@ impl RespConnection<'_> {
             let found_nothing = failure.is_none();
             self.client.activity.set_blocked(true);
             queued.block(&node.service, found_nothing);
+
             match self.wait_for_change(caller, &queued, found_nothing, deadline).await? {
                 NextStep::TryAgain(next_turn, next_permit) => {
                     turn = next_turn;

@@ -67,6 +67,7 @@ impl MessagePackEncoder<'_> {
     #[inline(never)]
     fn scalar(&mut self, value: &Value) -> mlua::Result<()> {
         let output = &mut self.output;
+
         match *value {
             Value::Boolean(is_true) => {
                 let Ok(()) = encode::write_bool(output, is_true);
