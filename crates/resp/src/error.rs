@@ -22,9 +22,9 @@ pub(crate) const WRONG_TYPE: CommandError =
     CommandError::text("WRONGTYPE Operation against a key holding the wrong kind of value");
 pub(crate) const NO_KEY: CommandError = CommandError::text("ERR no such key");
 pub(crate) const NO_AUTH: CommandError = CommandError::text("NOAUTH Authentication required.");
-pub(crate) const TIMED_OUT: CommandError = CommandError::Limit(
-    "the command ran for too long and was rolled back (the limit is 5 seconds, or 60 for a listing)",
-);
+pub(crate) const TIMED_OUT: CommandError = CommandError::Limit(TIMED_OUT_TEXT);
+const TIMED_OUT_TEXT: &str = "the command ran for too long and was rolled back (the limit is \
+    5 seconds, or 60 for a listing)";
 pub(crate) const REPLY_TOO_LARGE: CommandError = CommandError::Limit(
     "the reply is too large; request less data at a time (the limit is 64 MiB, or less with \
      a small --memory-mb)",
@@ -115,27 +115,33 @@ impl CommandError {
     }
 
     fn log_if_over_limit(&self) {
-        let error = match self {
-            Self::Limit(text) if *text != ABANDONED_TEXT => return log_limit_once(text, text),
-            Self::Rejected(error) => &**error,
-            _ => return,
-        };
+        match self {
+            // A client that disconnects has not exceeded any limit.
+            Self::Limit(ABANDONED_TEXT) | Self::Text(_) | Self::Remote(_) => {}
+            Self::Limit(text) => log_limit_once(text, text),
+            Self::Rejected(error) => self.log_rejection_if_over_limit(error),
+        }
+    }
 
-        let setting = match error {
-            ViewError::TooManyKeys => return log_limit_once("transaction keys", error),
+    fn log_rejection_if_over_limit(&self, error: &ViewError) {
+        match error {
+            ViewError::TooManyKeys => log_limit_once("transaction keys", error),
             ViewError::Service(ServiceError::InvalidCollection { .. }) => {
-                return log_limit_once("collection", error);
+                log_limit_once("collection", error)
             }
-            ViewError::TooManyBytes(_) => "--max-body-bytes",
-            ViewError::Service(ServiceError::ValueTooLarge { .. }) => "--max-value-bytes",
-            _ if self.is_too_large_to_read() => "--memory-mb",
-            _ => match self.reason() {
-                Some(RejectionReason::MemoryFull) => "--memory-mb",
-                Some(RejectionReason::TooManyConnections) => "--max-connections",
-                _ => return,
-            },
-        };
-        log_setting_once(setting, error);
+            ViewError::TooManyBytes(_) => log_setting_once("--max-body-bytes", error),
+            ViewError::Service(ServiceError::ValueTooLarge { .. }) => {
+                log_setting_once("--max-value-bytes", error)
+            }
+            _ => {
+                let reason = self.reason();
+                if self.is_too_large_to_read() || reason == Some(RejectionReason::MemoryFull) {
+                    log_setting_once("--memory-mb", error);
+                } else if reason == Some(RejectionReason::TooManyConnections) {
+                    log_setting_once("--max-connections", error);
+                }
+            }
+        }
     }
 
     pub(crate) fn into_reply(self) -> Reply {
@@ -143,7 +149,7 @@ impl CommandError {
     }
 
     pub(crate) fn is_timeout(&self) -> bool {
-        matches!((self, TIMED_OUT), (Self::Limit(text), Self::Limit(timeout)) if *text == timeout)
+        matches!(self, Self::Limit(TIMED_OUT_TEXT))
     }
 
     /// Returns the reason code if the command was rejected.
@@ -191,19 +197,17 @@ impl CommandError {
     /// Returns whether, after a run of pipelined commands failed with this error, the commands
     /// may succeed if they are retried one at a time. If so, none of them was applied.
     pub(crate) fn may_succeed_individually(&self) -> bool {
-        let error = match self {
-            Self::Text(_) => return false,
-            Self::Limit(_) => return true,
-            Self::Remote(error) => return error.may_succeed_individually,
-            Self::Rejected(error) => &**error,
-        };
-        let ViewError::Service(error @ ServiceError::Rejected(_)) = error else { return true };
-
-        let is_read_only = matches!(
-            error.reason(),
-            Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
-        );
-        error.may_succeed_in_parts() || is_read_only && !error.is_outcome_unknown()
+        match self {
+            Self::Text(_) => false,
+            Self::Limit(_) => true,
+            Self::Remote(error) => error.may_succeed_individually,
+            Self::Rejected(error) => match &**error {
+                ViewError::Service(error @ ServiceError::Rejected(_)) => {
+                    error.may_succeed_in_parts() || rejects_only_writes(error)
+                }
+                _ => true,
+            },
+        }
     }
 
     /// Returns whether the command ran out of time, memory or another resource, which earlier
@@ -229,25 +233,33 @@ impl CommandError {
     }
 }
 
+/// Returns whether nothing was applied because the store is read-only, so reads still succeed.
+fn rejects_only_writes(error: &ServiceError) -> bool {
+    let is_read_only = matches!(
+        error.reason(),
+        Some(RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged)
+    );
+    is_read_only && !error.is_outcome_unknown()
+}
+
 /// Advice that only applies to HTTP and is removed from RESP errors.
 const IDEMPOTENCY_HINT: &str = ", or retry with the same idempotency key";
 
 const fn error_code(rejection: &Rejection) -> &'static str {
-    match (rejection.class, rejection.reason) {
-        (RejectionClass::OutcomeUnknown, _) => "UNKNOWN",
-        (RejectionClass::NoSpace, _) => "OOM",
-        (_, RejectionReason::DatabaseReadOnly | RejectionReason::DataDamaged) => "READONLY",
-        (
-            _,
-            RejectionReason::NoLeader
-            | RejectionReason::NoMajority
-            | RejectionReason::LeaderUnreachable
-            | RejectionReason::NodeBehind
-            | RejectionReason::NodeRemoved,
-        ) => "CLUSTERDOWN",
-        // This node can no longer serve requests, so the client must use another one.
-        _ if !rejection.is_retryable() => "CLUSTERDOWN",
-        _ => "TRYAGAIN",
+    use RejectionReason::{
+        DataDamaged, DatabaseReadOnly, LeaderUnreachable, NoLeader, NoMajority, NodeBehind,
+        NodeRemoved,
+    };
+    match rejection.class {
+        RejectionClass::OutcomeUnknown => "UNKNOWN",
+        RejectionClass::NoSpace => "OOM",
+        _ => match rejection.reason {
+            DatabaseReadOnly | DataDamaged => "READONLY",
+            NoLeader | NoMajority | LeaderUnreachable | NodeBehind | NodeRemoved => "CLUSTERDOWN",
+            _ if rejection.is_retryable() => "TRYAGAIN",
+            // This node can no longer serve requests, so the client must use another one.
+            _ => "CLUSTERDOWN",
+        },
     }
 }
 

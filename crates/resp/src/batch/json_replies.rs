@@ -41,7 +41,8 @@ impl JsonReplies {
         let start = self.json.len();
         self.write_result(reply).map_err(|error| {
             self.json.truncate(start);
-            // Otherwise, each further command could cause as much wasted encoding.
+            // Lower the limit. Otherwise each further command could encode an equally large reply,
+            // only to have it discarded too.
             self.bytes_max = self.bytes_max.min(start + SEND_BYTES);
 
             match error.kind() {
@@ -136,11 +137,12 @@ impl Write for JsonReplies {
         }
 
         // As on the Redis port, a small response needs no reservation.
-        if total > SEND_BYTES
-            && total as u64 > self.reservation.bytes()
-            && !self.reservation.resize(total.next_multiple_of(SEND_BYTES) as u64)
-        {
-            return Err(io::ErrorKind::OutOfMemory.into());
+        let needs_more_memory = total > SEND_BYTES && total as u64 > self.reservation.bytes();
+        if needs_more_memory {
+            let is_reserved = self.reservation.resize(total.next_multiple_of(SEND_BYTES) as u64);
+            if !is_reserved {
+                return Err(io::ErrorKind::OutOfMemory.into());
+            }
         }
 
         self.json.write(bytes)

@@ -1,4 +1,5 @@
 //! Executes the commands of one HTTP request, as if they had arrived on a new connection.
+//! Consecutive commands that are executed together are called a *run*.
 
 mod json_replies;
 
@@ -56,6 +57,7 @@ impl RedisCommandRunner for RespServer {
             match execution.execute_all(&batch.errors).await {
                 Ok(()) => Ok(execution.replies.finish()),
                 Err(error) => {
+                    // The metrics count each command without a reply as failed.
                     for request in execution.unanswered {
                         request.count_reply(&self.node, &Reply::Error(Bytes::new()));
                     }
@@ -86,21 +88,15 @@ impl BatchExecution<'_> {
         }
 
         let mut run = Vec::new();
-        let mut keys = 0;
+        let mut run_keys = 0;
         for call in calls {
-            let needed = match &call {
-                Ok(call) if call.spec.can_share_run() => {
-                    call.spec.keys_max(call.arguments.len() + 1)
-                }
-                // This separates the command from the runs before and after it.
-                _ => RUN_KEYS_MAX + 1,
-            };
-
-            keys += needed;
-            if keys > RUN_KEYS_MAX {
+            let keys = keys_in_run(&call);
+            if run_keys + keys > RUN_KEYS_MAX {
                 self.execute(std::mem::take(&mut run)).await?;
-                keys = needed;
+                run_keys = 0;
             }
+
+            run_keys += keys;
 
             match call {
                 Ok(call) => run.push(Operation::Command(call)),
@@ -118,17 +114,18 @@ impl BatchExecution<'_> {
     ) -> Vec<Result<CommandCall, CommandError>> {
         // The first command was admitted with the HTTP request.
         let further = self.unanswered.len().saturating_sub(1);
-        let (admitted, rejection) =
+        let (further_admitted, rejection) =
             match self.session.enter_run(self.caller, further, ResourceDemand::Control) {
                 Ok((_, admitted)) => (admitted, CommandError::from(RejectionReason::RateLimited)),
                 Err(error) => (0, error.into()),
             };
+        let admitted = 1 + further_admitted;
 
         let mut calls = Vec::with_capacity(self.unanswered.len());
         for (index, request) in self.unanswered.iter().enumerate() {
             calls.push(match errors.get(&index) {
                 Some(error) => Err(error.clone().into()),
-                None if index <= admitted => self.check(request),
+                None if index < admitted => self.check(request),
                 None => Err(rejection.clone()),
             });
         }
@@ -137,28 +134,32 @@ impl BatchExecution<'_> {
 
     /// Rejects a command that is invalid or needs a connection.
     fn check(&self, request: &RespRequest<'_>) -> Result<CommandCall, CommandError> {
-        use ConnectionAction::{Discard, Exec, Multi, Unwatch, Watch};
         let node = &self.server.node;
         let spec = request.checked_spec().inspect_err(|_| request.log_if_unsupported(node))?;
         let call = CommandCall { spec, arguments: request.arguments().collect() };
 
-        let reason = match (spec.kind, spec.options.action) {
-            (_, Some(Multi | Exec | Discard | Watch | Unwatch)) => {
-                "is not available over HTTP; send the transaction to /multi-exec, or use a script"
-            }
-            (CommandKind::Mode | CommandKind::Session, _) => {
-                "is not available over HTTP because it needs a connection; use the Redis port"
-            }
-            _ if spec.options.waits.is_some_and(|waits| waits(&call.arguments).is_some()) => {
-                "cannot block over HTTP; use its non-blocking form, or the Redis port"
-            }
-            _ if spec.has(CommandFlag::Selects) && self.mode == RedisBatchMode::Single => {
-                "lasts for only one request over HTTP; send it at the start of a pipeline"
-            }
-            _ => return Ok(call),
-        };
+        match self.reason_to_reject(&call) {
+            Some(reason) => Err(format!("ERR '{}' {reason}", spec.name).into()),
+            None => Ok(call),
+        }
+    }
 
-        Err(format!("ERR '{}' {reason}", spec.name).into())
+    /// Returns why a valid command cannot run over HTTP, or `None` if it can.
+    fn reason_to_reject(&self, call: &CommandCall) -> Option<&'static str> {
+        use ConnectionAction::{Discard, Exec, Multi, Unwatch, Watch};
+        let CommandCall { spec, arguments } = call;
+
+        if matches!(spec.options.action, Some(Multi | Exec | Discard | Watch | Unwatch)) {
+            Some("is not available over HTTP; send the transaction to /multi-exec, or use a script")
+        } else if matches!(spec.kind, CommandKind::Mode | CommandKind::Session) {
+            Some("is not available over HTTP because it needs a connection; use the Redis port")
+        } else if spec.options.waits.is_some_and(|waits| waits(arguments).is_some()) {
+            Some("cannot block over HTTP; use its non-blocking form, or the Redis port")
+        } else if spec.has(CommandFlag::Selects) && self.mode == RedisBatchMode::Single {
+            Some("lasts for only one request over HTTP; send it at the start of a pipeline")
+        } else {
+            None
+        }
     }
 
     /// Executes the next unanswered commands as one run.
@@ -194,23 +195,37 @@ impl BatchExecution<'_> {
         let mut executor = Executor::new(node, self.session, self.caller, Arc::clone(&self.client));
         executor.schedule(Operations::new(operations));
 
-        while let Some(CommandResults { results, meter: _meter }) = executor.next(&|| false).await {
+        let is_disconnected = &|| false;
+        while let Some(CommandResults { results, meter: _meter }) =
+            executor.next(is_disconnected).await
+        {
             for result in results {
-                match result {
-                    Ok(Reply::Array(replies)) if self.mode == RedisBatchMode::Transaction => {
-                        replies.into_iter().try_for_each(|reply| self.answer(Ok(reply)))?;
-                    }
-                    Err(error) if is_bulk_delete && error.reason().is_some() => {
-                        self.answer(Err(unknown("some keys may have been deleted", error)))?;
-                    }
-                    result => self.answer(result)?,
-                }
+                self.answer_operation(result, is_bulk_delete)?;
             }
             tokio::task::consume_budget().await;
         }
 
         self.client = Arc::clone(&executor.client);
         Ok(())
+    }
+
+    /// Replies to the commands of one operation, which is a single command or a whole transaction.
+    fn answer_operation(
+        &mut self,
+        result: CommandResult,
+        is_bulk_delete: bool,
+    ) -> Result<(), CommandError> {
+        match result {
+            Ok(Reply::Array(replies)) if self.mode == RedisBatchMode::Transaction => {
+                replies.into_iter().try_for_each(|reply| self.answer(Ok(reply)))
+            }
+            // A bulk delete commits several batches, and a rejection does not undo the earlier
+            // ones.
+            Err(error) if is_bulk_delete && error.reason().is_some() => {
+                self.answer(Err(unknown("some keys may have been deleted", error)))
+            }
+            result => self.answer(result),
+        }
     }
 
     fn show_to_monitors(&self, operations: &[Operation]) {
@@ -223,20 +238,31 @@ impl BatchExecution<'_> {
 
     /// Adds the next command's result to the response, or returns an error that fails the request.
     fn answer(&mut self, result: CommandResult) -> Result<(), CommandError> {
-        let Some((request, rest)) = self.unanswered.split_first() else { return Ok(()) };
+        let Some((request, later_requests)) = self.unanswered.split_first() else { return Ok(()) };
 
-        let reply = match (result, self.mode) {
-            (Ok(Reply::Error(text)), RedisBatchMode::Single) => {
-                return Err(String::from_utf8_lossy(&text).into_owned().into());
-            }
-            (Err(error), RedisBatchMode::Pipeline) => error.into_reply(),
-            (result, _) => result?,
+        // Only a pipeline continues after a failed command.
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(error) if self.mode == RedisBatchMode::Pipeline => error.into_reply(),
+            Err(error) => return Err(error),
         };
+        if self.mode == RedisBatchMode::Single
+            && let Reply::Error(text) = &reply
+        {
+            return Err(String::from_utf8_lossy(text).into_owned().into());
+        }
 
         request.count_reply(&self.server.node, &reply);
-        self.unanswered = rest;
+        self.unanswered = later_requests;
+        self.replies.push(reply).or_else(|error| self.report_dropped_reply(request, error))
+    }
 
-        let Err(mut error) = self.replies.push(reply) else { return Ok(()) };
+    /// Reports an error in place of a reply that does not fit into the response.
+    fn report_dropped_reply(
+        &mut self,
+        request: &RespRequest<'_>,
+        mut error: CommandError,
+    ) -> Result<(), CommandError> {
         if request.spec.is_some_and(CommandSpec::may_write) {
             error = unknown("the command may have been applied, but its reply was dropped", error);
         }
@@ -250,6 +276,16 @@ impl BatchExecution<'_> {
 
 fn requests_of(batch: &RedisBatch) -> Vec<RespRequest<'_>> {
     batch.commands.iter().map(|ranges| RespRequest::new(&batch.bytes, ranges)).collect()
+}
+
+/// Returns how many keys a command adds to its run. A command that is invalid or cannot share a run
+/// counts as more than a full run, which separates it from the commands before and after it.
+fn keys_in_run(call: &Result<CommandCall, CommandError>) -> usize {
+    const MORE_THAN_A_RUN: usize = RUN_KEYS_MAX + 1;
+    match call {
+        Ok(call) if call.spec.can_share_run() => call.spec.keys_max(call.len_with_name()),
+        _ => MORE_THAN_A_RUN,
+    }
 }
 
 /// Wraps an error whose own code would claim that nothing was applied.

@@ -1,4 +1,5 @@
-//! The commands that change the state of a connection and form separate runs.
+//! The commands that change the state of a connection. Each is executed separately, rather than
+//! together with its neighbors in a pipeline.
 
 use std::{io, sync::Arc};
 
@@ -29,6 +30,8 @@ impl RespConnection<'_> {
             return Ok(false);
         }
 
+        // A subscriber gets these replies only after the messages that were published before them.
+        // `RESET` and `QUIT` end the subscriptions, so they must wait until those have been sent.
         if matches!(action, Ping | Reset | Quit) {
             self.add_barrier(Vec::new());
         }
@@ -36,10 +39,14 @@ impl RespConnection<'_> {
             self.wait_for_barriers().await?;
         }
 
-        let is_subscriber_ping = self.is_resp2_subscriber() && call.arguments.len() < 2;
-        if matches!(action, Multi | Exec | Discard | Unwatch)
-            || action == Ping && !is_subscriber_ping
-        {
+        // A RESP2 subscriber gets a special reply to a valid `PING [message]`.
+        let is_subscriber_ping = self.is_resp2_subscriber() && call.arguments.len() <= 1;
+        let is_part_of_ordinary_run = match action {
+            Multi | Exec | Discard | Unwatch => true,
+            Ping => !is_subscriber_ping,
+            _ => false,
+        };
+        if is_part_of_ordinary_run {
             return Ok(false);
         }
 

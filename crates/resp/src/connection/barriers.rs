@@ -53,6 +53,8 @@ impl Barriers {
             publishers.close();
         }
 
+        // `PUBLISH` no longer counts the ending subscriptions. Wait for the transactions that have
+        // already counted them, and then for the delivery of everything that is in the log.
         let delivered = async move {
             for publishers in publishers {
                 publishers.wait().await;
@@ -63,12 +65,12 @@ impl Barriers {
         };
 
         let is_open = Arc::<AtomicBool>::default();
-        let opens = Arc::clone(&is_open);
+        let open_flag = Arc::clone(&is_open);
         let _task = AbortOnDropHandle::new(tokio::spawn(async move {
             if tokio::time::timeout(DELIVERY_WAIT_MAX, delivered).await.is_err() {
                 mailbox.fail(DropReason::MissedMessage);
             }
-            opens.store(true, Ordering::Release);
+            open_flag.store(true, Ordering::Release);
             mailbox.wakeup.notify_one();
         }));
 

@@ -56,6 +56,15 @@ pub(crate) struct BlockingCall {
     timeout: Option<Duration>,
 }
 
+/// The outcome of one attempt.
+enum AttemptOutcome {
+    /// The command ends with this result.
+    Finished(Result<CommandResults, CommandError>),
+    FoundNothing,
+    /// The attempt failed with an error that a later attempt may not get.
+    Retryable(CommandError),
+}
+
 /// What a client does after it has waited for a change.
 enum NextStep<'a> {
     TryAgain(Option<WakeTurn>, Option<SemaphorePermit<'a>>),
@@ -95,15 +104,18 @@ impl RespConnection<'_> {
         self.socket.flush().await?;
 
         let writes = blocking.call.spec.writes();
-        let result = if self.socket.charge_input_to(&self.node.shares.waiting_commands) {
+        let has_memory = self.socket.charge_input_to(&self.node.shares.waiting_commands);
+        let result = if has_memory {
             self.repeat_attempts(caller, blocking).await?
         } else {
             Err(waiting_commands_full())
         };
+        // The connection no longer waits, so its input counts toward the ordinary budget again.
         self.socket.charge_input_to(self.node.service.budget());
 
-        self.pipeline.has_new_writes |=
-            writes && result.as_ref().is_ok_and(|results| !is_empty(results));
+        let has_found_something = result.as_ref().is_ok_and(|results| !is_empty(results));
+        self.pipeline.has_new_writes |= writes && has_found_something;
+
         let CommandResults { mut results, meter: _meter } =
             result.unwrap_or_else(|error| CommandResults::one(Err(error)));
         self.send_result(request, results.pop().unwrap_or(Ok(Reply::NullArray))).await
@@ -124,7 +136,7 @@ impl RespConnection<'_> {
 
         let mut queued = join_wait_queues(node, &call, self.client.database, kind, key_count);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let mut unadmitted = 1;
+        let mut commands_to_admit = 1;
         let mut turn = None;
         let mut permit = None;
         // A cluster node that is cut off sees no pushes, so it reads once more before it reports
@@ -133,18 +145,16 @@ impl RespConnection<'_> {
 
         let result = loop {
             queued.begin_attempt();
-            let attempt = Box::pin(self.attempt(caller, &mut call, &mut unadmitted));
-            // The first poll queues the attempt for the key's lock.
+            let attempt = Box::pin(self.attempt(caller, &mut call, &mut commands_to_admit));
+            // The first poll queues the attempt for the key's lock. Dropping the turn only after
+            // that poll keeps the next woken client from overtaking this one.
             let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);
 
-            let failure = match attempt {
-                Ok(results) if is_empty(&results) => None,
-                // Keep waiting after a retryable error, because the workers of several job queue
-                // libraries exit when they receive one.
-                Err(error) if error.is_retryable() => Some(error),
-                Err(error) if error.is_outcome_unknown() => break Err(self.close_or_reply(error)?),
-                result => break result,
+            let failure = match self.outcome_of(attempt)? {
+                AttemptOutcome::Finished(result) => break result,
+                AttemptOutcome::FoundNothing => None,
+                AttemptOutcome::Retryable(error) => Some(error),
             };
 
             let found_nothing = failure.is_none();
@@ -170,6 +180,27 @@ impl RespConnection<'_> {
         Ok(result)
     }
 
+    /// Decides whether an attempt ends the command. Fails if the connection must be closed.
+    fn outcome_of(
+        &mut self,
+        attempt: Result<CommandResults, CommandError>,
+    ) -> io::Result<AttemptOutcome> {
+        let error = match attempt {
+            Ok(results) if is_empty(&results) => return Ok(AttemptOutcome::FoundNothing),
+            Ok(results) => return Ok(AttemptOutcome::Finished(Ok(results))),
+            Err(error) => error,
+        };
+
+        // Keep waiting after a retryable error, because the workers of several job queue libraries
+        // exit when they receive one.
+        if error.is_retryable() {
+            return Ok(AttemptOutcome::Retryable(error));
+        }
+
+        let error = if error.is_outcome_unknown() { self.close_or_reply(error)? } else { error };
+        Ok(AttemptOutcome::Finished(Err(error)))
+    }
+
     /// Returns the result of a command that gives up. `failure` is the error of its last attempt.
     fn result_of_wait(
         &mut self,
@@ -177,41 +208,54 @@ impl RespConnection<'_> {
         failure: Option<CommandError>,
         deadline: Option<Instant>,
     ) -> io::Result<Result<CommandResults, CommandError>> {
-        let error = match end {
-            // A null reply would claim that the queue is empty.
-            WaitEnd::TimedOut | WaitEnd::Stopping if let Some(error) = failure => {
-                self.close_or_reply(error)?
-            }
-            // A command without a timeout never times out, so its client cannot handle null.
-            WaitEnd::Stopping if deadline.is_none() => {
-                self.close_or_reply(RejectionReason::ShuttingDown.into())?
-            }
-            WaitEnd::TimedOut | WaitEnd::Stopping => {
-                return Ok(Ok(CommandResults::one(Ok(Reply::NullArray))));
+        match end {
+            WaitEnd::TimedOut => self.result_of_timeout(failure),
+            WaitEnd::Stopping => {
+                if deadline.is_some() {
+                    return self.result_of_timeout(failure);
+                }
+                // A command without a timeout never times out, so its client cannot handle null.
+                let error = failure.unwrap_or_else(|| RejectionReason::ShuttingDown.into());
+                self.close_or_reply(error).map(Err)
             }
             WaitEnd::Released => {
                 let error = failure.unwrap_or_else(|| RejectionReason::NoLeader.into());
-                self.close_or_reply(error)?
+                self.close_or_reply(error).map(Err)
             }
-            WaitEnd::Unblocked => UNBLOCKED,
-            // A node that is cut off stops trusting its tokens.
-            WaitEnd::Revoked if self.node.service.is_out_of_service() => {
-                self.close_or_reply(RejectionReason::TokensUnreadable.into())?
-            }
-            WaitEnd::Revoked => {
-                self.socket.report_drop(DropReason::TokenRevoked);
-                self.is_closing = true;
-                ServiceError::TokenRevoked.into()
-            }
-        };
-        Ok(Err(error))
+            WaitEnd::Unblocked => Ok(Err(UNBLOCKED)),
+            WaitEnd::Revoked => self.error_of_revocation().map(Err),
+        }
+    }
+
+    fn result_of_timeout(
+        &mut self,
+        failure: Option<CommandError>,
+    ) -> io::Result<Result<CommandResults, CommandError>> {
+        match failure {
+            // After a failed attempt, a null reply would wrongly claim that the queue is empty.
+            Some(error) => self.close_or_reply(error).map(Err),
+            None => Ok(Ok(CommandResults::one(Ok(Reply::NullArray)))),
+        }
+    }
+
+    fn error_of_revocation(&mut self) -> io::Result<CommandError> {
+        // A node that is cut off stops trusting its tokens, although they may still be valid.
+        if self.node.service.is_out_of_service() {
+            return self.close_or_reply(RejectionReason::TokensUnreadable.into());
+        }
+
+        self.socket.report_drop(DropReason::TokenRevoked);
+        self.is_closing = true;
+        Ok(ServiceError::TokenRevoked.into())
     }
 
     /// Closes the connection by failing, because workers reconnect after a close but exit on an
     /// error. Returns the error instead if the client could resend an earlier write of its pipeline.
     fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
-        // One turn is enough, because workers often block directly after a pipeline of writes.
-        if self.closes_or_withholds(1) {
+        // One separately received command counts as the end of a pipeline here, because workers
+        // often block directly after a pipeline of writes.
+        self.withhold_error_after_single_commands(1);
+        if !self.pipeline.may_have_written() {
             self.report_unavailable();
             return Err(error.into_disconnect());
         }
@@ -226,11 +270,11 @@ impl RespConnection<'_> {
         &mut self,
         caller: &Arc<Caller>,
         call: &mut CommandCall,
-        unadmitted: &mut usize,
+        commands_to_admit: &mut usize,
     ) -> Result<CommandResults, CommandError> {
         let demand = ResourceDemand::Entries { bytes: 0 };
-        let (session, _) = self.node.service.enter_run(caller, *unadmitted, demand)?;
-        *unadmitted = 0;
+        let (session, _) = self.node.service.enter_run(caller, *commands_to_admit, demand)?;
+        *commands_to_admit = 0;
 
         if call.spec.keys == KeyPositions::Streams {
             self.resolve_last_ids(&session, caller, call).await?;
@@ -240,7 +284,8 @@ impl RespConnection<'_> {
         let mut executor = Executor::new(self.node, &session, caller, Arc::clone(&self.client));
         executor.schedule(operations);
 
-        // An attempt can wait for an election, during which the client may leave.
+        // An attempt can wait for an election, during which the client may leave. The attempt is
+        // then withdrawn rather than dropped, so that a write that has been submitted can finish.
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {
             sleep(DISCONNECT_CHECK_INTERVAL).await;
@@ -268,7 +313,9 @@ impl RespConnection<'_> {
         caller: &Arc<Caller>,
         call: &mut CommandCall,
     ) -> Result<(), CommandError> {
-        let names = StreamRead::parse(&call.arguments, false)?.names.to_vec();
+        let in_group = false;
+        let names = StreamRead::parse(&call.arguments, in_group)?.names.to_vec();
+        // The arguments end with one ID for each stream.
         let first_id = call.arguments.len() - names.len();
         let mut unresolved = Vec::new();
         for (name, id) in names.iter().zip(call.arguments.iter_mut().skip(first_id)) {
@@ -282,7 +329,8 @@ impl RespConnection<'_> {
 
         let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
         let mut view = session.view(caller, 0);
-        session.load_view(&mut view, keys.collect(), Consistency::Linearizable, false).await?;
+        let may_split = false;
+        session.load_view(&mut view, keys.collect(), Consistency::Linearizable, may_split).await?;
 
         for (key, id) in unresolved {
             match Collection::open(&mut view, key, CollectionKind::Stream) {
@@ -321,7 +369,8 @@ impl RespConnection<'_> {
             NextStep::TryAgain(turn, queued.permit_attempt().await)
         };
 
-        let revocation = caller.revocation();
+        // These two futures register no waker, because the code that changes their state wakes the
+        // connection's task directly.
         let released = poll_fn(|_| {
             if self.node.outage.releases(&self.client) {
                 Poll::Ready(WaitEnd::Released)
@@ -337,6 +386,7 @@ impl RespConnection<'_> {
             None => Poll::Pending,
         });
 
+        let revocation = caller.revocation();
         let next = tokio::select! {
             biased;
             error = self.socket.disconnected(&self.node.shares.waiting_commands) => return Err(error),
@@ -374,10 +424,12 @@ fn consumer_group(call: &CommandCall) -> Option<Bytes> {
         return None;
     }
 
-    let (group, _consumer) = StreamRead::parse(&call.arguments, true).ok()?.group?;
+    let in_group = true;
+    let (group, _consumer) = StreamRead::parse(&call.arguments, in_group).ok()?.group?;
     Some(group.clone())
 }
 
+/// Returns whether an attempt has found nothing.
 fn is_empty(results: &CommandResults) -> bool {
     matches!(*results.results, [Ok(Reply::Null | Reply::NullArray)])
 }

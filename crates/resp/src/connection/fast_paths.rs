@@ -1,7 +1,8 @@
-//! Shortcuts for runs that consist only of `GET` commands or only of unconditional puts. They
-//! need no view, and their replies are the same as those of the executor.
+//! Shortcuts for runs (commands that are executed together) that consist only of `GET` commands or
+//! only of unconditional puts. They need no transaction view, and their replies are the same as
+//! those of the executor.
 
-use std::{io, sync::Arc};
+use std::{borrow::Cow, io, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Session};
@@ -13,6 +14,7 @@ use crate::{
         socket::RespSocket,
         state::{RespConnection, RespRequest},
     },
+    data::databases::DatabaseNumber,
     error::CommandError,
     execution::operation::{Operation, Operations},
     handler::command::CommandResult,
@@ -23,6 +25,9 @@ use crate::{
 /// The space that the output buffer reserves for each `GET` that has no reply yet.
 const TYPICAL_REPLY_BYTES: usize = 128;
 
+/// The position of the key in a `GET` request, which starts with the command name.
+const KEY_POSITION: usize = 1;
+
 /// The progress of one read of several keys.
 #[derive(Default)]
 struct GetProgress {
@@ -32,6 +37,18 @@ struct GetProgress {
     /// The value at which the read stopped, because it is large or belongs to a collection.
     unwritten: Option<Bytes>,
     is_collection: bool,
+}
+
+/// The way in which a run of `GET` commands continues after a read.
+enum GetStep {
+    /// Read the next keys.
+    ReadOn,
+    /// Read the remaining keys one at a time.
+    ReadSeparately,
+    /// Leave the next command to the executor, because its key holds a collection.
+    UseExecutor,
+    /// Send this result to the next `count` commands.
+    Send { result: CommandResult, count: usize },
 }
 
 impl RespConnection<'_> {
@@ -47,64 +64,62 @@ impl RespConnection<'_> {
         let version = self.client.version;
         let consistency = self.client.consistency;
 
-        let mut rest = requests;
-        let mut keys_max = requests.len();
-        while let Some(first) = rest.first() {
-            // A read ends before the first invalid key, which then gets its error separately.
-            let together = rest.iter().take(keys_max);
-            let mut key_strings = SmallVec::<[_; 2]>::with_capacity(together.len());
-            key_strings.extend(together.map_while(|it| database.key_text(it.argument(1)).ok()));
+        let mut unanswered = requests;
+        let mut keys_per_read = requests.len();
+        while let Some(first) = unanswered.first() {
+            let key_strings = leading_valid_keys(database, unanswered, keys_per_read);
             let keys: SmallVec<[&str; 2]> = key_strings.iter().map(AsRef::as_ref).collect();
 
             let mut progress = GetProgress::default();
             let read = if keys.is_empty() {
-                database.key_text(first.argument(1)).map(drop)
+                // The first key is invalid, and converting it again produces its error.
+                database.key_text(first.argument(KEY_POSITION)).map(drop)
             } else {
                 let visit = &mut |value: Option<&ValueParts>| {
                     progress.write_reply(&mut self.socket, value, keys.len(), version)
                 };
                 session.read_each(&keys, consistency, visit).await.map_err(CommandError::from)
             };
+            unanswered = self.record_progress(unanswered, &progress);
 
-            let (completed, remaining) = rest.split_at(progress.written.min(rest.len()));
-            self.record_replies(completed);
-            self.node.stats.count_lookups(progress.written, progress.misses);
-            rest = remaining;
-
-            if progress.is_collection
-                && let Some(request) = rest.split_off_first()
-            {
-                Box::pin(self.get_with_executor(session, caller, request)).await?;
-                continue;
-            }
-
-            let (result, count) = match (read, progress.unwritten) {
-                (Ok(()), Some(large)) => (Ok(Reply::Bulk(large)), 1),
-                // No request gets this result, but the buffer must be flushed.
-                (Ok(()), None) if self.socket.is_full() => (Ok(Reply::Null), 0),
-                (Ok(()), None) => continue,
-                // Any of the keys may have caused the error.
-                (Err(error), _) if keys.len() > 1 && error.may_succeed_individually() => {
-                    keys_max = 1;
-                    continue;
+            match progress.next_step(read, keys.len(), unanswered.len()) {
+                GetStep::ReadOn => {
+                    if self.socket.is_full() {
+                        let _paused = session.pause();
+                        self.socket.flush().await?;
+                    }
                 }
-                // The store would reject the remaining keys too, possibly after a separate wait for
-                // each one.
-                (Err(error), _) if error.is_retryable() && !error.may_succeed_individually() => {
-                    (Err(error), rest.len())
+                GetStep::ReadSeparately => keys_per_read = 1,
+                GetStep::UseExecutor => {
+                    if let Some(request) = unanswered.split_off_first() {
+                        Box::pin(self.get_with_executor(session, caller, request)).await?;
+                    }
                 }
-                (Err(error), _) => (Err(error), 1),
-            };
-
-            let _paused = session.pause();
-            for request in rest.split_off(..count).unwrap_or_default() {
-                self.send_result(request, result.clone()).await?;
-            }
-            if self.socket.is_full() {
-                self.socket.flush().await?;
+                GetStep::Send { result, count } => {
+                    let _paused = session.pause();
+                    for request in unanswered.split_off(..count).unwrap_or_default() {
+                        self.send_result(request, result.clone()).await?;
+                    }
+                    if self.socket.is_full() {
+                        self.socket.flush().await?;
+                    }
+                }
             }
         }
         Ok(())
+    }
+
+    /// Counts and logs the requests to which a read has replied, and returns the others.
+    #[inline]
+    fn record_progress<'r, 'b>(
+        &self,
+        requests: &'r [RespRequest<'b>],
+        progress: &GetProgress,
+    ) -> &'r [RespRequest<'b>] {
+        let (answered, unanswered) = requests.split_at(progress.written.min(requests.len()));
+        self.record_replies(answered);
+        self.node.stats.count_lookups(progress.written, progress.misses);
+        unanswered
     }
 
     /// Writes unconditional puts as one batch, without reading first. Returns `None` and writes
@@ -150,7 +165,8 @@ impl RespConnection<'_> {
     ) -> io::Result<()> {
         let operations = Operations::new(Vec::from_iter(request.call().map(Operation::Command)));
         let requests = std::slice::from_ref(request);
-        self.execute(session, caller, operations, requests, &mut [None]).await
+        let mut known_results = [None];
+        self.execute(session, caller, operations, requests, &mut known_results).await
     }
 }
 
@@ -181,4 +197,52 @@ impl GetProgress {
         }
         output.len() < SEND_BYTES
     }
+
+    /// Chooses the step after a read of `key_count` keys that has left `unanswered` requests.
+    #[inline]
+    fn next_step(
+        self,
+        read: Result<(), CommandError>,
+        key_count: usize,
+        unanswered: usize,
+    ) -> GetStep {
+        if self.is_collection {
+            return GetStep::UseExecutor;
+        }
+
+        let Err(error) = read else {
+            return match self.unwritten {
+                Some(large) => GetStep::Send { result: Ok(Reply::Bulk(large)), count: 1 },
+                None => GetStep::ReadOn,
+            };
+        };
+
+        // Any of the keys may have caused the error.
+        let may_succeed_individually = error.may_succeed_individually();
+        if key_count > 1 && may_succeed_individually {
+            return GetStep::ReadSeparately;
+        }
+
+        // The store would reject the remaining keys too, possibly after a separate wait for each
+        // one.
+        let affects_all_keys = error.is_retryable() && !may_succeed_individually;
+        let count = if affects_all_keys { unanswered } else { 1 };
+        GetStep::Send { result: Err(error), count }
+    }
+}
+
+/// Returns the keys of at most `count_max` requests. The list ends before the first invalid key,
+/// which then gets its error separately.
+#[inline(always)]
+fn leading_valid_keys<'a>(
+    database: DatabaseNumber,
+    requests: &[RespRequest<'a>],
+    count_max: usize,
+) -> SmallVec<[Cow<'a, str>; 2]> {
+    let requests = requests.iter().take(count_max);
+    let mut keys = SmallVec::with_capacity(requests.len());
+    keys.extend(
+        requests.map_while(|request| database.key_text(request.argument(KEY_POSITION)).ok()),
+    );
+    keys
 }

@@ -47,7 +47,9 @@ impl RespConnection<'_> {
     pub(super) async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
         let limits = self.update_input_limits();
         if !self.socket.input.is_empty() {
-            self.pipeline.receive(self.release.since.is_none());
+            // Once the connection is about to be closed, further input continues its last pipeline.
+            let may_start_new_pipeline = self.release.since.is_none();
+            self.pipeline.receive(may_start_new_pipeline);
         }
         let has_backlog = self.socket.input.len() >= ITERATION_BYTES_MAX;
 
@@ -58,23 +60,26 @@ impl RespConnection<'_> {
         let requests = split_into_requests(&bytes, &argument_ranges, ends);
 
         if has_commands {
-            self.pipeline.start(requests.len() == 1 && self.socket.input.is_empty());
+            let is_single_command = requests.len() == 1 && self.socket.input.is_empty();
+            self.pipeline.start(is_single_command);
         }
         if is_long_work(argument_ranges.len(), parsed_bytes) {
             Box::pin(long_work::run(|| true, self.execute_pipeline(&requests))).await?;
         } else {
             self.execute_pipeline(&requests).await?;
         }
-        if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
+        let is_behind_input = has_backlog || requests.len() == ITERATION_COMMANDS_MAX;
+        if is_behind_input {
             self.extend_release();
         }
 
         self.socket.set_subscriber(self.mailbox());
-        let has_unsubscribed =
-            self.subscriptions.is_some() && Box::pin(self.pass_open_barriers()).await?;
-        if self.node.channels.cluster.is_some()
-            && (has_unsubscribed || requests.iter().any(RespRequest::changes_subscriptions))
-        {
+        let has_unsubscribed = if self.subscriptions.is_some() {
+            Box::pin(self.pass_open_barriers()).await?
+        } else {
+            false
+        };
+        if self.must_announce_subscriptions(&requests, has_unsubscribed) {
             Box::pin(self.wait_for_other_nodes()).await;
         }
 
@@ -97,6 +102,20 @@ impl RespConnection<'_> {
         self.end_iteration(has_commands).await?;
         self.socket.set_subscriber(None);
         Ok(has_commands)
+    }
+
+    /// Returns whether other cluster nodes must learn of changes to this connection's
+    /// subscriptions.
+    #[inline]
+    fn must_announce_subscriptions(
+        &self,
+        requests: &[RespRequest<'_>],
+        has_unsubscribed: bool,
+    ) -> bool {
+        if self.node.channels.cluster.is_none() {
+            return false;
+        }
+        has_unsubscribed || requests.iter().any(RespRequest::changes_subscriptions)
     }
 
     /// Sends the reply for an error that makes the remaining input unusable, discards that input
@@ -146,29 +165,30 @@ impl RespConnection<'_> {
         if self.may_be_last_reply() {
             Box::pin(self.close_with_last_reply()).await;
         } else if had_commands && self.pipeline.may_have_written() && self.socket.input.is_empty() {
-            // An error can be ignored here, because it recurs at the next read.
+            // Input that arrives before the replies are sent shows that the client is still sending
+            // a pipeline. An error can be ignored here, because it recurs at the next read.
             let _ = poll_fn(|cx| Poll::Ready(self.socket.poll_receive(cx))).await;
         }
 
         self.socket.end_iteration().await?;
         if had_commands {
-            self.pipeline.finish(!self.socket.input.is_empty());
+            let has_more_input = !self.socket.input.is_empty();
+            self.pipeline.finish(has_more_input);
         }
         Ok(())
     }
 
     async fn close_after_protocol_error(&mut self, error: ProtocolError) -> io::Result<()> {
         self.report_protocol_error(&error);
+        if self.is_closing {
+            return Ok(());
+        }
 
         match error {
             ProtocolError::Malformed(text)
             | ProtocolError::TooManyArguments(text)
-            | ProtocolError::TooLarge(text)
-                if !self.is_closing =>
-            {
-                self.close_with_error(text.into()).await
-            }
-            _ => {
+            | ProtocolError::TooLarge(text) => self.close_with_error(text.into()).await,
+            ProtocolError::Http => {
                 self.is_closing = true;
                 Ok(())
             }
@@ -181,16 +201,18 @@ impl RespConnection<'_> {
             INPUT_LIMIT_DISCONNECTS.fetch_add(1, Ordering::Relaxed);
         }
 
+        // A client that has not authenticated has lower limits, which no setting raises.
+        if !self.socket.is_authenticated() {
+            return;
+        }
         match error {
-            // A client that has not authenticated has lower limits, which no setting raises.
-            _ if !self.socket.is_authenticated() => {}
             ProtocolError::TooLarge(text) => {
                 kvstore_service::log_setting_once("--max-body-bytes", text)
             }
             ProtocolError::TooManyArguments(text) => {
                 kvstore_service::log_limit_once("arguments", text)
             }
-            _ => {}
+            ProtocolError::Malformed(_) | ProtocolError::Http => {}
         }
     }
 }
@@ -234,7 +256,8 @@ fn split_into_requests<'a>(
     let mut requests = SmallVec::with_capacity(ends.len());
     let mut start = 0;
     for end in ends {
-        if let Some(ranges @ [_, ..]) = argument_ranges.split_off(..end - start) {
+        let ranges = argument_ranges.split_off(..end - start).unwrap_or_default();
+        if !ranges.is_empty() {
             requests.push(RespRequest::new(bytes, ranges));
         }
         start = end;
@@ -242,6 +265,8 @@ fn split_into_requests<'a>(
     requests
 }
 
+/// Returns whether the commands are so large that they would delay the other connections of an
+/// async worker.
 const fn is_long_work(arguments: usize, bytes: usize) -> bool {
     arguments >= 2 * long_work::ITEMS_MIN && bytes > ITERATION_BYTES_MAX
 }

@@ -105,23 +105,27 @@ pub(crate) fn monitor_writer(
 /// command must name its keys or channels, and the token must be able to read all of them.
 fn may_see(monitor: &MonitorSender, call: &CommandCall, database: DatabaseNumber) -> bool {
     let CommandCall { spec, arguments } = call;
-    match (spec.kind, spec.options.action) {
-        _ if monitor.reads_all_keys => !monitor.caller.is_revoked(),
-        _ if spec.has(CommandFlag::Publishes) => {
-            arguments.first().is_some_and(|name| may_read_channel(monitor, name))
-        }
-        (_, Some(ConnectionAction::Subscribe(kind))) if kind != SubscriptionKind::Pattern => {
-            arguments.iter().all(|name| may_read_channel(monitor, name))
-        }
-        // These commands can use keys that they do not declare, or keys of another database.
-        (CommandKind::Script | CommandKind::CrossDb, _) => false,
-        _ => {
-            let mut names = spec.key_names(arguments).peekable();
-            names.peek().is_some()
-                && names
-                    .all(|name| database.key(name).is_ok_and(|key| monitor.caller.may_read(&key)))
-        }
+    if monitor.reads_all_keys {
+        return !monitor.caller.is_revoked();
     }
+
+    if spec.has(CommandFlag::Publishes) {
+        return arguments.first().is_some_and(|name| may_read_channel(monitor, name));
+    }
+    if let Some(ConnectionAction::Subscribe(kind)) = spec.options.action
+        && kind != SubscriptionKind::Pattern
+    {
+        return arguments.iter().all(|name| may_read_channel(monitor, name));
+    }
+
+    // These commands can use keys that they do not declare, or keys of another database.
+    if matches!(spec.kind, CommandKind::Script | CommandKind::CrossDb) {
+        return false;
+    }
+
+    let mut names = spec.key_names(arguments).peekable();
+    let has_keys = names.peek().is_some();
+    has_keys && names.all(|name| database.key(name).is_ok_and(|key| monitor.caller.may_read(&key)))
 }
 
 fn may_read_channel(monitor: &MonitorSender, name: &[u8]) -> bool {
@@ -139,9 +143,11 @@ fn format_line(start: String, name: &[u8], call: &CommandCall) -> Bytes {
             break;
         }
 
-        // A client that gets the syntax wrong can put its password in any position.
+        // A client that gets the syntax wrong can put its password in any position, so only the
+        // protocol version of `HELLO` is shown.
         let is_version = call.spec.has(CommandFlag::Handshake)
-            && matches!((index, &**argument), (0, b"2" | b"3"));
+            && index == 0
+            && matches!(&**argument, b"2" | b"3");
         let is_secret = call.spec.has(CommandFlag::Secret) && !is_version;
         push_quoted(&mut line, if is_secret { b"(redacted)" } else { argument });
     }

@@ -42,7 +42,8 @@ impl RespConnection<'_> {
         Ok(Reply::OK)
     }
 
-    /// Queues a command for `EXEC`.
+    /// Queues a command for `EXEC`. `outlives_run` means that the `EXEC` is not among the commands
+    /// that are being executed now, so the client decides how long the command stays in memory.
     pub(crate) fn enqueue(&mut self, call: CommandCall, outlives_run: bool) -> CommandResult {
         if call.spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -83,7 +84,7 @@ impl RespConnection<'_> {
 
         let database = self.client.database;
         let watched = self.watched();
-        // The flag stays set if any of the following steps fails.
+        // Assume a failure, so that an early return leaves the flag set. Success restores it.
         let had_failed = std::mem::replace(&mut watched.has_failed, true);
 
         if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
@@ -96,7 +97,8 @@ impl RespConnection<'_> {
         let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
         let revisions = session.revisions(&keys).await?;
 
-        if !watched.reservation.grow(bytes as u64) {
+        let is_reserved = watched.reservation.grow(bytes as u64);
+        if !is_reserved {
             return Err(waiting_commands_full());
         }
         watched.keys.extend(revisions);
@@ -133,8 +135,11 @@ impl RespConnection<'_> {
         self.abort();
 
         let text = if let CommandError::Text(text) = &error { Some(text) } else { None };
+        let is_from_server = text.is_none();
         match request.action() {
-            Some(ConnectionAction::Watch) if text.is_none() => self.watched().has_failed = true,
+            // The client may already have sent its transaction, which must not run without the
+            // check.
+            Some(ConnectionAction::Watch) if is_from_server => self.watched().has_failed = true,
             Some(ConnectionAction::Exec) => {
                 let _ = self.discard();
                 if let Some(cause) = text.map(|text| text.trim_start_matches("ERR ")) {
@@ -163,12 +168,14 @@ impl TransactionQueue {
             ));
         }
 
-        // A block that has arrived as a whole is an ordinary request.
+        // A block that waits for its `EXEC` uses the share for waiting commands. A block that has
+        // arrived as a whole is an ordinary request, and keeps the budget that `MULTI` chose.
         if outlives_run && self.calls.is_empty() {
             self.reservation = node.shares.waiting_commands.empty_reservation();
         }
 
-        if self.reservation.grow(bytes) {
+        let is_reserved = self.reservation.grow(bytes);
+        if is_reserved {
             Ok(())
         } else if outlives_run {
             Err(waiting_commands_full())
@@ -185,7 +192,7 @@ impl TransactionQueue {
             }
         }
 
-        self.needs.add_queued(call.spec, call.arguments.len() + 1);
+        self.needs.add_queued(call.spec, call.len_with_name());
         self.calls.push(call);
     }
 }

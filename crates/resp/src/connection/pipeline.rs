@@ -1,5 +1,6 @@
-//! Executes the commands that have arrived on a connection. Each run passes admission control
-//! once, and the replies are sent in command order.
+//! Executes the commands that have arrived on a connection. Consecutive commands that are executed
+//! together are called a *run*. Each run passes admission control once, and the replies are sent in
+//! command order.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -27,6 +28,9 @@ use crate::{
     protocol::reply::Reply,
 };
 
+/// Lets a run have any number of commands that count toward the rate limit.
+const NO_RATE_LIMIT: usize = usize::MAX;
+
 impl RespConnection<'_> {
     pub(crate) async fn execute_pipeline(
         &mut self,
@@ -44,36 +48,52 @@ impl RespConnection<'_> {
             self.client.activity.start_command(first.name(), started);
             let run = self.execute_run(first, requests).await?;
 
-            let (done, rest) = requests.split_at_checked(run.len).unwrap_or((requests, &[]));
-            if let [_, .., last] = done {
-                self.client.activity.start_command(last.name(), started);
-            }
-
-            // The time that a client chooses to wait is not latency.
-            if BlockingCall::parse(first).is_none() {
-                let elapsed = started.elapsed();
-                let timed_index = run.first_use_of_store.unwrap_or(first.table_index);
-                self.node.metrics.record_duration(timed_index, elapsed);
-                self.node.service.log_if_slow(elapsed, || {
-                    slow_runs::describe("redis", done, &self.client, database)
-                });
-            }
+            let (executed, remaining) =
+                requests.split_at_checked(run.len).unwrap_or((requests, &[]));
+            self.record_run(&run, executed, started, database);
 
             self.is_closing |= self.client.closes_after_reply;
-            requests = rest;
+            requests = remaining;
         }
         Ok(())
     }
 
-    /// Executes operations and sends the replies. A request that has no result in `replies` gets
-    /// that of the next operation.
+    /// Updates `CLIENT LIST`, the metrics and the slow log after a run that started in `database`.
+    #[inline]
+    fn record_run(
+        &self,
+        run: &CommandRun,
+        executed: &[RespRequest<'_>],
+        started: Instant,
+        database: DatabaseNumber,
+    ) {
+        let Some((first, others)) = executed.split_first() else { return };
+        if let Some(last) = others.last() {
+            self.client.activity.start_command(last.name(), started);
+        }
+
+        // The time that a client chooses to wait is not latency.
+        if BlockingCall::parse(first).is_some() {
+            return;
+        }
+
+        let elapsed = started.elapsed();
+        let timed_index = run.first_use_of_store.unwrap_or(first.table_index);
+        self.node.metrics.record_duration(timed_index, elapsed);
+        self.node.service.log_if_slow(elapsed, || {
+            slow_runs::describe("redis", executed, &self.client, database)
+        });
+    }
+
+    /// Executes operations and sends the replies. `known_results` has one element for each request.
+    /// A request whose element is `None` gets the result of the next operation.
     pub(crate) async fn execute(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
         operations: Operations,
         mut requests: &[RespRequest<'_>],
-        mut replies: &mut [Option<CommandResult>],
+        mut known_results: &mut [Option<CommandResult>],
     ) -> io::Result<()> {
         let mut executor = Executor::new(self.node, session, caller, Arc::clone(&self.client));
         executor.schedule(operations);
@@ -87,20 +107,18 @@ impl RespConnection<'_> {
 
             let is_finished = results.is_empty();
             let mut results = results.into_iter();
-            while let Some(request) = requests.first()
-                && let Some(ready) = replies.first_mut()
-                && let Some(result) = ready.take().or_else(|| results.next())
+            while let Some(large) =
+                self.buffer_results(&mut requests, &mut known_results, &mut results)?
             {
-                requests.split_off_first();
-                replies.split_off_first_mut();
-                if let Some(large) = self.buffer_result(request, result)? {
-                    let _paused = session.pause();
-                    Box::pin(self.socket.send(large, self.client.version)).await?;
-                }
+                let _paused = session.pause();
+                Box::pin(self.socket.send(large, self.client.version)).await?;
             }
 
             if is_finished || requests.is_empty() {
-                self.is_closing |= executor.is_abandoned || !requests.is_empty();
+                // After a missing reply, the client would match all later replies to the wrong
+                // commands.
+                let has_missing_replies = !requests.is_empty();
+                self.is_closing |= executor.is_abandoned || has_missing_replies;
                 return Ok(());
             }
 
@@ -114,6 +132,29 @@ impl RespConnection<'_> {
             }
             tokio::task::consume_budget().await;
         }
+    }
+
+    /// Buffers the replies to the leading requests that have a result, and removes those requests.
+    /// Stops at a reply that does not fit into the output buffer, and returns that reply.
+    #[inline(always)]
+    fn buffer_results(
+        &mut self,
+        requests: &mut &[RespRequest<'_>],
+        known_results: &mut &mut [Option<CommandResult>],
+        new_results: &mut impl Iterator<Item = CommandResult>,
+    ) -> io::Result<Option<Reply>> {
+        while let Some(request) = requests.first()
+            && let Some(known) = known_results.first_mut()
+        {
+            let Some(result) = known.take().or_else(|| new_results.next()) else { break };
+            requests.split_off_first();
+            known_results.split_off_first_mut();
+
+            if let Some(large) = self.buffer_result(request, result)? {
+                return Ok(Some(large));
+            }
+        }
+        Ok(None)
     }
 
     /// Makes the settings that the executed commands have changed those of the connection.
@@ -135,38 +176,40 @@ impl RespConnection<'_> {
         let only_first = std::slice::from_ref(first);
         let is_rejected = self.rejects_commands();
         let candidates = if is_rejected { only_first } else { requests };
-        let mut run = self.next_run(candidates, usize::MAX);
+        let mut run = self.next_run(candidates, NO_RATE_LIMIT);
 
+        // The loop repeats at most once, with only the first command.
         let error = loop {
-            let error = match self.authorize(first, run.len) {
-                // Libraries do not expect `MULTI` or `PING` to fail.
-                _ if is_rejected && run.first_use_of_store.is_some() => {
-                    RejectionReason::NodeBehind.into()
-                }
+            let error = match self.authorize_run(first, &run, is_rejected) {
                 Err(error) => error,
-                Ok(caller) if let Some(call) = self.blocking_call(first) => {
-                    self.show_to_monitors(only_first, self.client.database);
-                    Box::pin(self.block(&caller, first, call)).await?;
-                    return Ok(run);
-                }
-                Ok(caller) => match node.service.enter_run(&caller, run.metered, run.demand()) {
-                    Err(error) => error.into(),
-                    Ok((session, admitted)) => {
-                        if admitted < run.metered {
-                            run = self.next_run(requests, admitted);
-                        }
-
-                        let requests = requests.get(..run.len).unwrap_or(only_first);
-                        self.dispatch(&session, &caller, &run, requests).await?;
+                Ok(caller) => {
+                    if let Some(call) = self.blocking_call(first) {
+                        self.show_to_monitors(only_first, self.client.database);
+                        Box::pin(self.block(&caller, first, call)).await?;
                         return Ok(run);
                     }
-                },
+
+                    match node.service.enter_run(&caller, run.metered, run.demand()) {
+                        Err(error) => error.into(),
+                        Ok((session, admitted)) => {
+                            // The rate limit may admit only the start of the run.
+                            if admitted < run.metered {
+                                run = self.next_run(requests, admitted);
+                            }
+
+                            let requests = requests.get(..run.len).unwrap_or(only_first);
+                            self.dispatch(&session, &caller, &run, requests).await?;
+                            return Ok(run);
+                        }
+                    }
+                }
             };
 
             // A command that does not use the store must not fail because of the ones after it.
-            let was_alone = run.len == 1;
-            run = self.next_run(only_first, usize::MAX);
-            if was_alone || run.first_use_of_store.is_some() {
+            let had_several_commands = run.len > 1;
+            run = self.next_run(only_first, NO_RATE_LIMIT);
+            let may_succeed_alone = had_several_commands && run.first_use_of_store.is_none();
+            if !may_succeed_alone {
                 break error;
             }
         };
@@ -182,6 +225,23 @@ impl RespConnection<'_> {
         if self.queue.is_some() { None } else { BlockingCall::parse(request) }
     }
 
+    /// Like [`Self::authorize`], but also fails if the connection rejects all uses of the store.
+    #[inline]
+    fn authorize_run(
+        &mut self,
+        first: &RespRequest<'_>,
+        run: &CommandRun,
+        is_rejected: bool,
+    ) -> Result<Arc<Caller>, CommandError> {
+        let caller = self.authorize(first, run.len);
+
+        // Other commands still run, because libraries do not expect `MULTI` or `PING` to fail.
+        if is_rejected && run.first_use_of_store.is_some() {
+            return Err(RejectionReason::NodeBehind.into());
+        }
+        caller
+    }
+
     /// Checks the first command of a run, and returns the run's caller.
     fn authorize(
         &mut self,
@@ -191,8 +251,9 @@ impl RespConnection<'_> {
         use ConnectionAction::{Ping, Quit, Reset, Subscribe, Unsubscribe};
         let spec = first.checked_spec()?;
 
+        // The exemption covers only this command, but a run's caller applies to all its commands.
         let is_exempt =
-            spec.has(CommandFlag::NoAuth) || spec.has(CommandFlag::Unmetered) && self.has_token();
+            spec.has(CommandFlag::NoAuth) || (spec.has(CommandFlag::Unmetered) && self.has_token());
         let caller = if is_exempt && run_len == 1 {
             Arc::clone(Caller::anonymous())
         } else {
@@ -219,16 +280,15 @@ impl RespConnection<'_> {
         run: &CommandRun,
         requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
-        if self.client.reply_mode == ReplyMode::On && run.gets == run.len {
+        let has_only_gets = run.gets == run.len;
+        if has_only_gets && self.client.reply_mode == ReplyMode::On {
             self.show_to_monitors(requests, self.client.database);
             return self.get_all(session, caller, requests).await;
         }
 
         // A monitor must see each command once, but `put_all` may leave them to the executor.
-        if run.puts == run.len
-            && !self.node.monitors.is_active()
-            && let Some(result) = self.put_all(session, requests).await
-        {
+        let may_put_all = run.puts == run.len && !self.node.monitors.is_active();
+        if may_put_all && let Some(result) = self.put_all(session, requests).await {
             self.pipeline.has_new_writes |= may_be_applied(&result);
             let _paused = session.pause();
             for request in requests {
@@ -239,21 +299,24 @@ impl RespConnection<'_> {
 
         if let [request] = requests
             && request.action().is_some()
-            && Box::pin(self.try_action(session, caller, request)).await?
         {
-            return Ok(());
+            let is_done = Box::pin(self.try_action(session, caller, request)).await?;
+            if is_done {
+                return Ok(());
+            }
         }
 
         let database = self.client.database;
         let mut plan =
             RunPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
-        let mut ready = SmallVec::<[_; 4]>::with_capacity(run.len);
+        let mut known_results = SmallVec::<[_; 4]>::with_capacity(run.len);
         for (index, request) in requests.iter().enumerate() {
             let outlives_run = index >= run.through_last_exec;
-            ready.push(self.plan(&mut plan, request, outlives_run).transpose());
+            known_results.push(self.plan(&mut plan, request, outlives_run).transpose());
         }
 
-        self.execute(session, caller, Operations::new(plan.operations), requests, &mut ready).await
+        let operations = Operations::new(plan.operations);
+        self.execute(session, caller, operations, requests, &mut known_results).await
     }
 
     /// Returns the reply of a request that only concerns the connection. Any other request adds an
@@ -287,6 +350,7 @@ impl RespConnection<'_> {
             }
             Some(ConnectionAction::Exec) => {
                 let Some((block, reservation)) = self.take_block()? else {
+                    // A `WATCH` has failed, which the client sees as a changed key.
                     return Ok(Some(Reply::NullArray));
                 };
                 plan.reservations.push(reservation);

@@ -43,10 +43,13 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Restarts the time limit of a stopping node that has not caught up with its input. Only the
-    /// drain limits such a pipeline, because its client may have sent all of it long ago.
+    /// Restarts the time limit of a connection whose stopping node has not caught up with its
+    /// input. The client may have sent the whole pipeline long ago, so the delay is not its fault.
+    /// The final phase of the shutdown (the drain) still limits such a pipeline.
     pub(crate) fn extend_release(&mut self) {
-        if let Release { since: Some(since), is_rejecting: false, .. } = &mut self.release {
+        if !self.release.is_rejecting
+            && let Some(since) = &mut self.release.since
+        {
             *since = Instant::now();
         }
     }
@@ -68,7 +71,11 @@ impl RespConnection<'_> {
 
         if !self.must_close(closer) {
             let received = self.socket.poll_receive(cx);
-            if received.is_ready() || self.release.since.is_none() || !self.pipeline.has_ended() {
+            // A connection that only stayed open for its pipeline closes once that pipeline has
+            // ended.
+            let is_due_to_close =
+                received.is_pending() && self.release.since.is_some() && self.pipeline.has_ended();
+            if !is_due_to_close {
                 return received;
             }
         }
@@ -81,25 +88,35 @@ impl RespConnection<'_> {
     /// serve. Workers exit on such an error, but reconnect after a close.
     #[cold]
     pub(crate) fn closes_instead_of(&mut self, error: &CommandError) -> bool {
-        // The last piece of a pipeline can be a single command, so one turn proves nothing.
-        error.may_succeed_elsewhere()
+        let is_node_failure = error.may_succeed_elsewhere()
             && self.client.consistency != Consistency::Stale
-            && (self.release.is_rejecting || self.node.service.is_out_of_service())
-            && self.closes_or_withholds(2)
+            && self.cannot_serve();
+        if !is_node_failure {
+            return false;
+        }
+
+        // The last piece of a pipeline can be a single command, so one such command proves nothing.
+        self.withhold_error_after_single_commands(2);
+        !self.pipeline.may_have_written()
     }
 
-    /// Returns whether a failed command's connection can be closed at once. Otherwise the command
-    /// gets its error, which is withheld if the client has waited for its last `turns` replies.
-    pub(crate) fn closes_or_withholds(&mut self, turns: u8) -> bool {
-        self.release.withholds_error |= self.pipeline.has_taken_turns(turns);
-        !self.pipeline.may_have_written()
+    fn cannot_serve(&self) -> bool {
+        self.release.is_rejecting || self.node.service.is_out_of_service()
+    }
+
+    /// Lets [`Self::close_with_last_reply`] replace a failed command's error by a close, if each of
+    /// the last `count` commands arrived separately, after the preceding reply. Such a client is
+    /// probably not in a pipeline, so it will not resend earlier writes.
+    pub(crate) fn withhold_error_after_single_commands(&mut self, count: u8) {
+        self.release.withholds_error |= self.pipeline.has_taken_turns(count);
     }
 
     /// Returns whether [`Self::close_with_last_reply`] must run before the replies are sent.
     pub(crate) fn may_be_last_reply(&self) -> bool {
         let Release { is_rejecting, withholds_error, .. } = self.release;
-        (is_rejecting || withholds_error || self.node.is_stopping.load(Ordering::Relaxed))
-            && !self.socket.output.is_empty()
+        let wants_to_close =
+            is_rejecting || withholds_error || self.node.is_stopping.load(Ordering::Relaxed);
+        wants_to_close && !self.socket.output.is_empty()
     }
 
     /// Makes the buffered replies the last ones, unless the client is in the middle of a
@@ -109,19 +126,26 @@ impl RespConnection<'_> {
         let withholds_error = std::mem::take(&mut self.release.withholds_error);
         let has_state =
             self.queue.is_some() || self.watched.is_some() || self.subscriptions.is_some();
-        if has_state && !withholds_error || !self.socket.input.is_empty() {
+        if has_state && !withholds_error {
             return;
         }
 
         // A client that sends more without these replies has not finished its pipeline.
-        let more_input = poll_fn(|cx| self.socket.poll_receive(cx));
-        if tokio::time::timeout(PIPELINE_PAUSE, more_input).await.is_err() {
-            if withholds_error {
-                self.socket.output.clear();
-            }
-            self.socket.stream.cork();
-            self.report_unavailable();
-            self.is_closing = true;
+        if !self.socket.input.is_empty() {
+            return;
         }
+        let more_input = poll_fn(|cx| self.socket.poll_receive(cx));
+        let is_silent = tokio::time::timeout(PIPELINE_PAUSE, more_input).await.is_err();
+        if !is_silent {
+            return;
+        }
+
+        if withholds_error {
+            self.socket.output.clear();
+        }
+        // Corking holds the replies back, so that they arrive together with the close.
+        self.socket.stream.cork();
+        self.report_unavailable();
+        self.is_closing = true;
     }
 }

@@ -26,7 +26,9 @@ pub(crate) struct CommandRun {
     /// The number of commands up to the last `EXEC`. Commands that are queued later outlive the
     /// run.
     pub(crate) through_last_exec: usize,
+    /// The number of `GET` commands.
     pub(crate) gets: usize,
+    /// The number of commands that may be unconditional puts.
     pub(crate) puts: usize,
     /// An upper bound on the number of keys.
     keys: usize,
@@ -37,12 +39,18 @@ pub(crate) struct CommandRun {
 }
 
 impl CommandRun {
+    /// Returns the resources that admission control must reserve for the run.
     pub(crate) const fn demand(&self) -> ResourceDemand {
-        let bytes = match self.first_use_of_store {
-            None => return ResourceDemand::Control,
-            Some(_) if self.written_keys > 1 => self.written_keys * ITEM_OVERHEAD_BYTES,
-            Some(_) if self.arguments > RUN_KEYS_MAX => self.arguments * ARGUMENT_BYTES,
-            Some(_) => 0,
+        if self.first_use_of_store.is_none() {
+            return ResourceDemand::Control;
+        }
+
+        let bytes = if self.written_keys > 1 {
+            self.written_keys * ITEM_OVERHEAD_BYTES
+        } else if self.arguments > RUN_KEYS_MAX {
+            self.arguments * ARGUMENT_BYTES
+        } else {
+            0
         };
         ResourceDemand::Entries { bytes: bytes as u64 }
     }
@@ -87,19 +95,17 @@ impl RespConnection<'_> {
 
         for request in requests {
             let Ok(spec) = request.checked_spec() else {
-                // Even an invalid `EXEC` ends its block.
-                if request.action() == Some(ConnectionAction::Exec) {
-                    preview.block = None;
-                }
+                preview.skip_invalid(request);
                 run.len += 1;
                 continue;
             };
 
             let is_queued = preview.block.is_some() && spec.is_queued();
             let needs = preview.advance(spec, request.argument_ranges.len());
-            let is_metered = !spec.has(CommandFlag::Unmetered) && !spec.has(CommandFlag::NoAuth);
-            let metered = if is_metered { run.metered + 1 } else { run.metered };
-            if run.len > 0 && (!run.has_room_for(needs) || metered > metered_max) {
+            let metered = if is_metered(spec) { run.metered + 1 } else { run.metered };
+            let is_first = run.len == 0;
+            let fits = run.has_room_for(needs) && metered <= metered_max;
+            if !is_first && !fits {
                 break;
             }
 
@@ -109,6 +115,7 @@ impl RespConnection<'_> {
                 run.add_executed(request, spec, needs.keys);
             }
 
+            // Only the first command can have these needs, and no other command may join it.
             if needs.is_separate_run || run.keys > RUN_KEYS_MAX {
                 break;
             }
@@ -116,6 +123,11 @@ impl RespConnection<'_> {
 
         run
     }
+}
+
+/// Returns whether a command counts toward the rate limit.
+const fn is_metered(spec: &CommandSpec) -> bool {
+    !spec.has(CommandFlag::Unmetered) && !spec.has(CommandFlag::NoAuth)
 }
 
 /// The state that a connection will have after the commands that have been examined so far.
@@ -135,6 +147,13 @@ impl ConnectionPreview {
         }
     }
 
+    /// Moves past an invalid command. Even an invalid `EXEC` ends its block.
+    fn skip_invalid(&mut self, request: &RespRequest<'_>) {
+        if request.action() == Some(ConnectionAction::Exec) {
+            self.block = None;
+        }
+    }
+
     /// Moves past a command, and returns the requirements that it places on its run.
     #[inline]
     fn advance(&mut self, spec: &CommandSpec, arguments: usize) -> RunNeeds {
@@ -151,12 +170,12 @@ impl ConnectionPreview {
                 self.block.get_or_insert_default();
                 RunNeeds::default()
             }
-            Some(Exec) if let Some(block) = self.block => {
-                self.block = None;
+            Some(Exec) => {
+                let Some(block) = self.block.take() else { return RunNeeds::default() };
                 let watched_keys = std::mem::take(&mut self.watched_keys);
                 RunNeeds { keys: block.keys + watched_keys, ..block }
             }
-            Some(Discard | Exec | Unwatch) => {
+            Some(Discard | Unwatch) => {
                 self.block = None;
                 RunNeeds::default()
             }

@@ -12,6 +12,7 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use kvstore_net::{
     AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit, DropReason,
@@ -34,6 +35,14 @@ use crate::{
     server::RespServer,
 };
 
+/// The event that ends [`RespConnection::wait`].
+enum Wakeup {
+    Input,
+    Message,
+    /// A line for a monitor, or `None` if the monitor has missed a line.
+    MonitorLine(Option<Bytes>),
+}
+
 impl RespServer {
     /// Serves connections until `release` is canceled. The server then closes the listener, ends
     /// blocking commands, and closes each connection with its next reply. Once `drain` is canceled
@@ -49,8 +58,8 @@ impl RespServer {
     ) -> BoxFuture<'static, usize> {
         Box::pin(async move {
             let node = Arc::clone(&self.node);
-            // The listener closes first, because a client that could reconnect would take that for
-            // the end of the restart.
+            // The listener closes before the connections do. Otherwise a client could reconnect to
+            // this process and conclude that the restart is over.
             let connections = accept(listener, self, options, release).await;
             node.is_stopping.store(true, Ordering::Relaxed);
 
@@ -130,10 +139,13 @@ impl ListenerProtocol for RespServer {
                 let CloseReason::Protocol(Ok(())) =
                     closer.drive(&permit, &tracker, &mut unless_killed, |_| ()).await
                 else {
+                    // Only a main loop that ends with `Ok` has last replies to wait for.
                     return;
                 };
             }
 
+            // Let the client read its last replies. During a shutdown, wait only for a client that
+            // is still sending a pipeline of writes, and only until that client falls silent.
             let RespConnection { socket, pipeline, .. } = &mut *connection;
             if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
                 Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
@@ -144,6 +156,7 @@ impl ListenerProtocol for RespServer {
     }
 
     fn overload_response(&self) -> Vec<u8> {
+        // Formatting the rejection counts and logs it, but the client gets the wording of Redis.
         let _counted = CommandError::from(RejectionReason::TooManyConnections).into_text();
         self.node.stats.rejected_connections.fetch_add(1, Ordering::Relaxed);
         b"-ERR max number of clients reached\r\n".into()
@@ -177,14 +190,15 @@ impl RespConnection<'_> {
             let mut parser = RespParser::default();
 
             while !self.is_closing && !self.must_close(closer) {
-                if self.socket.input.is_empty() && !self.receives_pushes() {
+                if self.is_idle() {
                     if self.may_be_evicted() {
                         tracker.state.mark_idle();
                     }
                     poll_fn(|cx| self.poll_receive(cx, closer)).await?;
-                } else if self.socket.input.is_empty() || self.incomplete_since.is_some() {
+                } else if self.has_no_command_to_run() {
                     Box::pin(self.wait(tracker, closer)).await?;
                 } else {
+                    // More commands are buffered, but other connections get their turn first.
                     tokio::task::yield_now().await;
                 }
 
@@ -194,25 +208,41 @@ impl RespConnection<'_> {
                 let iteration = Box::write(Box::new_uninit(), self.process_input(&mut parser));
                 let made_progress = match Box::into_pin(iteration).await {
                     // The client still gets the replies to its earlier commands.
-                    Err(error)
-                        if self.is_closing && error.kind() == io::ErrorKind::ConnectionAborted =>
-                    {
-                        break;
-                    }
+                    Err(error) if self.is_deliberate_close(&error) => break,
                     result => result?,
                 };
-
-                if made_progress || self.socket.input.is_empty() {
-                    self.incomplete_since = None;
-                } else {
-                    self.incomplete_since.get_or_insert_with(Instant::now);
-                }
+                self.track_incomplete_command(made_progress);
             }
 
             if self.release.is_rejecting {
                 self.report_unavailable();
             }
             Box::pin(self.socket.finish()).await
+        }
+    }
+
+    /// Returns whether only a new command can give the connection something to do.
+    fn is_idle(&self) -> bool {
+        self.socket.input.is_empty() && !self.receives_pushes()
+    }
+
+    /// Returns whether the input is empty or holds only part of a command.
+    fn has_no_command_to_run(&self) -> bool {
+        self.socket.input.is_empty() || self.incomplete_since.is_some()
+    }
+
+    /// Returns whether the server has chosen to close the connection instead of sending an error.
+    fn is_deliberate_close(&self, error: &io::Error) -> bool {
+        self.is_closing && error.kind() == io::ErrorKind::ConnectionAborted
+    }
+
+    /// Starts or stops the time limit for receiving the rest of a command.
+    #[inline]
+    fn track_incomplete_command(&mut self, made_progress: bool) {
+        if made_progress || self.socket.input.is_empty() {
+            self.incomplete_since = None;
+        } else {
+            self.incomplete_since.get_or_insert_with(Instant::now);
         }
     }
 
@@ -243,6 +273,7 @@ impl RespConnection<'_> {
             woken.ok_or(io::Error::from(io::ErrorKind::PermissionDenied))
         };
 
+        // The monitor is moved out during the wait, because receiving input borrows all of `self`.
         let mut monitor = self.monitor.take();
         let line = async {
             let Some(monitor) = &mut monitor else { return pending().await };
@@ -258,9 +289,11 @@ impl RespConnection<'_> {
         };
 
         let result = tokio::select! {
-            received = poll_fn(|cx| self.poll_receive(cx, closer)) => received.map(|()| None),
-            message = message => message.map(|()| None),
-            line = line => line.map(Some),
+            received = poll_fn(|cx| self.poll_receive(cx, closer)) => {
+                received.map(|()| Wakeup::Input)
+            }
+            message = message => message.map(|()| Wakeup::Message),
+            line = line => line.map(Wakeup::MonitorLine),
             () = timeout => Err(io::ErrorKind::TimedOut.into()),
         };
         self.monitor = monitor;
@@ -280,8 +313,9 @@ impl RespConnection<'_> {
                 self.socket.report_drop(DropReason::TokenRevoked);
                 Err(error)
             }
-            Ok(Some(line)) => self.send_monitor_line(line).await,
-            result => result.map(drop),
+            Err(error) => Err(error),
+            Ok(Wakeup::MonitorLine(line)) => self.send_monitor_line(line).await,
+            Ok(Wakeup::Input | Wakeup::Message) => Ok(()),
         }
     }
 }

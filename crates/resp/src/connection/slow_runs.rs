@@ -1,4 +1,4 @@
-//! Describes a run of commands for the slow log.
+//! Describes a run (commands that were executed together) for the slow log.
 
 use kvstore_service::SlowRequest;
 
@@ -21,6 +21,7 @@ pub(crate) fn describe(
     let suspect = requests.iter().enumerate().min_by_key(|(_, request)| slowness_rank(request));
     let (index, suspect) = suspect.unzip();
 
+    // A `SELECT` earlier in the run changes the database of the suspect's key.
     let earlier = requests.iter().take(index.unwrap_or(0)).filter_map(RespRequest::call);
     let database = earlier.fold(first_database, |database, call| call.database_after(database));
     let key = suspect.and_then(|request| first_key(request, database));
@@ -38,12 +39,19 @@ pub(crate) fn describe(
 
 /// Returns a lower rank for a command that is more likely to be slow.
 fn slowness_rank(request: &RespRequest<'_>) -> u8 {
-    match request.valid_spec() {
-        Some(spec) if spec.kind == CommandKind::Script => 0,
-        Some(spec) if spec.keys != KeyPositions::None && spec.kind != CommandKind::Get => 1,
-        Some(spec) if spec.keys != KeyPositions::None => 2,
-        Some(spec) if spec.uses_store() => 3,
-        _ => 4,
+    let Some(spec) = request.valid_spec() else { return 4 };
+    let has_keys = spec.keys != KeyPositions::None;
+
+    if spec.kind == CommandKind::Script {
+        0
+    } else if has_keys && spec.kind != CommandKind::Get {
+        1
+    } else if has_keys {
+        2
+    } else if spec.uses_store() {
+        3
+    } else {
+        4
     }
 }
 

@@ -36,6 +36,9 @@ const MEMORY_FACTOR: u64 = 2;
 /// The factor by which parsed commands may be larger than their encoding.
 const PARSED_SIZE_FACTOR: usize = 4;
 
+/// The buffer size for a write whose bytes are not in the output buffer.
+const NO_BUFFER: usize = 0;
+
 thread_local! {
     // A connection needs its input until its writes are durable, but its output only briefly.
     static SPARE_INPUTS: RefCell<Vec<BytesMut>> = const { RefCell::new(Vec::new()) };
@@ -97,7 +100,9 @@ impl RespSocket {
         reply_budget: &Budget,
         read_ahead_bytes: usize,
     ) {
-        if self.read_ahead_bytes != read_ahead_bytes {
+        // Every iteration calls this. Switching again would release the input's reservation.
+        let is_up_to_date = self.read_ahead_bytes == read_ahead_bytes;
+        if !is_up_to_date {
             self.reservation = budget.empty_reservation();
             self.read_ahead_bytes = read_ahead_bytes;
             self.backlog_budget = Some(budget.clone());
@@ -118,6 +123,7 @@ impl RespSocket {
     }
 
     pub(crate) const fn is_authenticated(&self) -> bool {
+        // Only `set_authenticated` allows reading ahead.
         self.read_ahead_bytes > 0
     }
 
@@ -125,8 +131,11 @@ impl RespSocket {
     /// not, no further input is received until it does.
     pub(crate) fn charge_input_to(&mut self, budget: &Budget) -> bool {
         self.reservation = budget.empty_reservation();
-        self.received <= RECEIVE_BYTES
-            || self.reservation.grow(self.received as u64 * MEMORY_FACTOR)
+        // As in `poll_read`, the input of a single read needs no reservation.
+        if self.received <= RECEIVE_BYTES {
+            return true;
+        }
+        self.reservation.grow(self.received as u64 * MEMORY_FACTOR)
     }
 
     /// Resolves when the client disconnects. Until then, this buffers the commands that it sends,
@@ -136,7 +145,8 @@ impl RespSocket {
         while !self.stream.is_closed_by_peer() {
             let received = poll_fn(|cx| {
                 self.send_backlog(cx)?;
-                if self.input.len() >= ITERATION_BYTES_MAX && budget.used() >= budget.limit() / 2 {
+                let is_long_pipeline = self.input.len() >= ITERATION_BYTES_MAX;
+                if is_long_pipeline && budget.used() >= budget.limit() / 2 {
                     return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
                 }
                 self.poll_receive(cx)
@@ -158,6 +168,7 @@ impl RespSocket {
     pub(crate) fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let before = self.input.len();
         let mut read = ready!(self.poll_read(cx))?;
+        // A read that fills its buffer suggests that more input is waiting.
         while read == RECEIVE_BYTES && self.input.len() - before < ITERATION_BYTES_MAX {
             // An error can be ignored here, because it recurs after the received commands have been
             // processed.
@@ -168,10 +179,13 @@ impl RespSocket {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.received > RECEIVE_BYTES
-            && !self.reservation.resize((self.received + RECEIVE_BYTES) as u64 * MEMORY_FACTOR)
-        {
-            return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+        // The input of a single read needs no reservation.
+        if self.received > RECEIVE_BYTES {
+            let needed = (self.received + RECEIVE_BYTES) as u64 * MEMORY_FACTOR;
+            let is_reserved = self.reservation.resize(needed);
+            if !is_reserved {
+                return Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()));
+            }
         }
 
         let mut space = [MaybeUninit::uninit(); RECEIVE_BYTES];
@@ -210,13 +224,19 @@ impl RespSocket {
             let mut used = std::mem::take(&mut self.input);
             if !used.is_empty() {
                 self.input.extend_from_slice(&used);
-            } else if self.received <= SPARE_INPUT_BYTES && used.try_reclaim(SPARE_INPUT_BYTES) {
-                keep_as_spare_input(used);
+            } else if self.received <= SPARE_INPUT_BYTES {
+                // Reclaiming fails if a command still refers to the buffer.
+                let is_reusable = used.try_reclaim(SPARE_INPUT_BYTES);
+                if is_reusable {
+                    keep_as_spare_input(used);
+                }
             }
 
             self.received = self.input.len();
             let _ = self.reservation.resize(0);
         } else if self.input.len() < self.received / 2 {
+            // Copying a long pipeline only after half of it has been processed keeps the cost
+            // linear.
             self.input = BytesMut::from(&*self.input);
 
             self.received = self.input.len();
@@ -234,7 +254,8 @@ impl RespSocket {
     /// Sends as much of the backlog as the socket accepts without blocking.
     pub(crate) fn send_backlog(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if self.backlog.is_some() {
-            let _ = self.poll_write(cx, &mut &[][..])?;
+            let mut no_new_bytes: &[u8] = &[];
+            let _ = self.poll_write(cx, &mut no_new_bytes)?;
         }
         Ok(())
     }
@@ -247,7 +268,7 @@ impl RespSocket {
     pub(crate) fn output_for(&mut self, bytes: usize) -> &mut Vec<u8> {
         if self.output.capacity() == 0 {
             self.output = SPARE_OUTPUT.take();
-            // A connection that has to wait keeps its buffer.
+            // The spare buffer may be large, and this connection keeps it if its client is slow.
             self.output.shrink_to(RECEIVE_BYTES.max(2 * bytes));
         }
         self.output.reserve(bytes.min(SEND_BYTES.saturating_sub(self.output.len())));
@@ -261,29 +282,37 @@ impl RespSocket {
         if self.output.len() + bytes >= SEND_BYTES {
             return Some(reply);
         }
-        reply.write(self.output_for(bytes * 9 / 8 + 16), version);
+        // The size is only an estimate, so leave a margin that avoids a reallocation.
+        let with_margin = bytes * 9 / 8 + 16;
+        reply.write(self.output_for(with_margin), version);
         None
     }
 
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
     pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
-        let mut next = self.buffer(reply, version);
+        let mut unwritten = self.buffer(reply, version);
+        // The remaining elements of each array, set or map whose header has been written.
         let mut open_aggregates = Vec::new();
 
         loop {
-            match next.map(|reply| reply.write_header(&mut self.output, version)) {
-                Some(ReplyBody::Empty) => {}
-                Some(ReplyBody::Elements(elements)) => open_aggregates.push(elements.into_iter()),
-                Some(ReplyBody::Bytes(bytes)) => {
-                    if bytes.len() < SEND_BYTES {
-                        self.output.extend_from_slice(&bytes);
-                    } else {
-                        self.flush().await?;
-                        self.write(&bytes, 0).await?;
+            if let Some(reply) = unwritten {
+                match reply.write_header(&mut self.output, version) {
+                    ReplyBody::Empty => {}
+                    ReplyBody::Elements(elements) => open_aggregates.push(elements.into_iter()),
+                    ReplyBody::Bytes(bytes) => {
+                        if bytes.len() < SEND_BYTES {
+                            self.output.extend_from_slice(&bytes);
+                        } else {
+                            // A large value bypasses the output buffer.
+                            self.flush().await?;
+                            self.write(&bytes, NO_BUFFER).await?;
+                        }
+                        self.output.extend_from_slice(b"\r\n");
                     }
-                    self.output.extend_from_slice(b"\r\n");
                 }
-                None => drop(open_aggregates.pop()),
+            } else {
+                // The innermost aggregate, if there is one, has no more elements.
+                open_aggregates.pop();
             }
 
             if self.is_full() {
@@ -293,7 +322,7 @@ impl RespSocket {
             }
 
             let Some(innermost) = open_aggregates.last_mut() else { return Ok(()) };
-            next = self.buffer_bulk_strings(innermost, version);
+            unwritten = self.buffer_bulk_strings(innermost, version);
         }
     }
 
@@ -329,8 +358,8 @@ impl RespSocket {
     /// Writes `bytes` to the socket or the backlog. `buffer_bytes` is the size of the output
     /// buffer. If the write has to wait, this memory is reserved in the meantime.
     async fn write(&mut self, mut bytes: &[u8], buffer_bytes: usize) -> io::Result<()> {
-        if let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await
-        {
+        let first_try = poll_fn(|cx| Poll::Ready(self.poll_write(cx, &mut bytes))).await;
+        if let Poll::Ready(done) = first_try {
             return done;
         }
 
@@ -348,12 +377,14 @@ impl RespSocket {
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
                 return Poll::Ready(done);
             }
-            if self.read_ahead_until_backlogged(cx, bytes) {
+            let is_backlogged = self.read_ahead_until_backlogged(cx, bytes);
+            if is_backlogged {
                 return Poll::Ready(Ok(()));
             }
 
             let unsent = bytes.len() + self.backlog_bytes();
-            if unsent != unsent_before || self.received != received_before {
+            let has_progressed = unsent != unsent_before || self.received != received_before;
+            if has_progressed {
                 progress = SendProgress::start(&self.stream, &self.state);
             }
 
@@ -400,6 +431,7 @@ impl RespSocket {
     fn append_to_backlog(&mut self, bytes: &[u8]) -> bool {
         let Some(budget) = &self.backlog_budget else { return false };
         let length = self.backlog_bytes() + bytes.len();
+        // A backlog needs a long pipeline of unparsed input, and must not outgrow that input.
         if self.input.len() < length.max(ITERATION_BYTES_MAX) {
             return false;
         }

@@ -91,6 +91,7 @@ impl<'a> RespRequest<'a> {
         matches!(self.action(), Some(Subscribe(_) | Unsubscribe(_)))
     }
 
+    /// Returns the arguments after the command name.
     pub(crate) fn arguments(&self) -> impl Iterator<Item = Bytes> {
         self.argument_ranges.iter().skip(1).map(|argument| self.bytes.slice(argument.clone()))
     }
@@ -109,9 +110,9 @@ impl<'a> RespRequest<'a> {
         }
 
         let is_lookup = self.spec.is_some_and(|spec| spec.has(CommandFlag::Lookup));
-        let values = match (is_lookup, reply) {
-            (true, Reply::Bulk(_) | Reply::Null) => std::slice::from_ref(reply),
-            (true, Reply::Array(values)) => values,
+        let values = match reply {
+            Reply::Bulk(_) | Reply::Null if is_lookup => std::slice::from_ref(reply),
+            Reply::Array(values) if is_lookup => values,
             _ => &[],
         };
         let misses = values.iter().filter(|value| matches!(value, Reply::Null)).count();
@@ -122,12 +123,13 @@ impl<'a> RespRequest<'a> {
     pub(crate) fn log_if_unsupported(&self, node: &RespNode) {
         let name = self.argument(0);
         let subcommand = self.argument(1);
-        match self.spec.map(|spec| spec.options.subcommands) {
-            None => node.unsupported.log(&[name]),
-            Some(Some(known)) if !known.contains(subcommand) => {
-                node.unsupported.log(&[name, subcommand])
-            }
-            Some(_) => {}
+        let Some(spec) = self.spec else {
+            node.unsupported.log(&[name]);
+            return;
+        };
+
+        if spec.options.subcommands.is_some_and(|known| !known.contains(subcommand)) {
+            node.unsupported.log(&[name, subcommand]);
         }
     }
 
@@ -147,7 +149,10 @@ impl<'a> RespRequest<'a> {
 
         let mut preview = String::new();
         for argument in (1..self.argument_ranges.len()).map(|index| self.argument(index)) {
-            let Some(remaining @ 1..) = PREVIEW_BYTES_MAX.checked_sub(preview.len()) else { break };
+            let remaining = PREVIEW_BYTES_MAX.saturating_sub(preview.len());
+            if remaining == 0 {
+                break;
+            }
             let shown = argument.get(..remaining).unwrap_or(argument);
             preview += &format!("'{}' ", display_bytes(shown));
         }
@@ -157,7 +162,8 @@ impl<'a> RespRequest<'a> {
     }
 }
 
-/// The requirements that a command or a `MULTI` block places on its run.
+/// The requirements that a command or a `MULTI` block places on its run, which is the group of
+/// commands that are executed together with it.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct RunNeeds {
     /// An upper bound on the number of keys.
@@ -166,8 +172,8 @@ pub(crate) struct RunNeeds {
 }
 
 impl RunNeeds {
-    /// Adds a command to a block. After a block with `SELECT`, the keys of later commands would
-    /// depend on whether it succeeds.
+    /// Adds a command to a block. A block with `SELECT` needs a separate run, because the keys of
+    /// later commands would depend on whether the block succeeds.
     pub(crate) fn add_queued(&mut self, spec: &CommandSpec, arguments: usize) {
         self.keys += spec.keys_max(arguments);
         self.is_separate_run |= !spec.can_share_run() || spec.has(CommandFlag::Selects);
@@ -275,7 +281,8 @@ impl RespConnection<'_> {
         let reply = match result {
             Ok(reply) => reply,
             Err(error) if self.closes_instead_of(&error) => {
-                self.node.metrics.count(request.table_index, true, 1);
+                let has_failed = true;
+                self.node.metrics.count(request.table_index, has_failed, 1);
                 self.report_unavailable();
                 self.is_closing = true;
                 return Err(error.into_disconnect());
@@ -284,8 +291,11 @@ impl RespConnection<'_> {
         };
         self.record_reply(request, &reply);
 
-        let should_send = self.client.reply_mode == ReplyMode::On
-            || Arc::make_mut(&mut self.client).should_send_reply();
+        // `should_send_reply` counts skipped replies, so it needs its own copy of shared settings.
+        let should_send = match self.client.reply_mode {
+            ReplyMode::On => true,
+            _ => Arc::make_mut(&mut self.client).should_send_reply(),
+        };
         // As in Redis, `CLIENT REPLY` does not suppress the confirmations of subscriptions.
         if !should_send && !matches!(reply, Reply::Push(_)) {
             return Ok(None);
@@ -307,7 +317,8 @@ impl RespConnection<'_> {
     /// socket's buffer.
     pub(crate) fn record_replies(&self, requests: &[RespRequest<'_>]) {
         if let Some(first) = requests.first() {
-            self.node.metrics.count(first.table_index, false, requests.len());
+            let has_failed = false;
+            self.node.metrics.count(first.table_index, has_failed, requests.len());
         }
         if tracing::enabled!(target: "requests", tracing::Level::DEBUG) {
             for request in requests {

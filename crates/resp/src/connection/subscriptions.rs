@@ -1,4 +1,7 @@
 //! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
+//!
+//! A *barrier* holds replies back until the messages that were published before it have been sent.
+//! After `UNSUBSCRIBE`, a subscription is *ending* until its barrier opens.
 
 use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 
@@ -57,10 +60,9 @@ impl RespConnection<'_> {
         let names =
             names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
 
-        // These are owed no further message, so they can end where the new subscriptions start.
-        let ending = self.subscriptions.iter().flat_map(|all| all.barriers.ending());
-        let finished: Vec<_> =
-            ending.filter(|ending| ending.publishers.is_empty()).cloned().collect();
+        // No transaction still owes these subscriptions a message, so they can end at the revision
+        // at which the new ones start.
+        let finished = self.ending_without_publishers();
 
         let node = self.node;
         let pending = node.channels.start_delivery(session).await?;
@@ -70,7 +72,7 @@ impl RespConnection<'_> {
             None
         };
 
-        let unreported = self.subscription_count() - self.reported_count(kind);
+        let of_other_kinds = self.subscription_count() - self.reported_count(kind);
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
             let subscription = self.add_subscription(caller, &pending, kind, &name);
@@ -80,7 +82,7 @@ impl RespConnection<'_> {
                 subscription.notifications.get_or_init(|| Arc::clone(task));
             }
 
-            let count = self.subscription_count() - unreported;
+            let count = self.subscription_count() - of_other_kinds;
             confirmations.push(confirmation(command, Some(name), count));
         }
 
@@ -89,6 +91,13 @@ impl RespConnection<'_> {
             ending.end.get_or_init(|| pending.start);
         }
         Ok(confirmations)
+    }
+
+    /// Returns the ending subscriptions that no unfinished `PUBLISH` has counted as a receiver.
+    fn ending_without_publishers(&self) -> Vec<Arc<Subscription>> {
+        let Some(subscriptions) = &self.subscriptions else { return Vec::new() };
+        let ending = subscriptions.barriers.ending();
+        ending.filter(|subscription| subscription.publishers.is_empty()).cloned().collect()
     }
 
     /// Fails unless the connection may subscribe to all of the names.
@@ -198,9 +207,9 @@ impl RespConnection<'_> {
         let mut ending = Vec::new();
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
-            if let Some(subscriptions) = &mut self.subscriptions
-                && let Some(removed) = subscriptions.topics.remove(&(kind, name.clone()))
-            {
+            let topics = self.subscriptions.as_mut().map(|subscriptions| &mut subscriptions.topics);
+            let removed = topics.and_then(|topics| topics.remove(&(kind, name.clone())));
+            if let Some(removed) = removed {
                 ending.push(removed);
                 self.client.activity.add_subscriptions(kind, -1);
             }
@@ -218,6 +227,7 @@ impl RespConnection<'_> {
         let Some(counts) = &self.node.channels.cluster else { return };
         let mailbox = self.mailbox();
 
+        // Completes if the mailbox needs attention after the announcement has had a head start.
         let message = async {
             tokio::time::sleep(ANNOUNCEMENT_INTERVAL / 4).await;
             let wakeup = &mailbox.as_ref()?.wakeup;
@@ -325,6 +335,7 @@ impl RespConnection<'_> {
             self.socket.send(message, self.client.version).await?;
         }
 
+        // More messages may be queued, so make the main loop come back for them.
         mailbox.wakeup.notify_one();
         Ok(())
     }

@@ -1,4 +1,5 @@
-//! Runs a client's operations in order, with as few commits as possible.
+//! Runs a client's operations in order, with as few commits as possible. An operation is a command
+//! or a `MULTI` block.
 //!
 //! If any operation may write, all of them run as one transaction. Their results become available
 //! only after its commit, so no reply reveals a write that is not durable. Otherwise they run as a
@@ -89,10 +90,7 @@ impl<'a> Executor<'a> {
     ) -> Option<CommandResults> {
         use ExecutionMode::{ContinuedRead, Read, Transaction};
         loop {
-            let continues_read = matches!(self.pending.last(), Some((_, ContinuedRead(_))));
-            if self.view.is_some() && !continues_read {
-                self.view = None;
-            }
+            self.release_view_unless_continued();
 
             let (operations, mode) = self.pending.pop()?;
             if self.is_abandoned {
@@ -102,20 +100,34 @@ impl<'a> Executor<'a> {
             let results = match mode {
                 Transaction => {
                     let written = self.write(operations, is_disconnected).await;
-                    if let Some(done) = &written
-                        && done.results.iter().any(may_be_applied)
-                    {
-                        self.may_have_written = true;
-                    }
+                    self.note_writes(written.as_ref());
                     written
                 }
                 Read(failures) | ContinuedRead(failures) => {
                     self.read(operations, failures, is_disconnected).await
                 }
             };
+            // `None` means that the operations have been scheduled again in another way.
             if results.is_some() {
                 return results;
             }
+        }
+    }
+
+    /// Releases the values of the last read, unless the next read shares its view.
+    #[inline]
+    fn release_view_unless_continued(&mut self) {
+        let continues_read =
+            matches!(self.pending.last(), Some((_, ExecutionMode::ContinuedRead(_))));
+        if self.view.is_some() && !continues_read {
+            self.view = None;
+        }
+    }
+
+    #[inline]
+    fn note_writes(&mut self, written: Option<&CommandResults>) {
+        if written.is_some_and(|done| done.results.iter().any(may_be_applied)) {
+            self.may_have_written = true;
         }
     }
 
@@ -139,8 +151,11 @@ impl<'a> Executor<'a> {
             return true;
         }
 
+        // A block that only reads is atomic without locks if one snapshot can serve all its keys.
         let keys: usize = calls.iter().map(|call| call.spec.keys_max(call.arguments.len())).sum();
-        watched.len() + keys > RUN_KEYS_MAX || !self.session.has_common_snapshot()
+        let fits_one_snapshot =
+            watched.len() + keys <= RUN_KEYS_MAX && self.session.has_common_snapshot();
+        !fits_one_snapshot
     }
 
     /// Runs potentially slow work, and stops it if the client disconnects.
@@ -171,6 +186,7 @@ pub(crate) fn may_be_applied(result: &CommandResult) -> bool {
 }
 
 impl KnownFailures {
+    /// Returns whether any of the operations is a `MULTI` block that gets no error.
     pub(super) fn runs_exec(&self, operations: &[Operation]) -> bool {
         operations.iter().any(|operation| operation.is_exec() && self.of(operation).is_none())
     }
@@ -186,12 +202,19 @@ impl KnownFailures {
             .flat_map(Operation::calls)
     }
 
+    /// Returns the error that an operation gets instead of running.
     pub(super) fn of(&self, operation: &Operation) -> Option<&CommandError> {
-        match operation {
-            Operation::Command(call) if call.spec.kind == CommandKind::Plain => None,
-            _ if operation.may_write() => self.of_writes.as_deref(),
-            Operation::Exec(..) if self.of_execs.is_some() => self.of_execs.as_deref(),
-            _ => self.of_reads.as_deref(),
+        // A plain command does not use the store, so no failure of the store affects it.
+        if matches!(operation, Operation::Command(call) if call.spec.kind == CommandKind::Plain) {
+            return None;
+        }
+
+        if operation.may_write() {
+            self.of_writes.as_deref()
+        } else if operation.is_exec() {
+            self.of_execs.as_deref().or(self.of_reads.as_deref())
+        } else {
+            self.of_reads.as_deref()
         }
     }
 }

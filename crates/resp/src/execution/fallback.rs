@@ -44,7 +44,8 @@ pub(super) enum Shape {
 
 #[derive(Debug)]
 pub(super) enum Fallback {
-    /// This isolates a contended operation or a large value with few syncs.
+    /// Run each half separately. This isolates a contended operation or a large value with few
+    /// syncs.
     Halve,
     OneByOne,
     /// The writes get the error, and the reads run on committed data.
@@ -74,24 +75,40 @@ impl Shape {
             Self::RangeRemoval | Self::Other => RETRIES_MAX,
         }
     }
+
+    /// Returns the fallback for a transaction that has applied nothing.
+    ///
+    /// For a single operation, the obstacle is always a conflict. `LargeValues` and `Flush` arise
+    /// only in pipelines. `NeedsOrigin` and `ScriptMissing` never get here, because a follower
+    /// reacts to them by running the transaction itself.
+    fn fallback_for_obstacle(self, obstacle: Obstacle) -> Fallback {
+        match self {
+            Self::Pipeline if obstacle == Obstacle::Flush => Fallback::OneByOne,
+            Self::Pipeline => Fallback::Halve,
+            Self::Patchable => Fallback::Patch,
+            Self::RangeRemoval | Self::Other => Fallback::Fail(RejectionReason::Contention.into()),
+        }
+    }
+
+    fn fallback_for_error(self, error: CommandError) -> Fallback {
+        let may_succeed_in_parts = error.may_succeed_individually();
+        match self {
+            Self::Pipeline if may_succeed_in_parts => Fallback::OneByOne,
+            Self::Pipeline => Fallback::FailWrites(error),
+            Self::RangeRemoval if may_succeed_in_parts => Fallback::RemoveInBatches,
+            Self::RangeRemoval | Self::Patchable | Self::Other => Fallback::Fail(error),
+        }
+    }
 }
 
 impl TransactionOutcome {
     /// Returns the results, or else the way to continue.
     pub(super) fn or_fallback(self, shape: Shape) -> Result<CommandResults, Fallback> {
-        Err(match (self, shape) {
-            (Self::Committed(results) | Self::PartlyRemoved(results, _), _) => return Ok(results),
-            (Self::NotApplied(Obstacle::Flush), Shape::Pipeline) => Fallback::OneByOne,
-            (Self::NotApplied(_), Shape::Pipeline) => Fallback::Halve,
-            (Self::NotApplied(_), Shape::Patchable) => Fallback::Patch,
-            (Self::NotApplied(_), _) => Fallback::Fail(RejectionReason::Contention.into()),
-            (Self::Failed(error), shape) => match (shape, error.may_succeed_individually()) {
-                (Shape::Pipeline, true) => Fallback::OneByOne,
-                (Shape::Pipeline, false) => Fallback::FailWrites(error),
-                (Shape::RangeRemoval, true) => Fallback::RemoveInBatches,
-                _ => Fallback::Fail(error),
-            },
-        })
+        match self {
+            Self::Committed(results) | Self::PartlyRemoved(results, _) => Ok(results),
+            Self::NotApplied(obstacle) => Err(shape.fallback_for_obstacle(obstacle)),
+            Self::Failed(error) => Err(shape.fallback_for_error(error)),
+        }
     }
 }
 

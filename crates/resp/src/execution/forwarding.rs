@@ -1,10 +1,10 @@
 //! Runs a transaction on the node that `placement.rs` chooses, and runs the transactions of other
 //! nodes.
 //!
-//! The leader logs the replies of a forwarded transaction, so that they survive a lost connection.
-//! It therefore declines a transaction with large reads, unless that has already conflicted on the
-//! follower. A pipeline then ends before its replies outgrow a receipt, and the follower sends the
-//! rest again.
+//! The leader writes the replies of a forwarded transaction to the log, as a *receipt*, so that
+//! they survive a lost connection. It therefore declines a transaction with large reads, unless
+//! that transaction has already conflicted on the follower. A pipeline then ends before its replies
+//! outgrow a receipt, and the follower sends the rest again.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -108,23 +108,31 @@ impl Executor<'_> {
         }
 
         let outcome = match response {
-            Ok(Some(NotApplied(Obstacle::NeedsOrigin | Obstacle::ScriptMissing))) => return None,
-            Ok(Some(outcome)) => outcome,
-            // A script that uses no keys needs no leader.
-            Err(error)
-                if error.is_unavailable()
-                    && plan.operations.keys(self.client.database, |_| true).is_empty() =>
-            {
-                return None;
-            }
-            Err(error) if plan.operations.iter().any(Operation::may_write) => Failed(error),
-            _ => return None,
+            Ok(None | Some(NotApplied(Obstacle::NeedsOrigin | Obstacle::ScriptMissing))) => None,
+            Ok(Some(outcome)) => Some(outcome),
+            Err(error) => self.outcome_without_response(&plan.operations, error),
         };
 
-        if let Committed(done) = &outcome {
+        if let Some(Committed(done)) = &outcome {
             self.apply_selects(&plan.operations, done.results.len());
         }
-        Some(outcome)
+        outcome
+    }
+
+    /// Returns the outcome after forwarding has failed, or `None` if this node can try instead.
+    fn outcome_without_response(
+        &self,
+        operations: &Operations,
+        error: CommandError,
+    ) -> Option<TransactionOutcome> {
+        // A script that uses no keys needs no leader.
+        if error.is_unavailable() && operations.keys(self.client.database, |_| true).is_empty() {
+            return None;
+        }
+
+        // Reads are safe to repeat, but writes may already have been applied.
+        let may_write = operations.iter().any(Operation::may_write);
+        may_write.then_some(Failed(error))
     }
 
     /// Selects the database that the first `finished` operations have selected on the leader.
@@ -137,6 +145,7 @@ impl Executor<'_> {
         }
     }
 
+    /// Returns the leader's response, or `None` if the leader declines the transaction.
     async fn ask_leader(
         &self,
         plan: &TransactionPlan,
@@ -172,10 +181,11 @@ impl RespNode {
     async fn answer_follower(self: Arc<Self>, request: ForwardedRequest) {
         let outcome = self.respond(&request.body, request.id).await;
         if matches!(&outcome, Some(Failed(error)) if error.is_outcome_unknown()) {
-            // The follower's log will reveal the outcome.
+            // Send no response. The follower looks for the receipt in its own log instead.
             return;
         }
 
+        // The replies stay reserved until the response has been sent.
         let body = outcome.as_ref().and_then(TransactionOutcome::encode);
         let meter = match outcome {
             Some(Committed(done)) => Some(done.meter),
@@ -201,8 +211,9 @@ impl RespNode {
             plan.operations.calls().map(|call| call.spec.keys_max(call.arguments.len())).sum();
         let demand = ResourceDemand::Entries { bytes: (keys * ITEM_OVERHEAD_BYTES) as u64 };
         let caller = Arc::new(caller);
-        let mut client =
-            Arc::new(ClientSettings { database, ..ClientSettings::new(0, None, Instant::now()) });
+        // The leader knows nothing about the client's connection except its database.
+        let placeholder = ClientSettings::new(0, None, Instant::now());
+        let mut client = Arc::new(ClientSettings { database, ..placeholder });
 
         Some(match self.service.enter(&caller, demand) {
             Ok(session) => self.transact(&session, &caller, &mut client, plan).await,
@@ -210,6 +221,7 @@ impl RespNode {
         })
     }
 
+    /// Returns the node that suits a transaction. A single call that prefers this node prevails.
     fn affinity(&self, operations: &[Operation], client: &ClientSettings) -> Affinity {
         let expects_large_reads = client.has_large_reads
             && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
@@ -228,16 +240,24 @@ impl RespNode {
     }
 
     fn affinity_of_call(&self, operation: &Operation, call: &CommandCall) -> Affinity {
-        match call.spec.kind {
-            _ if call.spec.has(CommandFlag::Publishes) => Affinity::LocalFirst,
-            _ if call.spec.has(CommandFlag::NodeLocal) => Affinity::Local,
-            // Its effect depends on whether the `EXEC` succeeds.
-            _ if call.spec.has(CommandFlag::Selects) && operation.is_exec() => Affinity::Local,
+        let spec = call.spec;
+        if spec.has(CommandFlag::Publishes) {
+            return Affinity::LocalFirst;
+        }
+
+        // The effect of a queued `SELECT` depends on whether the `EXEC` succeeds.
+        let is_queued_select = spec.has(CommandFlag::Selects) && operation.is_exec();
+        if spec.has(CommandFlag::NodeLocal) || is_queued_select {
+            return Affinity::Local;
+        }
+
+        match spec.kind {
             CommandKind::Session | CommandKind::Listing => Affinity::Local,
             CommandKind::Script => match self.script_of(call) {
-                Some(script) if !script.uses_node.load(Ordering::Relaxed) => Affinity::Leader,
+                Some(script) if script.uses_node.load(Ordering::Relaxed) => Affinity::LocalFirst,
+                Some(_) => Affinity::Leader,
                 // The command must also add the script to this node's cache.
-                _ => Affinity::LocalFirst,
+                None => Affinity::LocalFirst,
             },
             _ => Affinity::Leader,
         }
@@ -251,12 +271,12 @@ impl RespNode {
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
     fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
-        // An argument that is too long is cut one byte after its limit, so it still finds nothing.
-        let sha = if call.spec.options.with_source.is_some() {
-            let digest = script.get(..=SHA1_HEX_DIGITS).unwrap_or(script);
+        let is_digest = call.spec.options.with_source.is_some();
+        let sha = if is_digest {
+            let digest = cut_after_excess_byte(script, SHA1_HEX_DIGITS);
             std::str::from_utf8(digest).ok()?.to_ascii_lowercase()
         } else {
-            sha1_hex(script.get(..=SCRIPT_BYTES_MAX).unwrap_or(script))
+            sha1_hex(cut_after_excess_byte(script, SCRIPT_BYTES_MAX))
         };
         self.scripts.lock().get(&sha)
     }
@@ -279,4 +299,10 @@ impl RespNode {
 
         Some(Operations::new(operations))
     }
+}
+
+/// Bounds the work for an argument that is too long. One excess byte is kept, so that the shortened
+/// argument cannot match a valid script or digest.
+fn cut_after_excess_byte(argument: &[u8], bytes_max: usize) -> &[u8] {
+    argument.get(..=bytes_max).unwrap_or(argument)
 }

@@ -29,6 +29,11 @@ const REMOVAL_BATCH: u8 = 2;
 /// A list of operations, each of which is `COMMANDS` or `EXEC` followed by that layout.
 const MIXED: u8 = 3;
 
+/// The space that the encoding buffer reserves for everything but the arguments.
+const HEADER_BYTES: usize = 256;
+/// The space that it reserves for the length of each argument.
+const LENGTH_BYTES: usize = 4;
+
 pub(crate) struct ForwardedPlan {
     pub(crate) caller: Caller,
     pub(crate) database: DatabaseNumber,
@@ -41,7 +46,8 @@ pub(crate) fn encode_plan(
     plan: &TransactionPlan,
 ) -> Bytes {
     let arguments = plan.operations.calls().flat_map(|call| &call.arguments);
-    let mut out = Vec::with_capacity(256 + arguments.map(|bytes| bytes.len() + 4).sum::<usize>());
+    let argument_bytes: usize = arguments.map(|bytes| LENGTH_BYTES + bytes.len()).sum();
+    let mut out = Vec::with_capacity(HEADER_BYTES + argument_bytes);
 
     let layout = layout_of(plan);
     out.extend([FORMAT, layout, database.number()]);
@@ -58,7 +64,8 @@ pub(crate) fn encode_plan(
     }
 
     // An earlier version may neither send nor read the remaining fields.
-    out.push((plan.origin == CommandOrigin::Follower).into());
+    let is_first_attempt = plan.origin == CommandOrigin::Follower;
+    out.push(is_first_attempt.into());
     if let Some(deadline) = plan.deadline {
         out.put_varint(deadline.saturating_duration_since(Instant::now()).as_millis() as u64);
     }
@@ -82,9 +89,11 @@ impl ForwardedPlan {
         };
 
         // An earlier version may omit these fields.
-        let is_first_attempt = rest.take_u8().ok();
+        let first_attempt_flag = rest.take_u8().ok();
         let time_left = rest.take_varint().ok().map(Duration::from_millis);
-        let origin = if is_first_attempt == Some(1) {
+        let is_from_earlier_version = first_attempt_flag.is_none();
+        let is_first_attempt = first_attempt_flag == Some(1);
+        let origin = if is_first_attempt {
             CommandOrigin::Follower
         } else {
             CommandOrigin::FollowerAfterConflict
@@ -92,7 +101,7 @@ impl ForwardedPlan {
 
         let plan = TransactionPlan {
             // An earlier version expects all results.
-            may_end_early: operations.len() > 1 && is_first_attempt.is_some(),
+            may_end_early: operations.len() > 1 && !is_from_earlier_version,
             deadline: time_left.and_then(|time| Instant::now().checked_add(time)),
             is_removal_batch: layout == REMOVAL_BATCH,
             origin,
@@ -103,8 +112,11 @@ impl ForwardedPlan {
 }
 
 fn layout_of(plan: &TransactionPlan) -> u8 {
+    if plan.is_removal_batch {
+        return REMOVAL_BATCH;
+    }
+
     match &*plan.operations {
-        _ if plan.is_removal_batch => REMOVAL_BATCH,
         [Operation::Exec(..)] => EXEC,
         all if all.iter().any(Operation::is_exec) => MIXED,
         _ => COMMANDS,
@@ -116,7 +128,7 @@ fn put_operations(out: &mut Vec<u8>, operations: &[Operation]) {
     let watched = operations.first().map(Operation::watched).unwrap_or_default();
     put_list(out, watched, |out, (key, revision)| {
         out.put_bytes(key.as_bytes());
-        // Zero stands for a key that did not exist.
+        // Zero stands for a key that did not exist, so revisions are sent increased by one.
         out.put_varint(revision.map_or(0, |revision| revision.0 + 1));
     });
 
@@ -134,7 +146,9 @@ fn take_operations(
 ) -> Result<Vec<Operation>, DecodeError> {
     let watched = take_list(rest, |rest| {
         let key = Key::from_bytes(rest.take_bytes()?).map_err(|_| INVALID)?;
-        Ok((key, rest.take_varint()?.checked_sub(1).map(Revision)))
+        // Zero stands for a key that did not exist.
+        let revision = rest.take_varint()?.checked_sub(1).map(Revision);
+        Ok((key, revision))
     })?;
 
     let calls = take_list(rest, |rest| {

@@ -78,8 +78,10 @@ impl Operation {
         wire_bytes: &mut usize,
     ) -> CommandResult {
         context.state.time_micros = None;
-        context.state.is_compound =
-            !matches!(self, Self::Command(call) if call.spec.kind != CommandKind::Script);
+        context.state.is_compound = match self {
+            Self::Command(call) => call.spec.kind == CommandKind::Script,
+            Self::Exec(..) => true,
+        };
 
         match self {
             Self::Command(call) => run_call(context, call, wire_bytes),
@@ -142,8 +144,8 @@ impl Deref for Operations {
     }
 }
 
-/// Reads ahead for commands that each use a member of the same paged collection. Errors are left
-/// to those commands.
+/// Reads ahead for commands that each use a member of the same paged collection, which is one that
+/// is stored as a head under its key plus separate pages. Errors are left to those commands.
 pub(super) fn prefetch_members<'a>(
     context: &mut CommandContext<'_>,
     calls: impl Iterator<Item = &'a CommandCall>,
@@ -169,7 +171,8 @@ pub(super) fn prefetch_members<'a>(
             && let Some(kind) = Collection::paged_kind(&head)
             && let Ok(collection) = Collection::open(view, key, kind)
         {
-            let _ = collection.prefetch(view, (&members, 0), |(member, usage)| (member, *usage));
+            let from_start = (&*members, 0);
+            let _ = collection.prefetch(view, from_start, |(member, usage)| (member, *usage));
         }
     }
 }
@@ -241,7 +244,8 @@ fn run_call(
 
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
     let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
-    if context.state.writes == writes_before {
+    let has_only_read = context.state.writes == writes_before;
+    if has_only_read {
         context.state.read_reply_bytes += sent_bytes;
     }
 
@@ -250,7 +254,8 @@ fn run_call(
         return Err(REPLY_TOO_LARGE);
     }
 
-    // The reply's size replaces whatever the handler has charged.
+    // The reply's size replaces whatever the handler has charged. An excess is released, and a
+    // shortfall is charged.
     let memory_after = memory_before + reply_bytes;
     context.state.meter.release_to(memory_after);
     context.charge(memory_after - context.state.meter.bytes())?;

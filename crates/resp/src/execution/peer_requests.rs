@@ -49,7 +49,9 @@ impl RespNode {
         match kind {
             SUBSCRIBERS => {
                 let counts = self.channels.cluster.as_ref()?;
-                if counts.receive(&payload, &self.shares.remote_subscriptions) != Ok(true) {
+                let is_applied =
+                    counts.receive(&payload, &self.shares.remote_subscriptions) == Ok(true);
+                if !is_applied {
                     // Any response that is not empty asks for a complete announcement.
                     return Some(Bytes::from_static(&[1]));
                 }

@@ -40,13 +40,18 @@ pub(super) const fn next_placement(
     previous: Option<PlacementStep>,
 ) -> PlacementStep {
     use PlacementStep::{Leader, LeaderAfterConflict, Local, LocalOnce};
-    match (is_follower, affinity, previous) {
-        (false, _, _) | (_, Affinity::Local, _) | (_, _, Some(LeaderAfterConflict | Local)) => {
-            Local
-        }
-        (_, _, Some(LocalOnce)) => LeaderAfterConflict,
-        (_, Affinity::LocalFirst, None) | (_, _, Some(Leader)) => LocalOnce,
-        (_, Affinity::Leader, None) => Leader,
+    if !is_follower {
+        return Local;
+    }
+
+    match affinity {
+        Affinity::Local => Local,
+        Affinity::Leader | Affinity::LocalFirst => match previous {
+            None if matches!(affinity, Affinity::Leader) => Leader,
+            None | Some(Leader) => LocalOnce,
+            Some(LocalOnce) => LeaderAfterConflict,
+            Some(LeaderAfterConflict | Local) => Local,
+        },
     }
 }
 

@@ -54,28 +54,34 @@ impl Executor<'_> {
         error: CommandError,
     ) -> Option<CommandResults> {
         let count = operations.len();
-
+        // If the values are too large for one snapshot, only a transaction keeps a block atomic.
         if matches!(*operations, [Operation::Exec(..)]) && error.is_too_large_to_read() {
             self.pending.push((operations, ExecutionMode::Transaction));
-        } else if count == 1 || self.is_abandoned {
+            return None;
+        }
+        if count == 1 || self.is_abandoned {
             return Some(CommandResults::one(Err(error)));
-        } else if error.may_succeed_individually() || failures.of_reads.is_some() {
+        }
+
+        let has_failed_before = failures.of_reads.is_some();
+        if error.may_succeed_individually() || has_failed_before {
+            // The operation that is scheduled last runs first.
             for index in (0..count).rev() {
                 self.schedule_read(operations.slice(index..index + 1), failures.clone());
             }
-        } else if self.client.consistency == Consistency::Stale && failures.runs_exec(&operations) {
-            // After `READONLY`, only `EXEC` needs the leader.
-            self.schedule_read(
-                operations,
-                KnownFailures { of_execs: Some(error.into()), ..failures },
-            );
-        } else {
-            // Commands such as `SELECT` must still run.
-            self.schedule_read(
-                operations,
-                KnownFailures { of_reads: Some(error.into()), ..failures },
-            );
+            return None;
         }
+
+        // Repeat the read without the affected operations, because commands such as `SELECT` must
+        // still run. After `READONLY`, only `EXEC` needs the leader.
+        let affects_only_execs =
+            self.client.consistency == Consistency::Stale && failures.runs_exec(&operations);
+        let failures = if affects_only_execs {
+            KnownFailures { of_execs: Some(error.into()), ..failures }
+        } else {
+            KnownFailures { of_reads: Some(error.into()), ..failures }
+        };
+        self.schedule_read(operations, failures);
         None
     }
 
@@ -97,7 +103,9 @@ impl Executor<'_> {
 
         let Self { node, client, view: Some(view), .. } = self else { return Err(ABANDONED) };
         let pool = pool_for(failures.remaining_calls(operations), view);
-        // Only a read that is known to be slow stops for a client that may have just half-closed.
+        // A client that has stopped sending may only have half-closed its connection and still
+        // expect replies. Only a read that is known to be slow is therefore stopped for such a
+        // client.
         let is_disconnected: DisconnectCheck<'_> =
             if pool.is_some() { is_disconnected } else { &|| false };
         let attempt = match pool {
@@ -131,18 +139,22 @@ impl Executor<'_> {
         is_shared: bool,
     ) {
         let done = results.len();
-        let rest = done..operations.len();
+        let not_started = done..operations.len();
 
-        if is_shared && matches!(results.last(), Some(Err(error)) if may_succeed_alone(error)) {
-            // Repeat the operation once the values of its neighbors have been released.
+        let last_needs_retry =
+            is_shared && matches!(results.last(), Some(Err(error)) if may_succeed_alone(error));
+        if last_needs_retry {
+            // Repeat the operation once the values of its neighbors have been released. It is
+            // scheduled last, so that it runs first.
             results.pop();
-            if !rest.is_empty() {
-                self.schedule_read(operations.slice(rest), failures.clone());
+            let failed = done - 1..done;
+            if !not_started.is_empty() {
+                self.schedule_read(operations.slice(not_started), failures.clone());
             }
-            self.schedule_read(operations.slice(done - 1..done), failures.clone());
-        } else if !rest.is_empty() {
+            self.schedule_read(operations.slice(failed), failures.clone());
+        } else if !not_started.is_empty() {
             let mode = ExecutionMode::ContinuedRead(failures.clone());
-            self.pending.push((operations.slice(rest), mode));
+            self.pending.push((operations.slice(not_started), mode));
         }
     }
 
@@ -194,7 +206,8 @@ impl Executor<'_> {
         let keys = operations.keys(client.database, |operation| failures.of(operation).is_none());
 
         let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
-        Ok(session.load_view(view, keys, consistency, single.is_some()).await?)
+        let may_split = single.is_some();
+        Ok(session.load_view(view, keys, consistency, may_split).await?)
     }
 
     pub(super) fn schedule_read(&mut self, operations: Operations, failures: KnownFailures) {
@@ -211,10 +224,16 @@ fn may_succeed_alone(error: &CommandError) -> bool {
     error.is_resource_exhaustion() && !error.is_timeout()
 }
 
+/// Returns whether a call uses a collection that is stored in pages.
 fn uses_paged_head(context: &CommandContext<'_>, call: &CommandCall) -> bool {
-    context.view.has_paged_heads()
-        && (context.view.has_one_key()
-            || call.keys(context.client.database).any(|(key, _)| context.view.is_paged_head(&key)))
+    let view = &*context.view;
+    if !view.has_paged_heads() {
+        return false;
+    }
+
+    // If the view has only one key, that key is the paged one, so no lookup is needed.
+    view.has_one_key()
+        || call.keys(context.client.database).any(|(key, _)| view.is_paged_head(&key))
 }
 
 /// Returns the thread pool that the commands need, or `None` if they can start on an async worker.
@@ -225,7 +244,8 @@ fn pool_for<'a>(
     let mut steps = 0;
     for call @ CommandCall { spec, arguments } in calls {
         let is_listing = spec.kind == CommandKind::Listing;
-        if spec.options.is_slow.map_or(is_listing, |is_slow| is_slow(arguments)) {
+        let is_slow = spec.options.is_slow.map_or(is_listing, |is_slow| is_slow(arguments));
+        if is_slow {
             return Some(ReadPool::Listing);
         }
         if spec.read_requirement == ReadRequirement::Value {
@@ -271,8 +291,8 @@ impl ReadSlice<'_> {
 
         let mut results = SmallVec::new();
         for (index, operation) in self.operations.iter().enumerate() {
-            let is_full = context.state.meter.bytes() >= SEND_BYTES;
-            if index > 0 && (is_full || context.view.is_interrupted() || time_slice.is_over()) {
+            // The first operation always runs, so that every slice makes progress.
+            if index > 0 && must_end_slice(context, &mut time_slice) {
                 break;
             }
 
@@ -283,9 +303,10 @@ impl ReadSlice<'_> {
             context.deadline = if operation.is_exec() { exec_deadline } else { deadline };
             let result = self.run_operation(context, operation);
 
-            let is_last = result.as_ref().is_err_and(may_succeed_alone);
+            // The caller may repeat this operation, so no later one may run before it.
+            let may_be_repeated = result.as_ref().is_err_and(may_succeed_alone);
             results.push(result);
-            if is_last {
+            if may_be_repeated {
                 break;
             }
         }
@@ -300,18 +321,24 @@ impl ReadSlice<'_> {
         context: &mut CommandContext<'_>,
         operation: &Operation,
     ) -> CommandResult {
+        if let Some(error) = self.failures.of(operation) {
+            return Err(error.clone());
+        }
+
         let memory_before = context.state.meter.bytes();
-        let result = match (self.failures.of(operation), operation) {
-            (Some(error), _) => Err(error.clone()),
-            // These replies mostly refer to values that the view has already reserved, and the
-            // handlers charge for anything that they copy.
-            (None, Operation::Command(call @ CommandCall { spec, arguments }))
+        let result = match operation {
+            // These replies are not charged. They mostly refer to values that the view has already
+            // reserved, and the handlers charge for anything that they copy.
+            Operation::Command(call @ CommandCall { spec, arguments })
                 if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
                     && !uses_paged_head(context, call) =>
             {
                 (spec.handler)(context, arguments)
             }
-            (None, _) => operation.run(context, &mut 0),
+            _ => {
+                let mut wire_bytes = 0;
+                operation.run(context, &mut wire_bytes)
+            }
         };
 
         if result.is_err() {
@@ -319,6 +346,12 @@ impl ReadSlice<'_> {
         }
         result
     }
+}
+
+#[inline]
+fn must_end_slice(context: &CommandContext<'_>, time_slice: &mut TimeSlice) -> bool {
+    let is_full = context.state.meter.bytes() >= SEND_BYTES;
+    is_full || context.view.is_interrupted() || time_slice.is_over()
 }
 
 /// The time for which reads may occupy a thread. It starts at the first check, which follows the

@@ -68,7 +68,9 @@ impl TransactionOutcome {
             COMMITTED => take_results(body, rest)?,
             _ => return Err(INVALID),
         };
-        if !is_removal_batch || done.results.len() < 2 {
+        // An incomplete removal has a second result, which holds its indexes.
+        let is_partly_removed = is_removal_batch && done.results.len() > 1;
+        if !is_partly_removed {
             return Ok(Self::Committed(done));
         }
 
@@ -106,9 +108,9 @@ fn put_results(out: &mut Vec<u8>, details: &mut Vec<u8>, results: Vec<&CommandRe
 }
 
 fn take_results(body: &Bytes, rest: &mut &[u8]) -> Result<CommandResults, DecodeError> {
-    let results = take_list(rest, |rest| match rest.take_u8()? {
-        0 => take_error(rest).map(Err),
-        _ => take_reply(body, rest, 0).map(Ok),
+    let results = take_list(rest, |rest| {
+        let is_ok = rest.take_u8()? != 0;
+        if is_ok { take_reply(body, rest, 0).map(Ok) } else { take_error(rest).map(Err) }
     })?;
 
     let mut done = CommandResults::default();
@@ -145,16 +147,19 @@ fn take_error(rest: &mut &[u8]) -> Result<RemoteError, DecodeError> {
     Ok(RemoteError { text, is_retryable, may_succeed_individually, is_outcome_unknown, reason })
 }
 
-/// An earlier version sends no details, but ends the text of a rejection with its reason code.
+/// Completes an error with its details: whether it is an ordinary error, and its reason code.
 fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
-    let suffix = error.text.strip_suffix(')').and_then(|text| text.rsplit('(').next());
-    let is_ordinary = details.take_u8().map(|flag| flag != 0);
-    let code = details.take_bytes().ok().or(suffix.map(str::as_bytes));
+    let sent_is_ordinary = details.take_u8().map(|flag| flag != 0);
+    let sent_code = details.take_bytes().ok();
 
+    // An earlier version sends no details, but ends the text of a rejection with "(reason code)".
+    let code_in_text = error.text.strip_suffix(')').and_then(|text| text.rsplit('(').next());
+    let code = sent_code.or(code_in_text.map(str::as_bytes));
     error.reason =
-        RejectionReason::ALL.iter().copied().find(|it| Some(it.code().as_bytes()) == code);
+        RejectionReason::ALL.iter().copied().find(|reason| Some(reason.code().as_bytes()) == code);
 
-    if is_ordinary.unwrap_or(error.reason.is_none() && !error.may_succeed_individually) {
+    let looks_ordinary = error.reason.is_none() && !error.may_succeed_individually;
+    if sent_is_ordinary.unwrap_or(looks_ordinary) {
         return error.text.into();
     }
     CommandError::Remote(Box::new(error))
@@ -195,15 +200,19 @@ fn put_scalar(out: &mut Vec<u8>, reply: &Reply) {
 }
 
 fn take_reply(body: &Bytes, rest: &mut &[u8], depth: usize) -> Result<Reply, DecodeError> {
-    let aggregate = match rest.take_u8()? {
-        _ if depth > 2 * TABLE_DEPTH_MAX => return Err(INVALID),
+    let tag = rest.take_u8()?;
+    if depth > 2 * TABLE_DEPTH_MAX {
+        return Err(INVALID);
+    }
+
+    let aggregate = match tag {
         b'*' => Reply::Array,
         b'~' => Reply::Set,
         b'%' => Reply::Map,
         b'>' => Reply::Push,
         b'p' => Reply::Pairs,
         b'm' => Reply::PairMap,
-        tag => return decode_scalar(tag, body.slice_ref(rest.take_bytes()?)),
+        _ => return decode_scalar(tag, body.slice_ref(rest.take_bytes()?)),
     };
     take_list(rest, |rest| take_reply(body, rest, depth + 1)).map(aggregate)
 }

@@ -1,6 +1,7 @@
-//! Runs operations as one transaction on this node, for a client or for a follower.
+//! Runs operations as one transaction on this node, for a client or for a follower. The results of
+//! a follower's transaction are written to the log with its changes, as a *receipt*.
 
-use std::{sync::Arc, time::Instant};
+use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, ViewError, mutant};
 use kvstore_types::ForwardId;
@@ -154,6 +155,7 @@ impl TransactionPlan {
         }
         self.check_size_of_reads(context).map_err(NotApplied)?;
 
+        // Write the cached hashes to the view, so that the commit includes them.
         context.state.hashes.evict_all(context.view)?;
         if !context.state.has_added {
             context.view.mark_as_removal();
@@ -183,29 +185,53 @@ impl TransactionPlan {
 
             for operation in chunk {
                 let writes_before = context.state.writes;
-                match operation.run(context, &mut wire_bytes) {
-                    _ if context.state.needs_origin => {
-                        return Err(NotApplied(Obstacle::NeedsOrigin));
-                    }
-                    Err(error) if self.ends_early_after(&error, end) => return Ok(()),
-                    Err(error)
-                        if error.is_resource_exhaustion() || context.view.is_interrupted() =>
-                    {
-                        return Err(error.into());
-                    }
-                    result if self.has_filled_receipt(context.state) => {
-                        // The follower runs every operation that has no result, so only a read may
-                        // be left out. Without an earlier write, nothing is logged anyway.
-                        if writes_before == 0 || context.state.writes > writes_before {
-                            results.push(result);
-                        }
-                        return Ok(());
-                    }
-                    result => results.push(result),
+                let result = operation.run(context, &mut wire_bytes);
+                let flow = self.accept_result(context, result, writes_before, end, results)?;
+                if flow.is_break() {
+                    return Ok(());
                 }
             }
         }
         Ok(())
+    }
+
+    /// Adds an operation's result to `results` unless the operation must be repeated. Returns
+    /// `Break` if the transaction must commit without the remaining operations.
+    #[inline(always)]
+    fn accept_result(
+        &self,
+        context: &CommandContext<'_>,
+        result: CommandResult,
+        writes_before: usize,
+        end: Instant,
+        results: &mut SmallVec<[CommandResult; 1]>,
+    ) -> Result<ControlFlow<()>, TransactionOutcome> {
+        if context.state.needs_origin {
+            return Err(NotApplied(Obstacle::NeedsOrigin));
+        }
+        if result.as_ref().is_err_and(|error| self.ends_early_after(error, end)) {
+            return Ok(ControlFlow::Break(()));
+        }
+
+        let result = match result {
+            Err(error) if error.is_resource_exhaustion() || context.view.is_interrupted() => {
+                return Err(error.into());
+            }
+            result => result,
+        };
+        if !self.has_filled_receipt(context.state) {
+            results.push(result);
+            return Ok(ControlFlow::Continue(()));
+        }
+
+        // The follower repeats every operation that has no result, so a write must keep its result.
+        // A read can keep its large result if no write precedes it, because nothing is logged then.
+        let has_written = context.state.writes > writes_before;
+        let follows_a_write = writes_before > 0;
+        if has_written || !follows_a_write {
+            results.push(result);
+        }
+        Ok(ControlFlow::Break(()))
     }
 
     /// Returns whether an operation has failed only because its pipeline's time is over.
@@ -240,7 +266,9 @@ impl TransactionPlan {
 
     /// Returns whether a full disk could accept some of the writes and reject others.
     fn is_divisible(&self) -> bool {
-        self.operations.iter().filter(|operation| operation.may_write()).nth(1).is_some()
+        let mut writes = self.operations.iter().filter(|operation| operation.may_write());
+        let second_write = writes.nth(1);
+        second_write.is_some()
     }
 }
 
@@ -298,7 +326,9 @@ impl RespNode {
             biased;
             Some(done) = early.recv() => Ok(Some(Ok(done))),
             done = session.transact(&self.transactions, transaction, attempt) => {
-                Ok(done?.transpose().map(|_| early.try_recv().ok()).transpose())
+                // The channel has a result if the last attempt succeeded.
+                let Some(last_attempt) = done? else { return Ok(None) };
+                Ok(last_attempt.map(|_| early.try_recv().ok()).transpose())
             }
         }
     }

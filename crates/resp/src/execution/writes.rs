@@ -40,6 +40,8 @@ impl Executor<'_> {
             return Some(CommandResults::one(result));
         }
 
+        // The loop repeats only for a command that turns out to have no equivalent patch. That
+        // command then gets the full number of retries.
         let mut shape = Shape::of(&operations);
         let result = loop {
             let plan = TransactionPlan::new(operations.clone(), shape.retries());
@@ -79,10 +81,11 @@ impl Executor<'_> {
     fn schedule_unfinished_writes(&mut self, operations: &Operations, done: usize) {
         // The interrupted operation may be slow, so it must lock only its own keys. Reads take no
         // locks, and can stay together.
-        let rest = operations.iter().skip(done);
-        let reads = rest.take_while(|operation| !self.needs_transaction(operation));
-        let next = reads.count().max(1);
-        self.schedule_parts(operations, &[next, operations.len() - done - next]);
+        let unfinished = operations.iter().skip(done);
+        let leading_reads = unfinished.take_while(|operation| !self.needs_transaction(operation));
+        let first_part = leading_reads.count().max(1);
+        let second_part = operations.len() - done - first_part;
+        self.schedule_parts(operations, &[first_part, second_part]);
     }
 
     fn schedule_halves(&mut self, operations: &Operations) {
@@ -105,7 +108,8 @@ impl Executor<'_> {
         self.schedule_read(operations, failures);
     }
 
-    /// Schedules the last operations as parts of these lengths.
+    /// Schedules the last operations as parts of these lengths. The parts are added in reverse,
+    /// because the part that is scheduled last runs first.
     fn schedule_parts(&mut self, operations: &Operations, lengths: &[usize]) {
         let mut end = operations.len();
         for length in lengths.iter().rev() {
@@ -131,6 +135,7 @@ impl Executor<'_> {
         self.while_connected(is_disconnected, flush(session, caller, &client, settings, call)).await
     }
 
+    /// Returns the key name and a patch with the command's effect, if its arguments allow one.
     fn equivalent_patch<'c>(&self, call: &'c CommandCall) -> Option<(&'c [u8], Patch)> {
         let to_patch = call.spec.options.patch?;
         let now_ms = self.session.store_clock().as_micros() / 1_000;
@@ -197,6 +202,7 @@ fn add_removed(total: &mut i64, mut batch: CommandResults) -> CommandResult {
             Ok(Reply::Integer(*total))
         }
         Some(Err(error)) => Err(error),
+        // `LTRIM` replies with a status instead of a count.
         _ => Ok(Reply::OK),
     }
 }

@@ -133,6 +133,8 @@ impl CommandSpec {
         &self,
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        // The keys are every `step`th of the `count` arguments that follow the first `skipped`
+        // ones.
         let (skipped, step, count) = match self.keys {
             KeyPositions::None => (0, 1, 0),
             KeyPositions::First => (0, 1, 1),
@@ -146,6 +148,7 @@ impl CommandSpec {
             KeyPositions::AllButFirst => (1, 1, usize::MAX),
             KeyPositions::FirstAndCounted => (2, 1, key_count_at(arguments, 1)),
             KeyPositions::Streams | KeyPositions::GroupStreams => {
+                // The keyword is followed by the keys, and then by an equal number of IDs.
                 let first_key = position_of_streams(arguments) + 1;
                 (first_key, 1, arguments.len().saturating_sub(first_key) / 2)
             }
@@ -169,14 +172,17 @@ fn key_count_at(arguments: &[Bytes], index: usize) -> usize {
 
 /// Returns the index of the `STREAMS` keyword, or an index past the end if there is none.
 fn position_of_streams(arguments: &[Bytes]) -> usize {
-    let mut at = 0;
-    while let Some(word) = arguments.get(at)
+    /// The length of `GROUP group consumer`.
+    const GROUP_WORDS: usize = 3;
+
+    let mut index = 0;
+    while let Some(word) = arguments.get(index)
         && !word.eq_ignore_ascii_case(b"streams")
     {
         // A consumer group or a consumer can be named "streams".
-        at += if word.eq_ignore_ascii_case(b"group") { 3 } else { 1 };
+        index += if word.eq_ignore_ascii_case(b"group") { GROUP_WORDS } else { 1 };
     }
-    at
+    index
 }
 
 /// A command with its arguments.
@@ -187,6 +193,11 @@ pub(crate) struct CommandCall {
 }
 
 impl CommandCall {
+    /// Returns the number of arguments, including the command name.
+    pub(crate) fn len_with_name(&self) -> usize {
+        self.arguments.len() + 1
+    }
+
     /// Estimates the cost of the call in steps of work.
     pub(crate) fn steps(&self) -> usize {
         let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
@@ -196,8 +207,9 @@ impl CommandCall {
 
     /// Returns whether the call needs several commits if it runs outside a transaction.
     pub(crate) fn deletes_in_batches(&self) -> bool {
-        self.spec.kind == CommandKind::Flush
-            || self.spec.has(CommandFlag::Deletes) && self.arguments.len() > RUN_KEYS_MAX
+        let is_large_delete =
+            self.spec.has(CommandFlag::Deletes) && self.arguments.len() > RUN_KEYS_MAX;
+        self.spec.kind == CommandKind::Flush || is_large_delete
     }
 
     /// Returns the database that is selected after the call.
@@ -236,6 +248,7 @@ impl CommandTable {
 
     /// Looks up a command and returns its index in the table and its specification.
     pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static CommandSpec)> {
+        // The two most frequent commands are first in the table, and need no hashing.
         let index = match name {
             b"GET" | b"get" => 0,
             b"SET" | b"set" => 1,
@@ -324,6 +337,7 @@ impl CommandContext<'_> {
     pub(crate) fn key(&self, name: &[u8]) -> Result<Key, CommandError> {
         self.check_deadline()?;
 
+        // If the name is stored unchanged, reuse the key that the view has already built.
         let is_verbatim = self.client.database.number() == 0 && name.is_ascii();
         match self.view.next_key(name) {
             Some(key) if is_verbatim => Ok(key),
@@ -408,7 +422,7 @@ impl CommandContext<'_> {
         match self.state.origin {
             CommandOrigin::Client => self.state.uses_node = true,
             CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
-            _ => {
+            CommandOrigin::Follower | CommandOrigin::FollowerAfterConflict => {
                 self.state.needs_origin = true;
                 return Err(ViewError::Interrupted.into());
             }
@@ -433,8 +447,11 @@ impl CommandContext<'_> {
         let hashes = &mut self.state.hashes;
         let database = self.client.database;
 
+        if hashes.is_empty() || spec.has(CommandFlag::IgnoresValue) {
+            return Ok(());
+        }
+
         match spec.kind {
-            _ if hashes.is_empty() || spec.has(CommandFlag::IgnoresValue) => Ok(()),
             CommandKind::Script => hashes.write_all(self.view),
             CommandKind::CrossDb | CommandKind::Flush => hashes.evict_all(self.view),
             _ => spec

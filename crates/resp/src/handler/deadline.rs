@@ -22,11 +22,13 @@ impl Deadline {
         Self { at, abandoned: None, checks_to_skip: Cell::new(0) }
     }
 
+    /// Makes the deadline also pass as soon as `abandoned` is canceled.
     pub(crate) fn or_when(self, abandoned: Option<&CancellationToken>) -> Self {
         Self { abandoned: abandoned.cloned(), ..self }
     }
 
-    /// An async worker gets only small values, so a short command there need not read the clock.
+    /// Adapts the deadline to the thread on which the view is used. An async worker gets only small
+    /// values, so the first checks there skip the clock, and a short command never reads it.
     pub(crate) fn on(self, view: &TransactionView) -> Self {
         self.checks_to_skip.set(if view.is_on_thread() { 0 } else { INLINE_CHECKS_SKIPPED });
         self

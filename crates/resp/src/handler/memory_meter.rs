@@ -29,7 +29,8 @@ impl MemoryMeter {
         {
             let wanted = total.next_multiple_of(SEND_BYTES) as u64;
             let reservation = self.reservation.get_or_insert_with(|| budget.empty_reservation());
-            if !reservation.resize(wanted) {
+            let is_reserved = reservation.resize(wanted);
+            if !is_reserved {
                 return Err(if total as u64 > budget.limit() / 2 {
                     REPLY_TOO_LARGE
                 } else {

@@ -6,6 +6,11 @@ use crate::{
     protocol::reply::Reply,
 };
 
+/// The number of arguments that the names of a command and its subcommand occupy.
+const NAME_COUNT: usize = 2;
+/// Every command with subcommands also has `HELP`, which takes no further arguments.
+const HELP: (&str, i8) = ("help", 2);
+
 #[derive(Debug)]
 pub(crate) struct Subcommands {
     pub(crate) command: &'static str,
@@ -20,13 +25,14 @@ impl Subcommands {
         subcommand: &[u8],
         argument_count: usize,
     ) -> Result<(), CommandError> {
-        if argument_count < 2 {
+        // A command without a subcommand is judged by its own arity.
+        if argument_count < NAME_COUNT {
             return Ok(());
         }
 
         let command = self.command;
         let name = keyword(subcommand);
-        match self.arities.iter().chain([&("help", 2)]).find(|(known, _)| *known == name) {
+        match self.arities.iter().chain([&HELP]).find(|(known, _)| *known == name) {
             Some((_, arity)) if arity_allows(*arity, argument_count) => Ok(()),
             Some(_) => Err(CommandError::arity(&format!("{command}|{name}"))),
             None => Err(CommandError::unknown_subcommand(&command.to_uppercase(), subcommand)),
@@ -47,13 +53,13 @@ impl Subcommands {
     }
 
     /// Handles a subcommand that the command's handler did not match, by replying to `HELP` or
-    /// returning an error.
+    /// returning an error. Here, `argument_count` excludes the two names.
     pub(crate) fn other(
         &self,
         subcommand: &[u8],
         argument_count: usize,
     ) -> Result<Reply, CommandError> {
-        self.check(subcommand, argument_count + 2)?;
+        self.check(subcommand, NAME_COUNT + argument_count)?;
         if keyword(subcommand) != "help" {
             return Err(SYNTAX);
         }

@@ -50,12 +50,17 @@ fn tagged_table(lua: &Lua, quota: ScriptQuota, tag: &str, text: &[u8]) -> mlua::
 
 /// Returns the shortest string that parses back to the same number.
 pub(super) fn format_number(number: f64) -> String {
-    match number.abs() {
-        0.0 => "0".into(),
-        _ if !number.is_finite() => number.to_string().to_lowercase(),
-        ..1e-9 => format!("{number:e}"),
-        1e21.. => format!("{number:e}").replace('e', "e+"),
-        _ => number.to_string(),
+    let magnitude = number.abs();
+    if magnitude == 0.0 {
+        "0".into()
+    } else if !number.is_finite() {
+        number.to_string().to_lowercase()
+    } else if magnitude < 1e-9 {
+        format!("{number:e}")
+    } else if magnitude >= 1e21 {
+        format!("{number:e}").replace('e', "e+")
+    } else {
+        number.to_string()
     }
 }
 
@@ -137,10 +142,7 @@ impl<'a> LuaValueExporter<'a> {
     fn tagged_scalar(&mut self, table: &Table) -> Result<Option<Reply>, CommandError> {
         if let Value::String(text) = field(table, "err")? {
             let text = text.as_bytes();
-            let mut line = until_nul(&text);
-            while let [rest @ .., b'\r' | b'\n'] = line {
-                line = rest;
-            }
+            let line = trim_line_breaks(until_nul(&text));
             return Ok(Some(Reply::Error(self.copy(line)?)));
         }
 
@@ -249,6 +251,14 @@ fn field(table: &Table, name: &str) -> Result<Value, CommandError> {
 /// Redis treats errors and status replies as C strings.
 fn until_nul(text: &[u8]) -> &[u8] {
     text.split(|byte| *byte == 0).next().unwrap_or_default()
+}
+
+/// Removes the line breaks at the end of a string.
+fn trim_line_breaks(mut text: &[u8]) -> &[u8] {
+    while let [start @ .., b'\r' | b'\n'] = text {
+        text = start;
+    }
+    text
 }
 
 fn lua_error(error: mlua::Error) -> CommandError {

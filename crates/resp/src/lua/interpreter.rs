@@ -148,18 +148,20 @@ impl Interpreter {
         let mut fatal = None;
         let result = self.call(invocation, host, &mut fatal);
 
-        match (fatal, result) {
-            (Some(error), _) => Err(ScriptInterruption::Failed(error)),
-            (None, Ok(answer)) => answer.map_err(ScriptInterruption::Failed),
-            (None, Err(_)) if quota.check_time().is_err() => {
-                Err(ScriptInterruption::Failed(TIMED_OUT))
-            }
-            // The runner function in `library.luau` returns the script's own errors as values, so
-            // an error with no recorded cause comes from a failed allocation.
-            (None, Err(_)) => {
-                Err(self.lua.remove_app_data().unwrap_or(ScriptInterruption::OutOfMemory))
-            }
+        if let Some(error) = fatal {
+            return Err(ScriptInterruption::Failed(error));
         }
+        if let Ok(answer) = result {
+            return answer.map_err(ScriptInterruption::Failed);
+        }
+        if quota.check_time().is_err() {
+            return Err(ScriptInterruption::Failed(TIMED_OUT));
+        }
+
+        // The runner function in `library.luau` returns the script's own errors as values, so an
+        // error with no recorded cause comes from a failed allocation.
+        let recorded_cause = self.lua.remove_app_data();
+        Err(recorded_cause.unwrap_or(ScriptInterruption::OutOfMemory))
     }
 
     /// Returns the script as a function. Loading a large script takes about as long as running it,
@@ -209,6 +211,9 @@ impl Interpreter {
                 }
             }
         };
+
+        // The runner returns `true` with the script's result, `false` with the text and the line of
+        // the script's own error, or nil after a fatal error.
         let (has_succeeded, result, line): (Option<bool>, Value, Option<i64>) =
             COMMAND.set(&mut command, || quota.enforce(lua, || self.runner.call(inputs)))?;
 

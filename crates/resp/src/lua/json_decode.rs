@@ -150,8 +150,11 @@ impl JsonLexer<'_> {
         first: JsonToken,
         is_in_object: bool,
     ) -> Result<(Option<Value>, JsonToken), LuaCodecError> {
+        if !is_in_object {
+            return Ok((None, first));
+        }
+
         match first {
-            first if !is_in_object => Ok((None, first)),
             JsonToken::Scalar(name @ Value::String(_)) => match self.next()? {
                 JsonToken::Punctuation(b':') => Ok((Some(name), self.next()?)),
                 other => Err(self.unexpected("colon", &other)),
@@ -176,8 +179,11 @@ impl JsonLexer<'_> {
             JsonToken::Invalid(reason) => reason,
         };
 
-        let at = self.start + 1;
-        LuaCodecError::Invalid(format!("Expected {expected} but found {found} at character {at}"))
+        // The message counts characters from 1.
+        let position = self.start + 1;
+        LuaCodecError::Invalid(format!(
+            "Expected {expected} but found {found} at character {position}"
+        ))
     }
 
     fn rest(&self) -> &[u8] {
@@ -193,6 +199,7 @@ impl JsonLexer<'_> {
         self.start = self.end;
 
         let (length, token) = match self.rest() {
+            // As in Redis, a NUL byte ends the input.
             [] | [0, ..] => (0, JsonToken::End),
             [byte @ (b'{' | b'}' | b'[' | b']' | b':' | b','), ..] => {
                 (1, JsonToken::Punctuation(*byte))
@@ -207,40 +214,49 @@ impl JsonLexer<'_> {
         Ok(token)
     }
 
+    /// Reads a string, starting at its opening quote.
     fn string(&mut self) -> mlua::Result<JsonToken> {
         let mut text = Vec::new();
         self.end += 1;
 
-        let reason = loop {
+        loop {
             let plain = memchr::memchr3(b'"', b'\\', 0, self.rest()).unwrap_or(self.rest().len());
             text.extend_from_slice(self.rest().get(..plain).unwrap_or_default());
             self.end += plain;
 
-            let (length, character) = match self.rest() {
-                [b'"', ..] => {
-                    self.end += 1;
-                    let text = self.quota.create_string(self.lua, &text)?;
-                    return Ok(JsonToken::Scalar(Value::String(text)));
-                }
-                [] | [0, ..] => break "unexpected end of string",
-                [_, byte @ (b'"' | b'\\' | b'/'), ..] => (2, char::from(*byte)),
-                [_, b'b', ..] => (2, '\u{8}'),
-                [_, b'f', ..] => (2, '\u{c}'),
-                [_, b'n', ..] => (2, '\n'),
-                [_, b'r', ..] => (2, '\r'),
-                [_, b't', ..] => (2, '\t'),
-                escape @ [_, b'u', ..] => match unicode_escape(escape) {
-                    Some(found) => found,
-                    None => break "invalid unicode escape code",
-                },
-                _ => break "invalid escape code",
-            };
-            text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-            self.end += length;
-        };
+            if self.rest().starts_with(b"\"") {
+                self.end += 1;
+                let text = self.quota.create_string(self.lua, &text)?;
+                return Ok(JsonToken::Scalar(Value::String(text)));
+            }
 
-        self.start = self.end;
-        Ok(JsonToken::Invalid(reason))
+            match escape_sequence(self.rest()) {
+                Ok((length, character)) => {
+                    text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+                    self.end += length;
+                }
+                Err(reason) => {
+                    self.start = self.end;
+                    return Ok(JsonToken::Invalid(reason));
+                }
+            }
+        }
+    }
+}
+
+/// Reads the escape sequence at the start of `json`. Returns its length and its character, or the
+/// reason why the string is invalid.
+fn escape_sequence(json: &[u8]) -> Result<(usize, char), &'static str> {
+    match json {
+        [b'\\', byte @ (b'"' | b'\\' | b'/'), ..] => Ok((2, char::from(*byte))),
+        [b'\\', b'b', ..] => Ok((2, '\u{8}')),
+        [b'\\', b'f', ..] => Ok((2, '\u{c}')),
+        [b'\\', b'n', ..] => Ok((2, '\n')),
+        [b'\\', b'r', ..] => Ok((2, '\r')),
+        [b'\\', b't', ..] => Ok((2, '\t')),
+        [b'\\', b'u', ..] => unicode_escape(json).ok_or("invalid unicode escape code"),
+        [b'\\', ..] => Err("invalid escape code"),
+        _ => Err("unexpected end of string"),
     }
 }
 
@@ -254,17 +270,20 @@ fn number(json: &[u8]) -> (usize, JsonToken) {
     let bytes = json.get(..length).filter(|text| !text.starts_with(b"."));
     let text = bytes.and_then(|text| std::str::from_utf8(text).ok());
 
-    match (text.and_then(|text| text.parse().ok()), json) {
-        (Some(number), _) => (length, JsonToken::Scalar(Value::Number(number))),
-        (None, [b'+' | b'-' | b'0'..=b'9', ..]) => (0, JsonToken::Invalid("invalid number")),
-        (None, _) => (0, JsonToken::Invalid("invalid token")),
+    if let Some(number) = text.and_then(|text| text.parse().ok()) {
+        return (length, JsonToken::Scalar(Value::Number(number)));
     }
+
+    let starts_like_number = matches!(json.first(), Some(b'+' | b'-' | b'0'..=b'9'));
+    let reason = if starts_like_number { "invalid number" } else { "invalid token" };
+    (0, JsonToken::Invalid(reason))
 }
 
 /// Reads `\uXXXX` or a surrogate pair, and returns its length.
 fn unicode_escape(json: &[u8]) -> Option<(usize, char)> {
     let first = code_unit(json, 0)?;
     let second = code_unit(json, UNICODE_ESCAPE_BYTES);
+    // Only a surrogate pair consumes the second code unit.
     let character = char::decode_utf16([first].into_iter().chain(second)).next()?.ok()?;
     Some((character.len_utf16() * UNICODE_ESCAPE_BYTES, character))
 }

@@ -10,6 +10,8 @@ const CHUNK_BYTES: usize = 16 << 10;
 /// [`SPARSE_RATIO`] times its number of elements.
 const SPARSE_SAFE_LENGTH: i64 = 10;
 const SPARSE_RATIO: i64 = 2;
+/// The array length of a table that is encoded as an object. An empty table has this length too.
+const NOT_AN_ARRAY: i64 = 0;
 const BACKSPACE: u8 = 0x08;
 const FORM_FEED: u8 = 0x0c;
 
@@ -40,7 +42,7 @@ impl LuaJsonEncoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<(), LuaCodecError> {
         let Value::Table(table) = value else { return self.scalar(value) };
         match self.array_length(table, depth + 1)? {
-            0 => self.object(table, depth + 1),
+            NOT_AN_ARRAY => self.object(table, depth + 1),
             length => self.array(table, length, depth + 1),
         }
     }
@@ -94,8 +96,8 @@ impl LuaJsonEncoder<'_> {
         Ok(Some(value))
     }
 
-    /// Returns the length of a table whose keys are all positive integers, and 0 for any other
-    /// table.
+    /// Returns the length of a table whose keys are all positive integers, and [`NOT_AN_ARRAY`] for
+    /// any other table.
     #[inline(never)]
     fn array_length(&self, table: &Table, depth: usize) -> Result<i64, LuaCodecError> {
         if depth > self.depth_max {
@@ -108,7 +110,7 @@ impl LuaJsonEncoder<'_> {
         let mut count = 0;
         let mut last = 0;
         for pair in table.pairs::<Value, Value>() {
-            let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
+            let (Value::Integer(index @ 1..), _) = pair? else { return Ok(NOT_AN_ARRAY) };
             count += 1;
             last = index.max(last);
             self.quota.check_time()?;
@@ -172,6 +174,7 @@ impl LuaJsonEncoder<'_> {
     }
 }
 
+/// Returns an array element. It is not inlined, so that the recursion needs less stack.
 #[inline(never)]
 fn element(table: &Table, index: i64) -> Result<Value, LuaCodecError> {
     Ok(table.raw_get(index)?)

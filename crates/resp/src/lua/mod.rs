@@ -143,11 +143,12 @@ pub(crate) fn run(
     for (attempt, heap_bytes) in SCRIPT_HEAPS_BYTES.into_iter().enumerate() {
         // A heap as large as the budget could never be reserved.
         let heap_bytes = if heap_bytes < budget_bytes { heap_bytes } else { budget_bytes / 2 };
-        let _reservation = if attempt > 0 {
+        let is_smallest_heap = attempt == 0;
+        let _reservation = if is_smallest_heap {
+            None
+        } else {
             context.view.require_thread()?;
             Some(context.view.reserve(heap_bytes)?)
-        } else {
-            None
         };
 
         let interpreter = match INTERPRETER.take() {
@@ -161,7 +162,8 @@ pub(crate) fn run(
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {
-                INTERPRETER.set((attempt == 0).then_some(interpreter));
+                // An interpreter with a larger heap is dropped, because its reservation ends here.
+                INTERPRETER.set(is_smallest_heap.then_some(interpreter));
                 return Ok(reply);
             }
         }
@@ -234,13 +236,13 @@ fn call_command(
 /// Checks the number of arguments of a command and of its subcommand. `arguments` excludes the
 /// command's name.
 fn check_arity(spec: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandError> {
-    let count = arguments.len() + 1;
+    let count_with_name = arguments.len() + 1;
     let has_wrong_subcommand_arity = match (spec.options.subcommands, arguments) {
-        (Some(subcommands), [name, ..]) => subcommands.has_wrong_arity(name, count),
+        (Some(subcommands), [name, ..]) => subcommands.has_wrong_arity(name, count_with_name),
         _ => false,
     };
 
-    if !spec.accepts(count) || has_wrong_subcommand_arity {
+    if !spec.accepts(count_with_name) || has_wrong_subcommand_arity {
         let message = "ERR Wrong number of args calling Redis command from script";
         return Err(CommandError::text(message));
     }

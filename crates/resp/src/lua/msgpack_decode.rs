@@ -9,6 +9,10 @@ use rmp::{Marker, decode};
 use super::{codec_error::LuaCodecError, quota::ScriptQuota};
 use crate::limits::TABLE_DEPTH_MAX;
 
+/// The indexes in the table of results that hold their number and the offset of the next value.
+const COUNT_INDEX: i64 = 0;
+const OFFSET_INDEX: i64 = 1;
+
 /// Decodes up to `limit` values that start at `offset`, and returns what the script's call returns.
 /// The first result is the offset of the next value, or -1 at the end of the input. If both `limit`
 /// and `offset` are 0, the results are all of the values, without an offset.
@@ -23,7 +27,7 @@ pub(super) fn unpack(
     offset: i64,
 ) -> Result<Value, LuaCodecError> {
     let length = input.len();
-    let (Ok(start), 0..) = (usize::try_from(offset), limit) else {
+    let (Ok(start), Ok(limit)) = (usize::try_from(offset), usize::try_from(limit)) else {
         // The message says "limit" but shows the length of the input, as it does in Redis.
         return Err(LuaCodecError::Invalid(format!(
             "Invalid request to unpack with offset of {offset} and limit of {length}."
@@ -38,17 +42,21 @@ pub(super) fn unpack(
 
     // The offset occupies the first result, although it is known only at the end.
     let returns_offset = limit != 0 || offset != 0;
-    let mut count = if returns_offset { 1 } else { 0 };
-    while !decoder.rest.is_empty() && (!returns_offset || count <= limit) {
-        count += 1;
-        results.raw_set(count, decoder.value()?)?;
+    let offset_results = if returns_offset { 1 } else { 0 };
+    let values_max = if returns_offset { limit } else { usize::MAX };
+
+    let mut values = 0;
+    while !decoder.rest.is_empty() && values < values_max {
+        values += 1;
+        results.raw_set(offset_results + values, decoder.value()?)?;
     }
 
     if returns_offset {
         let unread = decoder.rest.len();
-        results.raw_set(1, if unread == 0 { -1.0 } else { (length - unread) as f64 })?;
+        let next_offset = if unread == 0 { -1.0 } else { (length - unread) as f64 };
+        results.raw_set(OFFSET_INDEX, next_offset)?;
     }
-    results.raw_set(0, count)?;
+    results.raw_set(COUNT_INDEX, offset_results + values)?;
     Ok(Value::Table(results))
 }
 
@@ -104,27 +112,39 @@ impl MessagePackDecoder<'_> {
     fn value(&mut self) -> Result<Value, LuaCodecError> {
         let mut open: Vec<PartialTable> = Vec::new();
         loop {
-            let value = match open.pop_if(|partial| partial.stored == partial.length) {
-                Some(complete) => Value::Table(complete.table),
-                None => match self.token()? {
-                    MessagePackToken::Scalar(value) => value,
-                    _ if open.len() >= TABLE_DEPTH_MAX => {
-                        return Err(LuaCodecError::Invalid(format!(
-                            "Input is nested more than {TABLE_DEPTH_MAX} levels deep."
-                        )));
-                    }
-                    token @ (MessagePackToken::Array(length) | MessagePackToken::Map(length)) => {
-                        let table = self.lua.create_table()?;
-                        let is_map = matches!(token, MessagePackToken::Map(_));
-                        open.push(PartialTable { table, is_map, length, stored: 0, key: None });
-                        continue;
-                    }
-                },
+            let complete = open.pop_if(|partial| partial.stored == partial.length);
+            let value = match complete {
+                Some(partial) => Some(Value::Table(partial.table)),
+                None => self.scalar_or_open_table(&mut open)?,
             };
+            let Some(value) = value else { continue };
 
             let Some(parent) = open.last_mut() else { return Ok(value) };
             parent.add(value)?;
         }
+    }
+
+    /// Reads a scalar. If an array or a map starts instead, adds it to `open` and returns `None`.
+    fn scalar_or_open_table(
+        &mut self,
+        open: &mut Vec<PartialTable>,
+    ) -> Result<Option<Value>, LuaCodecError> {
+        let token = self.token()?;
+        let is_map = matches!(token, MessagePackToken::Map(_));
+        let length = match token {
+            MessagePackToken::Scalar(value) => return Ok(Some(value)),
+            MessagePackToken::Array(length) | MessagePackToken::Map(length) => length,
+        };
+
+        if open.len() >= TABLE_DEPTH_MAX {
+            return Err(LuaCodecError::Invalid(format!(
+                "Input is nested more than {TABLE_DEPTH_MAX} levels deep."
+            )));
+        }
+
+        let table = self.lua.create_table()?;
+        open.push(PartialTable { table, is_map, length, stored: 0, key: None });
+        Ok(None)
     }
 
     /// Reads a scalar, or the header of an array or a map.

@@ -50,6 +50,7 @@ impl MessagePackEncoder<'_> {
             self.quota.check_time()
         })?;
 
+        // Distinct positive keys are exactly 1 to n if the largest one equals their number.
         if last == i64::from(count) {
             let Ok(_) = encode::write_array_len(&mut self.output, count);
             return self.elements(table, count, depth);
@@ -77,10 +78,13 @@ impl MessagePackEncoder<'_> {
                 let Ok(_) = encode::write_sint(output, number);
             }
             Value::Number(number) => {
-                let Ok(()) = match number as f32 {
-                    _ if number == 0.0 => encode::write_sint(output, 0).map(drop),
-                    single if f64::from(single) == number => encode::write_f32(output, single),
-                    _ => encode::write_f64(output, number),
+                let single = number as f32;
+                let Ok(()) = if number == 0.0 {
+                    encode::write_sint(output, 0).map(drop)
+                } else if f64::from(single) == number {
+                    encode::write_f32(output, single)
+                } else {
+                    encode::write_f64(output, number)
                 };
             }
             Value::String(ref text) => self.string(&text.as_bytes())?,

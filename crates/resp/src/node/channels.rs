@@ -310,7 +310,8 @@ impl Channels {
         }
     }
 
-    /// Returns the subscriptions that match a channel and whose tokens may read `key`.
+    /// Returns the subscriptions that match a channel and whose tokens may read `key`. `PUBLISH`
+    /// passes its deadline. The delivery passes none, and then this cannot fail.
     pub(super) fn receivers(
         &self,
         name: &[u8],
@@ -323,13 +324,7 @@ impl Channels {
         } else {
             let all: Vec<Bytes> = registry.patterns.keys().cloned().collect();
             MutexGuard::unlocked(&mut registry, || {
-                tokio::task::block_in_place(|| match deadline {
-                    Some(_) => matching_patterns(all.iter(), name, deadline),
-                    None => Ok(all
-                        .into_iter()
-                        .filter(|pattern| self.matches_in_time(pattern, name))
-                        .collect()),
-                })
+                tokio::task::block_in_place(|| self.match_slow_patterns(all, name, deadline))
             })?
         };
 
@@ -337,6 +332,20 @@ impl Channels {
         let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
         let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
         Ok(all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect())
+    }
+
+    fn match_slow_patterns(
+        &self,
+        mut patterns: Vec<Bytes>,
+        name: &[u8],
+        deadline: Option<&Deadline>,
+    ) -> Result<Vec<Bytes>, CommandError> {
+        if deadline.is_some() {
+            return matching_patterns(patterns.iter(), name, deadline);
+        }
+
+        patterns.retain(|pattern| self.matches_in_time(pattern, name));
+        Ok(patterns)
     }
 
     /// Matches a pattern during the delivery. If that takes so long that it holds up all other
@@ -369,7 +378,8 @@ impl Channels {
 
             // A long-polling read only reports its progress when it finds a message, so use a
             // non-blocking read if a connection is waiting for progress.
-            let page = if *awaited.borrow_and_update() > record {
+            let is_awaited = *awaited.borrow_and_update() > record;
+            let page = if is_awaited {
                 watcher.next(Duration::ZERO).await
             } else {
                 tokio::select! {
@@ -379,8 +389,8 @@ impl Channels {
                 }
             };
 
-            // A connection whose subscription starts before the end of this page has added that
-            // subscription once the lock is free.
+            // Wait for the connections that are adding subscriptions. Their subscriptions may start
+            // before the end of this page, and would otherwise miss its messages.
             let exclusive = self.subscribing.write().await;
             if self.stop_delivery_if_due(&page, &mut last_needed) {
                 return;
@@ -413,7 +423,8 @@ impl Channels {
         }
 
         let can_continue = page.as_ref().map_or_else(ServiceError::is_retryable, Option::is_some);
-        if can_continue && (has_subscribers || last_needed.elapsed() <= WATCH_LINGER) {
+        let is_needed = has_subscribers || last_needed.elapsed() <= WATCH_LINGER;
+        if can_continue && is_needed {
             return false;
         }
 
@@ -472,7 +483,7 @@ impl Channels {
     }
 
     /// Reserves memory for a message. If no memory becomes available in time, disconnects the
-    /// subscribers with the longest queues.
+    /// subscribers with the longest queues. Returns `None` if no queue has any memory left to free.
     async fn reserve(&self, bytes: usize) -> Option<Reservation> {
         let started = Instant::now();
         loop {
@@ -485,8 +496,11 @@ impl Channels {
             } else {
                 let registry = self.registry.lock();
                 let mailboxes = registry.all().map(|subscription| &subscription.mailbox);
-                let longest = mailboxes.max_by_key(|mailbox| mailbox.bytes());
-                longest.filter(|mailbox| mailbox.bytes() > 0)?.fail(DropReason::SubscriberBacklog);
+                let longest = mailboxes.max_by_key(|mailbox| mailbox.bytes())?;
+                if longest.bytes() == 0 {
+                    return None;
+                }
+                longest.fail(DropReason::SubscriberBacklog);
             }
         }
     }

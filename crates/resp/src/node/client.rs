@@ -149,6 +149,8 @@ impl ClientSettings {
         self.peer.map(|peer| peer.to_string()).unwrap_or_default()
     }
 
+    /// Returns the user name for `CLIENT LIST`. A connection without a token, or with the root
+    /// token (whose name is `-`), appears as Redis's default user.
     pub(crate) fn listed_user(&self) -> &str {
         if matches!(&*self.user, "" | "-") { "default" } else { &self.user }
     }

@@ -123,13 +123,24 @@ impl ClientActivity {
     /// Returns whether the interruption has an effect.
     pub(crate) fn interrupt(&self, interruption: Interruption) -> bool {
         let has_effect = if interruption == Interruption::Kill {
-            !self.is_killed.swap(true, Ordering::Relaxed)
+            let was_killed = self.is_killed.swap(true, Ordering::Relaxed);
+            !was_killed
         } else {
-            let mut state = self.state.lock();
-            state.is_blocked && state.unblocked.replace(interruption).is_none()
+            self.unblock(interruption)
         };
 
         self.wake();
         has_effect
+    }
+
+    /// Ends a blocking command. Returns `false` if there is none, or if it is already being ended.
+    fn unblock(&self, interruption: Interruption) -> bool {
+        let mut state = self.state.lock();
+        if !state.is_blocked {
+            return false;
+        }
+
+        let earlier = state.unblocked.replace(interruption);
+        earlier.is_none()
     }
 }

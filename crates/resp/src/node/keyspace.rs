@@ -29,9 +29,11 @@ const WAIT_MAX: Duration = Duration::from_millis(250);
 /// A large count is cached for this many times its duration, so that the average cost of polling
 /// does not grow with the data.
 const REUSE_FACTOR: u32 = 1_000;
-/// The limit on that time for each key, because a stall can make even a small count slow.
+/// The limit on that caching time for each counted key, because a stall can make even a small count
+/// slow.
 const REUSE_PER_KEY_MAX: Duration = Duration::from_millis(1);
-/// This factor always applies, which limits the load to 5% of one thread.
+/// Despite that limit, a large count is cached for at least this many times its duration, which
+/// limits the load to 5% of one thread.
 const REUSE_FACTOR_MIN: u32 = 20;
 
 /// The number of keys in one database.
@@ -136,8 +138,10 @@ fn reuse_time(counts: &DatabaseKeyCounts, duration: Duration) -> Duration {
         return Duration::ZERO;
     }
 
-    let limit = REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX);
-    (duration * REUSE_FACTOR).min(limit).max(duration * REUSE_FACTOR_MIN)
+    let preferred = duration * REUSE_FACTOR;
+    let longest = REUSE_PER_KEY_MAX * keys.try_into().unwrap_or(u32::MAX);
+    let shortest = duration * REUSE_FACTOR_MIN;
+    preferred.min(longest).max(shortest)
 }
 
 /// Counts the keys of all databases in one pass. If that takes too long, the result is a lower
@@ -164,7 +168,8 @@ async fn count(
 
         estimate.send_modify(|estimate| {
             estimate.is_slow |= started.elapsed() > WAIT_MAX;
-            if estimate.next_count.is_none() {
+            let is_first_count = estimate.next_count.is_none();
+            if is_first_count {
                 estimate.counts = counts;
             }
         });
@@ -176,6 +181,7 @@ async fn count(
 fn count_entry(counts: &mut DatabaseKeyCounts, entry: &Entry) {
     let key = entry.key.as_str();
     let database = DatabaseNumber::containing(key);
+    // Listings skip a key such as `db1:`, whose name in its database would be empty.
     if key == database.prefix() {
         return;
     }

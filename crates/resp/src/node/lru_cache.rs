@@ -31,10 +31,9 @@ impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
             self.bytes -= replaced;
         }
 
-        while (self.entries.len() > self.entries_max || self.bytes > self.bytes_max)
-            && let Some((_, (_, evicted))) = self.entries.pop_lru()
-        {
-            self.bytes -= evicted;
+        while self.entries.len() > self.entries_max || self.bytes > self.bytes_max {
+            let Some((_key, (_value, evicted_bytes))) = self.entries.pop_lru() else { break };
+            self.bytes -= evicted_bytes;
             self.evictions += 1;
         }
     }

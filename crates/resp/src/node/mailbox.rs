@@ -45,7 +45,8 @@ type MailboxEntry = (Arc<MessageRoute>, Arc<PubSubMessage>);
 pub(crate) struct MessageRoute {
     pub(crate) kind: SubscriptionKind,
     pub(crate) name: Bytes,
-    /// The number of the connection's barriers that precede the subscription's confirmation.
+    /// The number of the connection's barriers (`connection/barriers.rs`) that precede the
+    /// subscription's confirmation. Its messages are held back until all of them have been passed.
     pub(crate) barriers: u64,
     pub(crate) is_cancelled: AtomicBool,
 }
@@ -110,10 +111,12 @@ impl Mailbox {
     /// Moves the last messages of canceled subscriptions ahead of any that are held back.
     pub(crate) fn release_cancelled(&self, passed_barriers: u64) {
         let entries = &mut self.queue.lock().entries;
-        if let Some(held) = entries.iter().position(|(route, _)| route.barriers > passed_barriers) {
-            let (_, held) = entries.make_contiguous().split_at_mut(held);
-            held.sort_by_key(|(route, _)| !route.is_cancelled.load(Ordering::Relaxed));
-        }
+        let first_held = entries.iter().position(|(route, _)| route.barriers > passed_barriers);
+        let Some(first_held) = first_held else { return };
+
+        // `false` sorts first, and the stable sort keeps each subscription's messages in order.
+        let (_, held) = entries.make_contiguous().split_at_mut(first_held);
+        held.sort_by_key(|(route, _)| !route.is_cancelled.load(Ordering::Relaxed));
     }
 
     /// Adds a message, unless its subscription is canceled. That flag is read under the queue's
@@ -128,9 +131,17 @@ impl Mailbox {
         }
 
         let limit = MAILBOX_BYTES_MAX.min(self.budget.limit() / 2);
-        let is_slow = queue.round != round && queue.bytes >= limit;
+        let starts_round = queue.round != round;
+        let is_slow = starts_round && queue.bytes >= limit;
         queue.round = round;
-        if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
+
+        if is_slow {
+            drop(queue);
+            return self.fail(DropReason::SubscriberBacklog);
+        }
+
+        let reserved = queue.meter.add(&self.budget, ENTRY_BYTES);
+        if reserved.is_err() {
             drop(queue);
             return self.fail(DropReason::SubscriberBacklog);
         }

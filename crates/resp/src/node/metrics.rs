@@ -86,7 +86,8 @@ impl CommandMetrics {
 
     /// Returns the lines of `INFO commandstats`, which leave out unknown commands.
     pub(crate) fn info_lines(&self) -> String {
-        self.0.iter().take(self.0.len() - 1).filter_map(CommandMetricHandles::info_line).collect()
+        let Some((_unknown, known)) = self.0.split_last() else { return String::new() };
+        known.iter().filter_map(CommandMetricHandles::info_line).collect()
     }
 }
 

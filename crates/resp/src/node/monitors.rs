@@ -62,11 +62,14 @@ impl Monitors {
         budget: &Budget,
     ) -> Result<MonitorReceiver, CommandError> {
         session.check(Permission::Admin)?;
+        // The empty prefix matches every key.
         let reads_all_keys = caller.prefixes(Permission::Read)?.contains(&"");
 
         let mut list = self.list.lock();
         list.retain(|monitor| monitor.is_open());
-        if Arc::strong_count(&self.slots) > MONITORS_MAX {
+        // One reference is `self.slots` itself.
+        let monitors = Arc::strong_count(&self.slots) - 1;
+        if monitors >= MONITORS_MAX {
             return Err(format!(
                 "ERR this node already has {MONITORS_MAX} monitors; close one of them first"
             )
@@ -97,6 +100,7 @@ impl Monitors {
 }
 
 impl MonitorSender {
+    /// Queues a line. If the line does not fit, closes the queue, which ends the monitor.
     pub(crate) fn send(&self, line: &Bytes) {
         let mut lines = self.lines.lock();
         let reservation = self.budget.reserve((line.len() + LINE_OVERHEAD_BYTES) as u64);

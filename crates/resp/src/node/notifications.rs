@@ -15,7 +15,8 @@ use crate::{
 };
 
 const FEED_WAIT: Duration = Duration::from_secs(1);
-/// The delivery rounds of notifications must differ from those of published messages.
+/// A mailbox checks its limits whenever the number of the delivery round changes. Notifications
+/// therefore number their rounds from here, far from the rounds of published messages.
 const FIRST_ROUND: u64 = 1 << 63;
 
 /// Returns whether a channel or pattern asks for notifications. The pattern `*` does not.
@@ -34,6 +35,7 @@ impl Channels {
         }
 
         let watcher = service.watch_headers().await?;
+        // Another connection may have started the task in the meantime.
         let mut current = self.notification_task.lock();
         if let Some(task) = current.upgrade() {
             return Ok(task);
@@ -65,7 +67,8 @@ impl Channels {
             }
         }
 
-        // Events have been missed. The task is aborted once its last subscriber is disconnected.
+        // Events have been missed. The loop also catches a connection that got this task just
+        // before it failed. The task is aborted once its last subscriber is disconnected.
         let failed = std::mem::take(&mut *self.notification_task.lock());
         loop {
             self.disconnect_subscribers_of(&failed);
@@ -80,10 +83,12 @@ impl Channels {
         round: u64,
     ) -> Result<(), ServiceError> {
         let keys: Vec<Key> = events.iter().map(|event| event.key().clone()).collect();
-        let mut events = events.iter();
 
-        while let Some(rest @ [_, ..]) = keys.get(keys.len() - events.len()..) {
-            let names = match service.original_names(rest).await {
+        // One lookup may return the names of only the first keys.
+        let mut notified = 0;
+        while notified < keys.len() {
+            let (_, remaining_keys) = keys.split_at(notified);
+            let names = match service.original_names(remaining_keys).await {
                 Err(error) if error.is_retryable() => {
                     tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
                     continue;
@@ -91,10 +96,11 @@ impl Channels {
                 names => names?,
             };
 
-            for (name, event) in names.into_iter().zip(&mut events) {
+            for (name, event) in names.into_iter().zip(events.iter().skip(notified)) {
                 if !event.key().is_of_access_document() {
                     self.notify_of(event, name, round).await;
                 }
+                notified += 1;
             }
         }
         Ok(())

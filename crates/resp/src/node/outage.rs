@@ -20,9 +20,14 @@ impl OutageMonitor {
     /// Returns whether a connection must be closed instead of waiting. Its task is woken if the
     /// answer may have changed.
     pub(crate) fn releases(&self, client: &ClientSettings) -> bool {
-        self.is_out_of_service.load(Ordering::Relaxed)
-            && client.consistency != Consistency::Stale
-            && client.connected_at.elapsed() >= OUTAGE_CONNECTION_TIME
+        if !self.is_out_of_service.load(Ordering::Relaxed) {
+            return false;
+        }
+
+        // After `READONLY`, a client can still read from this node. A new connection gets some time
+        // to send that command.
+        let accepts_stale_reads = client.consistency == Consistency::Stale;
+        !accepts_stale_reads && client.connected_at.elapsed() >= OUTAGE_CONNECTION_TIME
     }
 
     pub(crate) async fn run(&self, service: &Service, wake_connections: impl Fn()) {

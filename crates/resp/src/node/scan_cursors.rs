@@ -73,12 +73,18 @@ impl ScanCursors {
             return Some(ScanPosition { after: Some(key), has_restarted: is_marked });
         }
 
-        if is_marked && self.rejected.get(&cursor).is_none() && age_of_marked(cursor, now) < uptime
-        {
+        let needs_error =
+            is_marked && !self.was_rejected(cursor) && age_of_marked(cursor, now) < uptime;
+        if needs_error {
             self.rejected.insert(cursor, (), 0);
             return None;
         }
         Some(ScanPosition { after: None, has_restarted: true })
+    }
+
+    /// Returns whether an unknown cursor has already caused an error.
+    fn was_rejected(&mut self, cursor: u64) -> bool {
+        self.rejected.get(&cursor).is_some()
     }
 
     /// Returns a new cursor that continues after `key`. It is marked if `marked_at` is set.
@@ -90,6 +96,7 @@ impl ScanCursors {
         if issued.len() >= CONNECTION_CURSORS_MAX
             && let Some(oldest) = issued.pop_front()
         {
+            // Treat the oldest cursor as used, which moves it to the spare ones.
             self.resolve(oldest);
         }
         issued.push_back(cursor);

@@ -57,6 +57,7 @@ struct LocalCounts {
 }
 
 struct RemoteCounts {
+    /// The sequence number of the node's last announcement.
     number: u64,
     received_at: Instant,
     by_kind: [HashMap<Bytes, usize>; 3],
@@ -103,8 +104,12 @@ impl SubscriberCounts {
             let included = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
 
-            // A node that has missed an announcement asks for a complete one, which is sent next.
-            is_complete = !is_complete && responses.iter().any(|response| !response.is_empty());
+            // A node that has missed an announcement asks for a complete one, which is sent at
+            // once. Two complete ones never follow each other, so a node that keeps asking causes
+            // no busy loop.
+            let was_complete = is_complete;
+            let is_complete_requested = responses.iter().any(|response| !response.is_empty());
+            is_complete = is_complete_requested && !was_complete;
             if !is_complete {
                 self.announced.send_replace(included);
                 let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
@@ -125,11 +130,13 @@ impl SubscriberCounts {
             remote.insert(sender, empty);
         }
         let Some(node) = remote.get_mut(&sender) else { return Ok(false) };
-        if !is_complete && node.number + 1 != number {
+        let has_missed_announcement = !is_complete && node.number + 1 != number;
+        if has_missed_announcement {
             return Ok(false);
         }
 
-        if !node.update(body, budget)? {
+        let fits_budget = node.update(body, budget)?;
+        if !fits_budget {
             remote.remove(&sender);
             return Ok(false);
         }
@@ -160,6 +167,7 @@ impl SubscriberCounts {
         out.into()
     }
 
+    /// Locks the other nodes' counts, after removing those of nodes that have stopped announcing.
     fn remote(&self) -> MutexGuard<'_, HashMap<u64, RemoteCounts>> {
         let mut remote = self.remote.lock();
         remote.retain(|_, node| node.received_at.elapsed() < ANNOUNCEMENT_LIFETIME);

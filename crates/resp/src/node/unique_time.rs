@@ -15,8 +15,9 @@ impl UniqueTime {
         loop {
             let last = self.0.load(Relaxed);
             let now = clock();
-            let is_behind = (0..TIME_LEAD_MICROS_MAX).contains(&last.saturating_sub(now));
-            let next = if is_behind { last + 1 } else { now };
+            let lead = last.saturating_sub(now);
+            let is_slightly_behind = (0..TIME_LEAD_MICROS_MAX).contains(&lead);
+            let next = if is_slightly_behind { last + 1 } else { now };
 
             if self.0.compare_exchange(last, next, Relaxed, Relaxed).is_ok() {
                 return next;

@@ -21,7 +21,11 @@ impl UnsupportedCommands {
 
         let command = String::from_utf8_lossy(&words.join(&b' ')).to_ascii_uppercase();
         // Libraries send this to every server, and work without it.
-        if command != "CLIENT MAINT_NOTIFICATIONS" && self.is_first(&command) {
+        if command == "CLIENT MAINT_NOTIFICATIONS" {
+            return;
+        }
+
+        if self.claim_log_entry(&command) {
             tracing::warn!(
                 command,
                 "a client sent an unsupported Redis command; check whether the application needs it"
@@ -31,6 +35,7 @@ impl UnsupportedCommands {
 
     /// Logs a subscription to keyspace events that are never sent.
     pub(crate) fn log_if_missing_event(&self, topic: &[u8]) {
+        // The topic has the form `__keyevent@0__:event`, and the event may be a pattern.
         let event = topic
             .strip_prefix(b"__keyevent@")
             .and_then(|rest| rest.splitn(2, |byte| *byte == b':').nth(1));
@@ -39,10 +44,13 @@ impl UnsupportedCommands {
         };
 
         // Nothing is ever evicted, so a subscriber to `evicted` misses nothing.
-        let complete_events = ["set", "del", "expired", "evicted"];
-        let is_complete = complete_events.iter().any(|name| glob::matches(event, name.as_bytes()));
+        let reported_events = ["set", "del", "expired", "evicted"];
+        if reported_events.iter().any(|name| glob::matches(event, name.as_bytes())) {
+            return;
+        }
+
         let event = String::from_utf8_lossy(event);
-        if !is_complete && self.is_first(&format!("event {event}")) {
+        if self.claim_log_entry(&format!("event {event}")) {
             tracing::warn!(
                 event = &*event,
                 "a client subscribed to a keyspace event that is never sent; the only events are \
@@ -51,9 +59,15 @@ impl UnsupportedCommands {
         }
     }
 
-    fn is_first(&self, name: &str) -> bool {
+    /// Records a name as logged. Returns `false` if it already was, or if the limit has been
+    /// reached.
+    fn claim_log_entry(&self, name: &str) -> bool {
         let mut logged = self.0.lock();
-        let is_first = logged.len() < LOGGED_COMMANDS_MAX && logged.insert(name.to_owned());
+        if logged.len() >= LOGGED_COMMANDS_MAX {
+            return false;
+        }
+
+        let is_first = logged.insert(name.to_owned());
         if is_first && logged.len() == LOGGED_COMMANDS_MAX {
             tracing::warn!("further unsupported commands are not logged until a restart");
         }

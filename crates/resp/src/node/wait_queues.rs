@@ -117,18 +117,17 @@ impl WaitQueues {
     async fn watch(self: Arc<Self>, service: Service) {
         let mut watcher = None;
         while self.table.lock().keep_watching(service.stopping().is_cancelled()) {
-            let page = match &mut watcher {
-                None => {
-                    watcher = service.watch_headers().await.ok();
-                    self.table.lock().wake_oldest_of_all();
-                    if watcher.is_some() {
-                        continue;
-                    }
-                    None
+            let Some(open_watcher) = &mut watcher else {
+                watcher = service.watch_headers().await.ok();
+                // Any key may have changed while the feed was not being watched.
+                self.table.lock().wake_oldest_of_all();
+                if watcher.is_none() {
+                    tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
                 }
-                Some(watcher) => watcher.next(FEED_WAIT).await.ok().flatten(),
+                continue;
             };
 
+            let page = open_watcher.next(FEED_WAIT).await.ok().flatten();
             match page {
                 Some(page) => self.wake_for(&service, page.events).await,
                 None => {
@@ -150,6 +149,8 @@ impl WaitQueues {
 
         for queue in &collections {
             let (key, kind) = queue;
+            // The oldest client is woken at once. The length is read only if other clients wait
+            // too. For a stream, the first call has already woken all readers.
             let waiting = self.table.lock().wake(queue, 1);
             if waiting > 1 && *kind != CollectionKind::Stream {
                 let length = service.collection_length(key).await.unwrap_or(0);
@@ -216,6 +217,7 @@ impl WaitTable {
         }
     }
 
+    /// Decides and records whether the task that watches the change feed continues.
     fn keep_watching(&mut self, is_stopping: bool) -> bool {
         let was_needed = self.last_blocked.is_some_and(|at| at.elapsed() < WATCH_LINGER);
         self.is_watching = !is_stopping && (self.blocked > 0 || was_needed);
@@ -279,9 +281,17 @@ impl Drop for QueuedClient<'_> {
             queue.remove(&self.id);
             if queue.is_empty() {
                 table.queues.remove(key);
-            } else if passes_on && self.signal.group.is_some() {
+                continue;
+            }
+            if !passes_on {
+                continue;
+            }
+
+            // Stream readers without a group are all woken together, so they pass nothing on.
+            let (_, kind) = key;
+            if self.signal.group.is_some() {
                 table.wake_consumers(key);
-            } else if passes_on && key.1 != CollectionKind::Stream {
+            } else if *kind != CollectionKind::Stream {
                 table.wake(key, 1);
             }
         }

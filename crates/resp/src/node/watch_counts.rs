@@ -59,7 +59,8 @@ impl Drop for CountedWatches {
             }
         }
 
-        // The memory budget covers only the keys that are still watched.
+        // The memory budget covers only the keys that are still watched, so a mostly empty table
+        // must release its memory.
         let needed = watchers.len() + SPARE_CAPACITY;
         if watchers.capacity() > 4 * needed {
             watchers.shrink_to(needed);

@@ -16,6 +16,7 @@ pub(crate) fn integer(text: &[u8]) -> Option<i64> {
         return None;
     }
 
+    // The sign is applied to each digit, because the magnitude of `i64::MIN` would overflow.
     digits.iter().try_fold(0_i64, |number, digit| {
         let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
         number.checked_mul(10)?.checked_add(sign * i64::from(digit))
@@ -71,6 +72,7 @@ pub(crate) fn json_number(sum: &str) -> String {
 
 fn format_fixed_point(number: i128) -> String {
     let sign = if number < 0 { "-" } else { "" };
+    // The padding leaves at least one digit before the decimal point.
     let digits = format!("{:0width$}", number.unsigned_abs(), width = DECIMALS + 1);
     let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
     format!("{sign}{whole}.{fraction}")
@@ -81,6 +83,8 @@ fn fixed_point(text: &str) -> Option<i128> {
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
 
+    // The digits without their decimal point must be multiplied by 10 to the power of `shift`. A
+    // negative shift would lose digits, so the conversion to an unsigned power rejects it.
     let exponent: isize = exponent.parse().ok()?;
     let shift = exponent.checked_add_unsigned(DECIMALS)?.checked_sub_unsigned(fraction.len())?;
 

@@ -77,7 +77,8 @@ impl RespParser {
         };
 
         // The new ranges are relative to the command's first byte.
-        for argument in arguments.split_at_mut(before).1 {
+        let (_, new_arguments) = arguments.split_at_mut(before);
+        for argument in new_arguments {
             *argument = start + argument.start..start + argument.end;
         }
         Ok(Some(start + length))
@@ -99,7 +100,7 @@ impl RespParser {
             return Ok(end);
         }
 
-        let Some((count, offset)) = length(input, 1, "invalid multibulk length")? else {
+        let Some((count, offset)) = length(input, b"*".len(), "invalid multibulk length")? else {
             return Ok(None);
         };
         // A negative length counts as an empty array.
@@ -170,13 +171,16 @@ fn long_length(rest: &[u8], at: usize, error_message: &str) -> ParseResult<(i64,
         };
     };
 
-    match (rest.get(..digits).and_then(integer), rest.get(digits + 1)) {
-        (Some(_), None) => Ok(None),
-        (Some(number), Some(b'\n')) => Ok(Some((number, at + digits + 2))),
-        _ => Err(malformed(error_message)),
+    let number = rest.get(..digits).and_then(integer).ok_or_else(|| malformed(error_message))?;
+    let after_carriage_return = rest.get(digits + 1);
+    match after_carriage_return {
+        None => Ok(None),
+        Some(b'\n') => Ok(Some((number, at + digits + b"\r\n".len()))),
+        Some(_) => Err(malformed(error_message)),
     }
 }
 
+/// Parses the bulk string at `at`, and returns the range of its contents.
 #[inline(always)]
 fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usize>> {
     match input.get(at) {
@@ -208,6 +212,7 @@ fn bulk(input: &[u8], at: usize, limits: CommandLimits) -> ParseResult<Range<usi
     }
 }
 
+/// Parses a command that is a line of words, and returns the offset after that line.
 #[cold]
 fn inline(
     input: &mut [u8],
@@ -262,35 +267,57 @@ fn is_http(line: &[u8]) -> bool {
 
 /// Returns the first word without its quotes, and the rest of the line. Returns `None` if a quote
 /// is not closed, or if the word continues after it.
-fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let mut word = Vec::new();
-    let mut quote = None;
+fn word(line: &[u8]) -> Option<(Vec<u8>, &[u8])> {
+    let plain_end =
+        line.iter().position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'"' | b'\''));
+    let (plain, after_plain) = line.split_at(plain_end.unwrap_or(line.len()));
+    let mut word = plain.to_vec();
 
+    let [quote @ (b'"' | b'\''), quoted @ ..] = after_plain else {
+        return Some((word, after_plain));
+    };
+    let after_quotes = unquote(quoted, *quote, &mut word)?;
+
+    let ends_word = after_quotes.first().is_none_or(u8::is_ascii_whitespace);
+    ends_word.then_some((word, after_quotes))
+}
+
+/// Appends the text up to the closing `quote` to `word`, and returns the text after that quote.
+/// Returns `None` if the quote is not closed.
+fn unquote<'a>(mut text: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
-        let (byte, after) = match (quote, rest) {
-            (None, []) => return Some((word, rest)),
-            (None, [space, ..]) if space.is_ascii_whitespace() => return Some((word, rest)),
-            (None, [opening @ (b'"' | b'\''), after @ ..]) => {
-                quote = Some(*opening);
-                rest = after;
-                continue;
-            }
-            (Some(_), []) => return None,
-            (Some(opening), [closing, after @ ..]) if opening == *closing => {
-                return after.first().is_none_or(u8::is_ascii_whitespace).then_some((word, after));
-            }
-            (Some(b'"'), [b'\\', b'x', high, low, after @ ..])
-                if let Some(byte) = hex_byte(*high, *low) =>
-            {
-                (byte, after)
-            }
-            (Some(b'"'), [b'\\', escaped, after @ ..]) => (unescape(*escaped), after),
-            (Some(b'\''), [b'\\', b'\'', after @ ..]) => (b'\'', after),
-            (_, [byte, after @ ..]) => (*byte, after),
-        };
+        if let Some(after_quote) = text.strip_prefix(&[quote]) {
+            return Some(after_quote);
+        }
 
+        let (byte, after_byte) =
+            if quote == b'"' { double_quoted_byte(text)? } else { single_quoted_byte(text)? };
         word.push(byte);
-        rest = after;
+        text = after_byte;
+    }
+}
+
+/// Splits off one byte or escape sequence, such as `\n` or `\x41`.
+fn double_quoted_byte(text: &[u8]) -> Option<(u8, &[u8])> {
+    if let [b'\\', b'x', high, low, after @ ..] = text
+        && let Some(byte) = hex_byte(*high, *low)
+    {
+        return Some((byte, after));
+    }
+
+    match text {
+        [b'\\', escaped, after @ ..] => Some((unescape(*escaped), after)),
+        [byte, after @ ..] => Some((*byte, after)),
+        [] => None,
+    }
+}
+
+/// Splits off one byte or `\'`, which is the only escape sequence inside single quotes.
+const fn single_quoted_byte(text: &[u8]) -> Option<(u8, &[u8])> {
+    match text {
+        [b'\\', b'\'', after @ ..] => Some((b'\'', after)),
+        [byte, after @ ..] => Some((*byte, after)),
+        [] => None,
     }
 }
 

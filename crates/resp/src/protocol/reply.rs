@@ -133,54 +133,58 @@ impl Reply {
     #[inline(always)]
     pub(crate) fn write_header(self, out: &mut Vec<u8>, version: RespVersion) -> ReplyBody {
         let is_resp3 = version == RespVersion::Resp3;
-        let (kind, count, elements) = match self {
-            Self::Status(text) => return write_line(out, b'+', &text),
-            Self::Error(text) => return write_line(out, b'-', &text),
+        match self {
+            Self::Status(text) => write_line(out, b'+', &text),
+            Self::Error(text) => write_line(out, b'-', &text),
             Self::Integer(number) => {
-                return write_line(out, b':', itoa::Buffer::new().format(number).as_bytes());
+                write_line(out, b':', itoa::Buffer::new().format(number).as_bytes())
             }
+
+            // These arms are the encodings that only RESP3 has.
             Self::Double(number) if is_resp3 => {
-                return write_line(out, b',', format_double(number).as_bytes());
+                write_line(out, b',', format_double(number).as_bytes())
             }
-            Self::Double(number) => {
-                write_string(out, format_double(number).as_bytes());
-                return ReplyBody::Empty;
-            }
-            Self::Null | Self::NullArray if is_resp3 => return write_line(out, b'_', b""),
-            Self::Null => return write_line(out, b'$', b"-1"),
-            Self::NullArray => return write_line(out, b'*', b"-1"),
-            Self::BigNumber(digits) if is_resp3 => return write_line(out, b'(', &digits),
+            Self::Null | Self::NullArray if is_resp3 => write_line(out, b'_', b""),
+            Self::BigNumber(digits) if is_resp3 => write_line(out, b'(', &digits),
             Self::Verbatim(format, bytes) if is_resp3 => {
                 write_length(out, b'=', format.len() + b":".len() + bytes.len());
                 out.extend_from_slice(&format);
                 out.push(b':');
-                return ReplyBody::Bytes(bytes);
+                ReplyBody::Bytes(bytes)
             }
+            Self::Set(items) if is_resp3 => start_aggregate(out, b'~', items.len(), items),
+            Self::Push(items) if is_resp3 => start_aggregate(out, b'>', items.len(), items),
+            Self::Pairs(items) if is_resp3 => {
+                start_aggregate(out, b'*', items.len() / 2, nest_pairs(items))
+            }
+            Self::Map(items) | Self::PairMap(items) if is_resp3 => {
+                start_aggregate(out, b'%', items.len() / 2, items)
+            }
+
+            // These arms are the RESP2 encodings, which RESP3 shares for strings and arrays.
+            Self::Double(number) => {
+                write_string(out, format_double(number).as_bytes());
+                ReplyBody::Empty
+            }
+            Self::Null => write_line(out, b'$', b"-1"),
+            Self::NullArray => write_line(out, b'*', b"-1"),
             Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
                 write_length(out, b'$', bytes.len());
-                return ReplyBody::Bytes(bytes);
+                ReplyBody::Bytes(bytes)
             }
             Self::Strings(count, mut encoded) => {
                 write_length(out, b'*', count as usize);
                 // The caller appends the CRLF of the last string.
-                encoded.truncate(encoded.len().saturating_sub(2));
-                return ReplyBody::Bytes(encoded);
+                encoded.truncate(encoded.len().saturating_sub(b"\r\n".len()));
+                ReplyBody::Bytes(encoded)
             }
-            Self::Set(items) if is_resp3 => (b'~', items.len(), items),
-            Self::Pairs(items) if is_resp3 => (b'*', items.len() / 2, nest_pairs(items)),
-            Self::PairMap(items) if !is_resp3 => (b'*', items.len() / 2, nest_pairs(items)),
-            Self::Map(items) | Self::PairMap(items) if is_resp3 => (b'%', items.len() / 2, items),
-            Self::Push(items) if is_resp3 => (b'>', items.len(), items),
+            Self::PairMap(items) => start_aggregate(out, b'*', items.len() / 2, nest_pairs(items)),
             Self::Array(items)
             | Self::Set(items)
             | Self::Map(items)
             | Self::Push(items)
-            | Self::Pairs(items)
-            | Self::PairMap(items) => (b'*', items.len(), items),
-        };
-
-        write_length(out, kind, count);
-        ReplyBody::Elements(elements)
+            | Self::Pairs(items) => start_aggregate(out, b'*', items.len(), items),
+        }
     }
 }
 
@@ -218,10 +222,12 @@ pub(crate) fn decode_strings(encoded: &Bytes) -> Reply {
 /// Splits off the first bulk string, or returns `None` at the end. The input is well-formed,
 /// because this process has encoded it.
 fn take_string<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let end = memchr::memchr(b'\r', rest)?;
-    let length = usize::try_from(integer(rest.get(1..end)?)?).ok()?;
-    let (string, after) = rest.get(end + 2..)?.split_at_checked(length)?;
-    *rest = after.get(2..)?;
+    let header_end = memchr::memchr(b'\r', rest)?;
+    let digits = rest.get(b"$".len()..header_end)?;
+    let length = usize::try_from(integer(digits)?).ok()?;
+
+    let (string, after) = rest.get(header_end + b"\r\n".len()..)?.split_at_checked(length)?;
+    *rest = after.get(b"\r\n".len()..)?;
     Some(string)
 }
 
@@ -240,6 +246,14 @@ pub(crate) fn write_string(out: &mut Vec<u8>, value: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// Appends the header of an array, a set, a map or a push, and returns its elements as the body.
+#[inline]
+fn start_aggregate(out: &mut Vec<u8>, kind: u8, count: usize, elements: Vec<Reply>) -> ReplyBody {
+    write_length(out, kind, count);
+    ReplyBody::Elements(elements)
+}
+
+/// Appends a type byte and a length. Most lengths are short, so those have fast paths.
 fn write_length(out: &mut Vec<u8>, kind: u8, length: usize) {
     let digit = |unit: usize| b'0' + (length / unit % 10) as u8;
     match length {
