@@ -174,6 +174,7 @@ impl OpenTable<'_, '_> {
 
     fn splice(&mut self, ranks: Range<u64>, cell: Option<&[u8]>) -> Result<(), ViewError> {
         self.groups.head()?;
+
         let mut tree = self.tree();
         tree.splice(self, ranks, cell)?;
         self.table.length = tree.length;
