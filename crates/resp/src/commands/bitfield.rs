@@ -34,7 +34,7 @@ pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes])
 pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, offset], value) = split(arguments)?;
 
-    // Only `BITFIELD` accepts an offset with `#`, so replace it with one that is rejected.
+    // Only `BITFIELD` accepts an offset such as `#2`. An empty offset fails with the right error.
     let offset: &[u8] = if offset.starts_with(b"#") { b"" } else { offset };
     let field = Bitfield::parse(b"u1", offset)?;
     let action = match value.first().map(|value| integer(value)) {
@@ -60,7 +60,9 @@ fn execute(
     context.charge(operations.len() * size_of::<Reply>())?;
 
     let writes = operations.iter().filter(|operation| operation.writes());
-    let Some(end) = writes.map(|operation| operation.field.end_byte()).max() else {
+    let written_end = writes.map(|operation| operation.field.end_byte()).max();
+    let Some(written_end) = written_end else {
+        // All operations are reads, so the string needs neither padding nor a copy.
         let values = operations.iter().map(|operation| operation.field.read(&previous.bytes));
         return Ok(Reply::Array(values.map(Reply::Integer).collect()));
     };
@@ -68,7 +70,7 @@ fn execute(
     // The command needs write permission even if it turns out to change nothing.
     context.view.contains(&key, Permission::Write)?;
 
-    let length = previous.bytes.len().max(end);
+    let length = previous.bytes.len().max(written_end);
     if length > context.node.service.limits().value_bytes_max {
         return Err(CommandError::string_too_large());
     }
@@ -168,23 +170,19 @@ impl BitfieldOperation {
 
         let wanted = match self.action {
             BitfieldAction::Get => return Reply::Integer(previous),
-            // Redis treats a negative number as too large, not too small, if the field is unsigned
-            // or if the number's distance from the maximum overflows 64 bits.
-            BitfieldAction::Set(number)
-                if number < min && (!field.is_signed || max.checked_sub(number).is_none()) =>
-            {
-                i128::from(number.cast_unsigned())
-            }
-            BitfieldAction::Set(number) => i128::from(number),
+            BitfieldAction::Set(number) => field.widen(number),
             BitfieldAction::Add(increment) => i128::from(previous) + i128::from(increment),
         };
 
         let nearest = wanted.clamp(min.into(), max.into());
-        match self.overflow {
-            BitfieldOverflow::Fail if nearest != wanted => return Reply::Null,
-            BitfieldOverflow::Fail | BitfieldOverflow::Saturate => field.write(bytes, nearest),
-            BitfieldOverflow::Wrap => field.write(bytes, wanted),
-        }
+        let fits = nearest == wanted;
+        let written = match self.overflow {
+            BitfieldOverflow::Wrap => wanted,
+            BitfieldOverflow::Saturate => nearest,
+            BitfieldOverflow::Fail if fits => wanted,
+            BitfieldOverflow::Fail => return Reply::Null,
+        };
+        field.write(bytes, written);
 
         let is_set = matches!(self.action, BitfieldAction::Set(_));
         Reply::Integer(if is_set { previous } else { field.read(bytes) })
@@ -237,6 +235,22 @@ impl Bitfield {
             (i64::MIN >> (64 - self.width), i64::MAX >> (64 - self.width))
         } else {
             (0, i64::MAX >> (63 - self.width))
+        }
+    }
+
+    /// Converts the argument of `SET` for the overflow check. As in Redis, some negative numbers
+    /// count as too large instead of too small, so `OVERFLOW SAT SET u8 0 -1` stores 255.
+    fn widen(self, number: i64) -> i128 {
+        let (min, max) = self.range();
+        if number >= min {
+            return number.into();
+        }
+
+        let distance_overflows = max.checked_sub(number).is_none();
+        if !self.is_signed || distance_overflows {
+            number.cast_unsigned().into()
+        } else {
+            number.into()
         }
     }
 

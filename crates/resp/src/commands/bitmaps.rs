@@ -15,6 +15,10 @@ use crate::{
     protocol::reply::Reply,
 };
 
+/// The `flip` mask of [`masked`] that leaves the bytes unchanged.
+const FLIP_NONE: u8 = 0;
+const FLIP_ALL: u8 = 0xff;
+
 pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], options) = split(arguments)?;
     let (start, end) = match options {
@@ -27,12 +31,16 @@ pub(super) fn bitcount(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let Some(value) = read_string(context, &context.key(name)?)? else {
         return Ok(Reply::Integer(0));
     };
+
+    // Two negative indexes in reverse order select nothing. `bit_range` could clamp both of them to
+    // the first unit, and would then select that unit.
     if end < start && start < 0 {
         return Ok(Reply::Integer(0));
     }
 
     let bits = bit_range(&value.bytes, (start, end), unit);
-    let counts = masked(&value.bytes, bits, 0).map(|(_, byte)| u64::from(byte.count_ones()));
+    let counts =
+        masked(&value.bytes, bits, FLIP_NONE).map(|(_, byte)| u64::from(byte.count_ones()));
     Ok(counts.sum::<u64>().into())
 }
 
@@ -42,6 +50,7 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         return Err(CommandError::text("ERR The bit argument must be 1 or 0."));
     };
 
+    // The options are `start end unit`, but an invalid unit is reported before an invalid end.
     if options.len() > 3 {
         return Err(SYNTAX);
     }
@@ -50,13 +59,14 @@ pub(super) fn bitpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let end = options.get(1).map(|end| parse_integer(end)).transpose()?;
 
     let Some(value) = read_string(context, &context.key(name)?)? else {
-        return Ok(Reply::Integer(-bit));
+        // A missing key consists of zeros, so it starts with a clear bit and has no set bit.
+        return Ok(Reply::Integer(if bit == 0 { 0 } else { -1 }));
     };
 
     // To find a clear bit, search the inverted bytes for a set bit.
-    let invert = if bit == 0 { 0xff } else { 0 };
+    let flip = if bit == 0 { FLIP_ALL } else { FLIP_NONE };
     let bits = bit_range(&value.bytes, (start.unwrap_or(0), end.unwrap_or(-1)), unit);
-    let found = masked(&value.bytes, bits.clone(), invert).find(|(_, byte)| *byte != 0);
+    let found = masked(&value.bytes, bits.clone(), flip).find(|(_, byte)| *byte != 0);
 
     Ok(match found {
         Some((first_bit, byte)) => Reply::count(first_bit + byte.leading_zeros() as usize),
@@ -161,13 +171,14 @@ fn bit_range(bytes: &[u8], (start, end): (i64, i64), unit: usize) -> Range<usize
 }
 
 /// Returns the bytes that contain a range of bits, each with the position of its first bit. They
-/// are XORed with `invert`, and the bits outside the range are cleared.
-fn masked(bytes: &[u8], bits: Range<usize>, invert: u8) -> impl Iterator<Item = (usize, u8)> {
+/// are XORed with `flip`, and the bits outside the range are cleared.
+fn masked(bytes: &[u8], bits: Range<usize>, flip: u8) -> impl Iterator<Item = (usize, u8)> {
     let covered = bytes.iter().enumerate().take(bits.end.div_ceil(8)).skip(bits.start / 8);
     covered.map(move |(index, byte)| {
-        let first = index * 8;
-        let before = bits.start.saturating_sub(first);
-        let after = (first + 8).saturating_sub(bits.end);
-        (first, (byte ^ invert) & (0xff >> before) & (0xff << after))
+        let first_bit = index * 8;
+        let bits_before_range = bits.start.saturating_sub(first_bit);
+        let bits_after_range = (first_bit + 8).saturating_sub(bits.end);
+        let in_range = (0xff >> bits_before_range) & (0xff << bits_after_range);
+        (first_bit, (byte ^ flip) & in_range)
     })
 }

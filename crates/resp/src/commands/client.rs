@@ -65,16 +65,23 @@ fn authenticate(
 }
 
 pub(super) fn auth(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    match arguments {
-        [_] if context.node.service.token_cache().caller(None).is_ok() => Err(CommandError::text(
-            "ERR AUTH <password> called without any password configured for the default user. Are \
-             you sure your configuration is correct?",
-        )),
-        [password] => authenticate(context, b"default", password),
-        [user, password] => authenticate(context, user, password),
-        _ => Err(SYNTAX),
-    }
-    .map(|()| Reply::OK)
+    let (user, password): (&[u8], _) = match arguments {
+        [password] => {
+            let needs_no_token = context.node.service.token_cache().caller(None).is_ok();
+            if needs_no_token {
+                return Err(CommandError::text(
+                    "ERR AUTH <password> called without any password configured for the default \
+                     user. Are you sure your configuration is correct?",
+                ));
+            }
+            (b"default", password)
+        }
+        [user, password] => (user, password),
+        _ => return Err(SYNTAX),
+    };
+
+    authenticate(context, user, password)?;
+    Ok(Reply::OK)
 }
 
 pub(super) fn hello(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -206,38 +213,61 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let client = context.settings_mut();
 
     match (keyword(subcommand).as_str(), arguments) {
-        ("id", []) => return Ok(Reply::Integer(client.id.cast_signed())),
-        ("info", []) => return Ok(Reply::text(context.client.info_line(context.node.address))),
-        ("list", filter) => return other_clients::list(context, filter),
-        ("kill", [_, ..]) => return other_clients::kill(context, arguments),
-        ("unblock", [id] | [id, _]) => {
-            return other_clients::unblock(context, id, arguments.get(1));
+        ("id", []) => Ok(Reply::Integer(client.id.cast_signed())),
+        ("info", []) => Ok(Reply::text(context.client.info_line(context.node.address))),
+        ("list", filter) => other_clients::list(context, filter),
+        ("kill", [_, ..]) => other_clients::kill(context, arguments),
+        ("unblock", [id]) => other_clients::unblock(context, id, None),
+        ("unblock", [id, reason]) => other_clients::unblock(context, id, Some(reason)),
+        ("getname", []) => Ok(if client.name.is_empty() {
+            Reply::Null
+        } else {
+            Reply::bulk(client.name.to_string())
+        }),
+        ("setname", [name]) => {
+            client.name = parse_label("Client names", name)?;
+            Ok(Reply::OK)
         }
-        ("getname", []) if client.name.is_empty() => return Ok(Reply::Null),
-        ("getname", []) => return Ok(Reply::bulk(client.name.to_string())),
-        ("setname", [name]) => client.name = parse_label("Client names", name)?,
-        ("setinfo", [attribute, value]) => match keyword(attribute).as_str() {
-            "lib-name" => client.library = parse_label("lib-name", value)?,
-            "lib-ver" => client.library_version = parse_label("lib-ver", value)?,
-            _ => {
-                let attribute = display_bytes(attribute);
-                return Err(format!("ERR Unrecognized option '{attribute}'").into());
-            }
-        },
-        ("reply", [mode]) if keyword(mode) == "skip" => {
-            // Skip the reply to this command and the reply to the next one.
-            if client.reply_mode != ReplyMode::Off {
-                client.reply_mode = ReplyMode::Skip(2);
-            }
-        }
+        ("setinfo", [attribute, value]) => set_library_info(context, attribute, value),
         ("reply", [mode]) => {
-            client.reply_mode = if parse_on_off(mode)? { ReplyMode::On } else { ReplyMode::Off }
+            client.reply_mode = next_reply_mode(client.reply_mode, mode)?;
+            Ok(Reply::OK)
         }
-        ("no-evict", [mode]) => client.no_evict = parse_on_off(mode)?,
+        ("no-evict", [mode]) => {
+            client.no_evict = parse_on_off(mode)?;
+            Ok(Reply::OK)
+        }
         // Keys are never evicted, so there is no access time to update.
-        ("no-touch", [mode]) => drop(parse_on_off(mode)?),
-        _ => return CLIENT.other(subcommand, arguments.len()),
+        ("no-touch", [mode]) => parse_on_off(mode).map(|_| Reply::OK),
+        _ => CLIENT.other(subcommand, arguments.len()),
+    }
+}
+
+/// Implements `CLIENT SETINFO`.
+fn set_library_info(
+    context: &mut CommandContext<'_>,
+    attribute: &[u8],
+    value: &[u8],
+) -> CommandResult {
+    let client = context.settings_mut();
+    match keyword(attribute).as_str() {
+        "lib-name" => client.library = parse_label("lib-name", value)?,
+        "lib-ver" => client.library_version = parse_label("lib-ver", value)?,
+        _ => {
+            let attribute = display_bytes(attribute);
+            return Err(format!("ERR Unrecognized option '{attribute}'").into());
+        }
     }
 
     Ok(Reply::OK)
+}
+
+/// Returns the mode of a connection after `CLIENT REPLY` with this argument.
+fn next_reply_mode(current: ReplyMode, argument: &[u8]) -> Result<ReplyMode, CommandError> {
+    if keyword(argument) != "skip" {
+        return Ok(if parse_on_off(argument)? { ReplyMode::On } else { ReplyMode::Off });
+    }
+
+    // `SKIP` omits two replies: the reply to this command and the reply to the next one.
+    Ok(if current == ReplyMode::Off { ReplyMode::Off } else { ReplyMode::Skip(2) })
 }

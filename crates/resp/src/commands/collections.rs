@@ -1,4 +1,5 @@
-//! Helpers that the commands for lists, sets, sorted sets, streams and paged hashes share.
+//! Helpers that the commands for lists, sets, sorted sets, streams and paged hashes share. The
+//! *rank* of an element is its position in the collection, counted from 0.
 
 use std::{ops::Range, time::Duration};
 
@@ -144,7 +145,8 @@ pub(super) fn replies_while(
         let before = replies.len();
         let continues = add(element, &mut replies)?;
         let bytes = replies.iter().skip(before).map(Reply::memory_bytes).sum();
-        state.meter.add(&node.reply_budget, bytes).map(|()| continues)
+        state.meter.add(&node.reply_budget, bytes)?;
+        Ok::<_, CommandError>(continues)
     })?;
 
     Ok(replies)
@@ -223,14 +225,16 @@ pub(super) fn take(range: Range<u64>, count: u64, direction: Direction) -> Range
     }
 }
 
-/// Removes a range of ranks. If the command runs in batches, this removes only as many elements as
-/// fit into the batch, starting at the end that `direction` selects. Returns the number removed.
+/// Removes a range of ranks, and returns the number removed. A removal that is too large for one
+/// transaction runs in batches. Each call then removes only as many elements as fit into the batch,
+/// starting at the end that `direction` selects.
 pub(super) fn remove_range(
     context: &mut CommandContext<'_>,
     collection: &mut Collection,
     range: Range<u64>,
     direction: Direction,
 ) -> Result<u64, CommandError> {
+    // A whole collection needs no batches, because a large tree is left to the garbage collector.
     let range = match &mut context.state.removal {
         Some(batch) if range != (0..collection.len()) => {
             let part = take(range.clone(), batch.elements_left, direction);
@@ -305,8 +309,9 @@ pub(super) fn scan_steps(arguments: &[Bytes]) -> usize {
     arguments.iter().map(Bytes::len).sum()
 }
 
+/// Returns whether any argument after a scan's key and cursor is long enough to be a slow pattern.
 pub(super) fn has_long_pattern(arguments: &[Bytes]) -> bool {
-    arguments.iter().skip(2).any(|pattern| pattern.len() > SHORT_PATTERN_BYTES_MAX)
+    arguments.iter().skip(2).any(|option| option.len() > SHORT_PATTERN_BYTES_MAX)
 }
 
 /// Returns an array with the reply of `read` for each member.
@@ -335,7 +340,9 @@ pub(super) fn scan(
 
     let is_hash = kind == CollectionKind::Hash;
     let target = if is_hash { ScanTarget::Fields } else { ScanTarget::Members };
-    let options = ScanOptions::parse(if collection.exists() { options } else { &[] }, target)?;
+    // As in Redis, the scan of a missing key ignores its options, even if they are invalid.
+    let options = if collection.exists() { options } else { &[] };
+    let options = ScanOptions::parse(options, target)?;
 
     let count = options.count.clamp(SCAN_ELEMENTS_MIN, ELEMENTS_MAX);
     let (elements, next) = collection.scan(context.view, cursor, count)?;
@@ -448,7 +455,8 @@ pub(super) fn random_ranks(
     length: u64,
     count: i64,
 ) -> Result<Vec<u64>, CommandError> {
-    let wanted = if count < 0 && length > 0 {
+    let allows_repeats = count < 0;
+    let wanted = if allows_repeats && length > 0 {
         count.unsigned_abs()
     } else {
         length.min(count.unsigned_abs())
@@ -459,7 +467,7 @@ pub(super) fn random_ranks(
     }
     context.charge(wanted as usize * size_of::<u64>())?;
 
-    Ok(if count < 0 {
+    Ok(if allows_repeats {
         (0..wanted).map(|_| rand::random_range(0..length)).collect()
     } else {
         let ranks = rand::seq::index::sample(&mut rand::rng(), length as usize, wanted as usize);
@@ -509,9 +517,11 @@ impl RandomSample {
         let expired_count = expired.end - expired.start;
 
         let mut replies = Vec::new();
-        for rank in self.ranks(context, collection.len() - expired_count)? {
+        for live_rank in self.ranks(context, collection.len() - expired_count)? {
             context.check_deadline()?;
-            let rank = if rank < expired.start { rank } else { rank + expired_count };
+            // The expired fields of a hash form one range of ranks, which the sample steps over.
+            let rank =
+                if live_rank < expired.start { live_rank } else { live_rank + expired_count };
             let element = collection.get(context.view, rank)?;
             for reply in columns(element).into_iter().take(self.columns) {
                 context.charge(reply.memory_bytes())?;
@@ -523,10 +533,9 @@ impl RandomSample {
     }
 
     pub(super) fn reply(self, mut replies: Vec<Reply>) -> Reply {
-        match (self.count, self.columns) {
-            (None, _) => replies.pop().unwrap_or(Reply::Null),
-            (_, 1) => Reply::Array(replies),
-            _ => Reply::Pairs(replies),
+        if self.count.is_none() {
+            return replies.pop().unwrap_or(Reply::Null);
         }
+        if self.columns == 1 { Reply::Array(replies) } else { Reply::Pairs(replies) }
     }
 }

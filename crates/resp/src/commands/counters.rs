@@ -20,12 +20,14 @@ use crate::{
     },
 };
 
-/// Returns the amount that an integer increment adds. Without an argument, that is its sign.
+/// Returns the amount to add. `sign` is 1 for `INCR` and `INCRBY`, and -1 for `DECR` and `DECRBY`.
+/// The amount follows the key in `arguments`, and is 1 by default.
 fn delta(sign: i64, arguments: &[Bytes]) -> Result<i64, CommandError> {
     let amount = arguments.get(1).map_or(Ok(1), |amount| parse_integer(amount))?;
     amount.checked_mul(sign).ok_or(CommandError::text("ERR decrement would overflow"))
 }
 
+/// Returns the increment as a patch that the store can apply, or `None` if the amount is invalid.
 pub(super) fn patch(sign: i64, arguments: &[Bytes]) -> Option<(Edit, Expiry)> {
     Some((Edit::Increment(delta(sign, arguments).ok()?), Expiry::Keep))
 }
@@ -39,6 +41,7 @@ fn counter(context: &mut CommandContext<'_>, key: &Key) -> Result<TransactionVal
     }))
 }
 
+/// Returns the text of a counter, without the whitespace that may surround a JSON number.
 fn digits(content: &TransactionValue) -> &[u8] {
     if is_json(content) { content.bytes.trim_ascii() } else { &content.bytes }
 }
@@ -55,7 +58,8 @@ pub(super) fn increment(
     let current = counter(context, &key)?;
     let sum = parse_integer(digits(&current))?.checked_add(delta).ok_or(OVERFLOW)?;
 
-    // Unlike a vector, an owner needs no second allocation when the value is shared.
+    // `Bytes::from_owner` allocates once, while `Bytes` from a `Vec` can allocate again when
+    // cloned.
     let digits = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
     let bytes = Bytes::from_owner(digits);
     context.view.put(&key, TransactionValue { bytes, ..current })?;

@@ -71,7 +71,7 @@ impl Expiration {
             .ok_or_else(|| invalid_expire_time(command))?;
 
         // A relative TTL starts at the commit, according to the clock of the node that orders the
-        // writes.
+        // writes. A duration that is too long for that form is stored as a point in time.
         let ttl = if !unit.is_absolute
             && let Ok(duration) = Ttl::from_millis(at_ms.abs_diff(now_ms))
         {
@@ -126,9 +126,12 @@ impl Expiration {
 
 /// Returns the TTL for a time argument, unless it is invalid or not in the future.
 pub(super) fn future_ttl(unit: TimeUnit, time: &[u8], now_ms: i64) -> Option<Ttl> {
+    // The command's name only appears in the error, which is discarded.
     Expiration::parse_positive("", unit, time, now_ms).ok()?.ttl
 }
 
+/// Returns an `EXPIRE` as a patch that the store can apply, unless it has options or deletes the
+/// key.
 pub(super) fn patch(unit: TimeUnit, arguments: &[Bytes], now_ms: i64) -> Option<(Edit, Expiry)> {
     let [_, time] = arguments else { return None };
     Some((Edit::Keep, Expiry::Set(Some(future_ttl(unit, time, now_ms)?))))
@@ -185,12 +188,16 @@ impl ExpireConditions {
     /// Returns whether `new_ms` may replace the expiration time of an existing key. `current_ms` is
     /// `None` if the key never expires, which counts as later than any time.
     fn allow(&self, current_ms: Option<i64>, new_ms: i64) -> bool {
-        match current_ms {
-            None => !self.xx && !self.gt,
-            Some(_) if self.nx => false,
-            Some(current_ms) if self.gt => new_ms > current_ms,
-            Some(current_ms) if self.lt => new_ms < current_ms,
-            Some(_) => true,
+        let Some(current_ms) = current_ms else { return !self.xx && !self.gt };
+
+        if self.nx {
+            false
+        } else if self.gt {
+            new_ms > current_ms
+        } else if self.lt {
+            new_ms < current_ms
+        } else {
+            true
         }
     }
 }
@@ -234,7 +241,8 @@ pub(super) fn ttl(
     // means that the key is missing or never expires.
     let origin_ms = if unit.is_absolute { 0 } else { context.now_ms() };
     let millis = (expires_ms(context, ttl) - origin_ms).max(0);
-    Ok(Reply::Integer((millis + unit.millis / 2) / unit.millis))
+    let rounded_to_nearest = (millis + unit.millis / 2) / unit.millis;
+    Ok(Reply::Integer(rounded_to_nearest))
 }
 
 pub(super) fn persist(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

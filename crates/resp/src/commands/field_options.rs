@@ -99,17 +99,21 @@ impl<'a> ExpireArguments<'a> {
         let mut fields = None;
         let mut condition = ExpireCondition::Always;
         let mut has_conflict = false;
-        while let Some((option, following)) = rest.split_first() {
-            rest = following;
-            if !is_fields(option) {
-                let parsed = ExpireCondition::parse(option)?;
-                has_conflict |= condition != ExpireCondition::Always && condition != parsed;
-                condition = parsed;
-            } else if fields.is_some() {
-                return Err(REPEATED_FIELDS);
-            } else {
+        while let Some(option) = rest.split_off_first() {
+            if is_fields(option) {
+                if fields.is_some() {
+                    return Err(REPEATED_FIELDS);
+                }
                 fields = Some(Self::take_fields(&mut rest)?);
+                continue;
             }
+
+            // A condition may be repeated. Two different ones are reported after all other errors.
+            let parsed = ExpireCondition::parse(option)?;
+            if condition != ExpireCondition::Always && condition != parsed {
+                has_conflict = true;
+            }
+            condition = parsed;
         }
 
         let fields = fields.ok_or(NO_FIELDS)?;
@@ -265,8 +269,8 @@ pub(super) fn parse_fields(arguments: &[Bytes]) -> Result<&[Bytes], CommandError
     Ok(fields)
 }
 
-/// Removes a number of fields and those fields from `rest`. Fails with the message `invalid` if the
-/// number is not a positive 32-bit integer.
+/// Removes `numfields` and that many fields from the front of `rest`, and returns the fields. Fails
+/// with the message `invalid` if `numfields` is not a positive 32-bit integer.
 fn take_counted<'a>(
     rest: &mut &'a [Bytes],
     strings_per_field: usize,

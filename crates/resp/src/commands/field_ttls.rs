@@ -45,14 +45,21 @@ pub(super) fn hexpire(
         })?;
     let change = TtlChange::until(context, deadline);
 
+    // A hash that is a JSON object must become a collection before a field can get a TTL. None of
+    // its fields has a TTL yet, so the condition has the same result for all of them.
     let may_add_ttl = change.sets_deadline() && condition.allows(FieldExpiry::Never, deadline);
     let expiring = if may_add_ttl { fields } else { &[] };
     update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
         edit_each(hash, fields, |hash, field| {
             let current = hash.expiry(field)?;
+            if !current.exists() {
+                return Ok(NO_FIELD);
+            }
+            if !condition.allows(current, deadline) {
+                return Ok(CONDITION_NOT_MET);
+            }
+
             match change {
-                _ if !current.exists() => Ok(NO_FIELD),
-                _ if !condition.allows(current, deadline) => Ok(CONDITION_NOT_MET),
                 TtlChange::Set(ttl) => hash.set_ttl(field, ttl).map(|()| CHANGED),
                 TtlChange::Delete => hash.remove(field).map(|_| DELETED),
             }
@@ -139,10 +146,12 @@ fn get_and_change(
     change: TtlChange,
 ) -> CommandResult {
     check_write_permission(context, name)?;
-    let mut replies = match values(context, name, fields)? {
-        Reply::Array(replies) if change != TtlChange::Set(FieldTtl::Keep) => replies.into_iter(),
-        reply => return Ok(reply),
-    };
+    let reply = values(context, name, fields)?;
+    if change == TtlChange::Set(FieldTtl::Keep) {
+        return Ok(reply);
+    }
+    let Reply::Array(replies) = reply else { return Ok(reply) };
+    let mut replies = replies.into_iter();
 
     let expiring = if change.sets_deadline() { fields } else { &[] };
     update_with_ttls(context, name, NewTtls::IfPresent(expiring), |hash| {
@@ -169,6 +178,7 @@ fn parse<'a, T>(
 
     let parsed = parse_rest(context, rest);
     if parsed.is_err() {
+        // The read has no result, but it fails if the key holds another type.
         read(context, name, |_, _| Ok(()), |_, _| Ok(()))?;
     }
     Ok((name, parsed?))

@@ -178,7 +178,8 @@ pub(super) fn read<T>(
     result
 }
 
-/// Modifies a hash. `added` contains the field names and values that the command may store.
+/// Modifies a hash. `added` contains the field names and values that the command may store, which
+/// bound the growth of a JSON object. It is empty for a command that only removes data.
 pub(super) fn update(
     context: &mut CommandContext<'_>,
     name: &[u8],
@@ -223,7 +224,7 @@ pub(super) fn store(
     update(context, name, added, command)
 }
 
-/// The fields to which a command gives a TTL, if no field has one yet.
+/// The fields to which a command would give a TTL if the hash is still a JSON object.
 #[derive(Clone, Copy)]
 pub(super) enum NewTtls<'a> {
     /// Those of these fields that exist.
@@ -233,6 +234,7 @@ pub(super) enum NewTtls<'a> {
 }
 
 impl NewTtls<'_> {
+    /// Returns whether at least one field of `hash` will get a TTL.
     fn affect(self, hash: &RedisHash) -> bool {
         match self {
             Self::IfPresent(fields) => fields.iter().any(|field| hash.get(field).is_some()),

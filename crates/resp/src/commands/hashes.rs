@@ -1,4 +1,5 @@
-//! The hash commands, except those for field TTLs.
+//! The hash commands, except those for field TTLs. A hash is stored either as a JSON object or as a
+//! collection, so [`read`] takes one closure for each of these forms, in that order.
 
 use std::ops::Range;
 
@@ -24,6 +25,11 @@ use crate::{
     },
 };
 
+// The selections of columns. A field's name is column 0, and its value is column 1.
+const NAMES: Range<usize> = 0..1;
+const VALUES: Range<usize> = 1..2;
+const NAMES_AND_VALUES: Range<usize> = 0..2;
+
 fn collection_value(
     context: &mut CommandContext<'_>,
     hash: &Collection,
@@ -34,8 +40,7 @@ fn collection_value(
     Ok(value.map(collections::detached).into())
 }
 
-/// Returns the selected columns of every field that has not expired. Column 0 is the field's name,
-/// and column 1 is its value.
+/// Returns the selected columns of every field that has not expired.
 fn collection_columns(
     context: &mut CommandContext<'_>,
     hash: &Collection,
@@ -57,8 +62,9 @@ fn columns_of_ranks(
     ranks: Range<u64>,
     columns: &Range<usize>,
 ) -> Result<Vec<Reply>, CommandError> {
-    // An element of an inline hash is already a copy, so a reply with all of it needs no other.
-    let needs_copy = hash.paged_bytes().is_some() || columns.len() == 1;
+    // A slice would keep its whole page in memory, or the column that the reply omits. Only an
+    // element of an inline hash has its own buffer, which a reply with both columns can share.
+    let needs_copy = hash.paged_bytes().is_some() || *columns != NAMES_AND_VALUES;
 
     collections::replies_while(context, hash, ranks, Forward, |element, replies| {
         for string in element.fields().take(columns.end).skip(columns.start) {
@@ -160,7 +166,7 @@ pub(super) fn hgetall(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
         context,
         name,
         |hash, builder| builder.replies(hash.pairs().flatten()).map(Reply::Map),
-        |context, hash| collection_columns(context, hash, 0..2).map(Reply::Map),
+        |context, hash| collection_columns(context, hash, NAMES_AND_VALUES).map(Reply::Map),
     )
 }
 
@@ -170,7 +176,7 @@ pub(super) fn hkeys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         context,
         name,
         |hash, builder| builder.replies(hash.pairs().map(|[field, _]| field)).map(Reply::Array),
-        |context, hash| collection_columns(context, hash, 0..1).map(Reply::Array),
+        |context, hash| collection_columns(context, hash, NAMES).map(Reply::Array),
     )
 }
 
@@ -180,15 +186,14 @@ pub(super) fn hvals(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         context,
         name,
         |hash, builder| builder.replies(hash.pairs().map(|[_, value]| value)).map(Reply::Array),
-        |context, hash| collection_columns(context, hash, 1..2).map(Reply::Array),
+        |context, hash| collection_columns(context, hash, VALUES).map(Reply::Array),
     )
 }
 
 pub(super) fn hdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
-    update(context, name, &[], |hash| {
-        count_where(hash, fields.as_chunks().0, |hash, [field]| hash.remove(field))
-    })
+    let (fields, _) = fields.as_chunks::<1>();
+    update(context, name, &[], |hash| count_where(hash, fields, |hash, [field]| hash.remove(field)))
 }
 
 pub(super) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -263,6 +268,7 @@ pub(super) fn hscan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         context,
         name,
         |hash, builder| {
+            // As in Redis, the scan of a missing key ignores its options, even if they are invalid.
             let options = if hash.len() == 0 { &[] } else { options };
             let options = ScanOptions::parse(options, ScanTarget::Fields)?;
 

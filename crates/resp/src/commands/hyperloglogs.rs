@@ -14,16 +14,19 @@ use crate::{
     protocol::reply::Reply,
 };
 
-/// Each counter is expanded to 16 KiB, however small it is stored.
+/// Estimates the work of a command. Each counter is expanded to 16 KiB, however small it is stored.
 pub(super) const fn steps(arguments: &[Bytes]) -> usize {
-    arguments.len() * 4
+    const STEPS_PER_COUNTER: usize = 4;
+    arguments.len() * STEPS_PER_COUNTER
 }
 
 pub(super) fn pfadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let (names @ [name], elements) = split(arguments)?;
     let mut counter = union(context, names)?;
 
-    let mut is_changed = !context.view.contains(&context.key(name)?, Permission::Write)?;
+    // Creating the key counts as a change, even without any elements.
+    let exists = context.view.contains(&context.key(name)?, Permission::Write)?;
+    let mut is_changed = !exists;
     for element in elements {
         is_changed |= counter.add(element);
     }

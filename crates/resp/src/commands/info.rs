@@ -218,6 +218,7 @@ fn memory_section() -> String {
 
 fn cpu_section() -> String {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // The program's name is in parentheses, and can itself contain spaces and parentheses.
     let after_name = stat.rsplit(')').next().unwrap_or_default();
     let times = after_name.split_whitespace().skip(FIELDS_BEFORE_CPU_TIMES);
 
@@ -235,7 +236,7 @@ fn proc_bytes<const N: usize>(path: &str, names: [&str; N]) -> [u64; N] {
         let kib = status.lines().find_map(|line| {
             line.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
         });
-        kib.unwrap_or(0) << 10
+        kib.unwrap_or(0) * 1_024
     })
 }
 

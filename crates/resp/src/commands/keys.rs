@@ -27,6 +27,7 @@ pub(super) fn del(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandR
             context.view.delete(&key)?;
             deleted += 1;
         } else {
+            // The key may only look expired, and could reappear if the clock is corrected.
             context.view.delete_if_hidden(&key)?;
         }
     }
@@ -88,16 +89,20 @@ fn transfer(
         return Ok(TransferOutcome::DestinationKept);
     }
 
-    // The parts of a paged collection, and the reminder of a hash, belong to exactly one key.
-    let paged = Collection::kind_bound_to_key(&content)
-        .map(|kind| Collection::open(view, from.clone(), kind));
-    match (paged.transpose()?, mode) {
-        (Some(paged), TransferMode::Move) => {
-            view.put(to, content)?;
-            paged.transfer_to(view, to)?;
+    // Hidden entries name the key of some collections: the owner record of a tree, and the reminder
+    // to delete a hash's expired fields. Copying only the value would leave those entries behind.
+    match Collection::kind_bound_to_key(&content) {
+        None => view.put(to, content)?,
+        Some(kind) => {
+            let collection = Collection::open(view, from.clone(), kind)?;
+            match mode {
+                TransferMode::Copy => collection.copy_to(view, to.clone())?,
+                TransferMode::Move => {
+                    view.put(to, content)?;
+                    collection.transfer_to(view, to)?;
+                }
+            }
         }
-        (Some(paged), TransferMode::Copy) => paged.copy_to(view, to.clone())?,
-        (None, _) => view.put(to, content)?,
     }
 
     if mode == TransferMode::Move {

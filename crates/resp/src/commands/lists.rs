@@ -75,6 +75,7 @@ fn pop_from(
     let popped = limit
         .read(context, list, range.clone(), direction, |element| [Reply::Bulk(element.payload)])?;
 
+    // The limit may have ended the read early, and only the elements in the reply are removed.
     list.remove(context.view, take(range, popped.len() as u64, direction))?;
     Ok(popped)
 }
@@ -258,11 +259,12 @@ pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
 
     update(context, name, List, |context, list| {
         let mut found = None;
-        list.find(context.view, (0..list.len(), false), pivot, |rank| {
+        list.find(context.view, (0..list.len(), Forward.is_reverse()), pivot, |rank| {
             found = Some(rank);
             Ok::<_, CommandError>(false)
         })?;
         let Some(rank) = found else {
+            // Redis replies -1 if the pivot is missing, and 0 if the list is missing.
             return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
         };
 
@@ -276,34 +278,48 @@ pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let count = parse_integer(count)?;
 
     update(context, name, List, |context, list| {
-        let CommandContext { view, state, node, .. } = context;
-
-        // Adjacent matches are removed together.
-        let mut runs = Vec::<Range<u64>>::new();
-        let mut found = 0;
-        let is_reverse = count < 0;
-        list.find(view, (0..list.len(), is_reverse), payload, |rank| {
-            match runs.last_mut() {
-                Some(run) if run.end == rank => run.end += 1,
-                Some(run) if run.start == rank + 1 => run.start -= 1,
-                _ => {
-                    state.meter.add(&node.reply_budget, size_of::<Range<u64>>())?;
-                    runs.push(rank..rank + 1);
-                }
-            }
-            found += 1;
-            Ok::<_, CommandError>(found != count.unsigned_abs())
-        })?;
+        let direction = if count < 0 { Reverse } else { Forward };
+        let (mut runs, found) = find_runs(context, list, payload, direction, count.unsigned_abs())?;
 
         // Remove the highest ranks first, so that the ranks of the other runs remain valid.
-        if count >= 0 {
+        if direction == Forward {
             runs.reverse();
         }
         for run in runs {
-            list.remove(view, run)?;
+            list.remove(context.view, run)?;
         }
         Ok(found.into())
     })
+}
+
+/// Finds up to `limit` elements that equal `payload`, or all of them if `limit` is 0. Returns the
+/// ranges of adjacent matches in the order of the search, and the number of matches.
+fn find_runs(
+    context: &mut CommandContext<'_>,
+    list: &Collection,
+    payload: &[u8],
+    direction: Direction,
+    limit: u64,
+) -> Result<(Vec<Range<u64>>, u64), CommandError> {
+    let CommandContext { view, state, node, .. } = context;
+    let mut runs = Vec::<Range<u64>>::new();
+    let mut found = 0;
+
+    list.find(view, (0..list.len(), direction.is_reverse()), payload, |rank| {
+        // A forward search extends a run at its end, and a reverse search at its start.
+        match runs.last_mut() {
+            Some(run) if run.end == rank => run.end += 1,
+            Some(run) if run.start == rank + 1 => run.start -= 1,
+            _ => {
+                state.meter.add(&node.reply_budget, size_of::<Range<u64>>())?;
+                runs.push(rank..rank + 1);
+            }
+        }
+
+        found += 1;
+        Ok::<_, CommandError>(found != limit)
+    })?;
+    Ok((runs, found))
 }
 
 pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -312,21 +328,28 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     let stop = parse_integer(stop)?;
 
     update(context, name, List, |context, list| {
+        // With `0..0`, the first removal below covers the whole list, which is the cheapest case.
         let kept = index_range(list.len(), start, stop);
         let kept = if kept.is_empty() { 0..0 } else { kept };
-        if context.state.removal.is_none()
-            && list.try_keep_only(context.view, std::slice::from_ref(&kept))?
-        {
-            return Ok(Reply::OK);
+
+        // If few elements remain, copying them is cheaper than removing the others.
+        let runs_in_batches = context.state.removal.is_some();
+        if !runs_in_batches {
+            let is_trimmed = list.try_keep_only(context.view, std::slice::from_ref(&kept))?;
+            if is_trimmed {
+                return Ok(Reply::OK);
+            }
         }
 
-        let after = remove_range(context, list, kept.end..list.len(), Reverse)?.cast_signed();
-        let before = remove_range(context, list, 0..kept.start, Forward)?.cast_signed();
+        let removed_at_back =
+            remove_range(context, list, kept.end..list.len(), Reverse)?.cast_signed();
+        let removed_at_front = remove_range(context, list, 0..kept.start, Forward)?.cast_signed();
 
         if let Some(batch) = &mut context.state.removal {
             // The next batch must select the same elements in the shorter list.
-            let indexes =
-                [start, stop].map(|index| if index < 0 { index + after } else { index - before });
+            let indexes = [start, stop].map(|index| {
+                if index < 0 { index + removed_at_back } else { index - removed_at_front }
+            });
             batch.indexes = Some(indexes);
         }
         Ok(Reply::OK)
@@ -352,7 +375,8 @@ pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
         state.meter.add(&node.reply_budget, size_of::<Reply>())?;
         ranks.push(Reply::from(rank));
-        Ok::<_, CommandError>(ranks.len() as u64 != count.unwrap_or(1))
+        let has_enough = ranks.len() as u64 == count.unwrap_or(1);
+        Ok::<_, CommandError>(!has_enough)
     })?;
 
     Ok(if count.is_some() { Reply::Array(ranks) } else { ranks.pop().unwrap_or(Reply::Null) })

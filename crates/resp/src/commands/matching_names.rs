@@ -1,4 +1,5 @@
 //! Builds the reply of `KEYS` and `SCAN` from the listed keys whose original names match a pattern.
+//! A name that is too long for a key is stored under a *shortened* key, and needs a separate read.
 
 use bytes::Bytes;
 use kvstore_types::{Key, redis_names::is_shortened};
@@ -18,7 +19,8 @@ pub(super) struct MatchingNames<'a> {
     names: Vec<Reply>,
     name_bytes: usize,
     charged_bytes: usize,
-    /// A shortened key and all keys after it, which wait so that a scan can end at any of them.
+    /// The keys from the first shortened one on. The later keys wait too, so that the names stay in
+    /// key order and a scan can end after any of them without returning a name twice.
     waiting: Vec<Key>,
 }
 
@@ -56,6 +58,7 @@ impl<'a> MatchingNames<'a> {
 
         let mut keys = waiting.iter();
         let mut bytes = 0;
+        // Each read may return the names of only the first few keys.
         while keys.len() > 0 {
             context.check_deadline()?;
             let names = context.view.original_names(keys.as_slice())?;

@@ -38,11 +38,13 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
 }
 
 pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
-    let (pairs, address) = options.as_chunks();
-    if !pairs.is_empty() && !address.is_empty() {
+    // The old form has only an address, and the new form has only pairs of a filter and its value.
+    let (pairs, unpaired) = options.as_chunks();
+    let address = unpaired.first();
+    if !pairs.is_empty() && address.is_some() {
         return Err(SYNTAX);
     }
-    let KillOptions { mut filter, skips_caller } = KillOptions::parse(address.first(), pairs)?;
+    let KillOptions { mut filter, skips_caller } = KillOptions::parse(address, pairs)?;
 
     // The caller's own connection must first send the reply.
     let id = context.client.id;
@@ -56,11 +58,11 @@ pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
         killed += 1;
     }
 
-    match (address, killed) {
-        ([], _) => Ok(Reply::count(killed)),
-        (_, 0) => Err(CommandError::text("ERR No such client")),
-        _ => Ok(Reply::OK),
+    let is_old_form = address.is_some();
+    if !is_old_form {
+        return Ok(Reply::count(killed));
     }
+    if killed == 0 { Err(CommandError::text("ERR No such client")) } else { Ok(Reply::OK) }
 }
 
 pub(super) fn unblock(
@@ -139,10 +141,12 @@ fn interrupt(
         Some(_) => peer_message::INTERRUPT_CLIENTS_BY_AGE,
         None => peer_message::INTERRUPT_CLIENTS,
     };
-    let others = context.view.broadcast(|| message(kind, &(filter, interruption)))?;
+    let responses = context.view.broadcast(|| message(kind, &(filter, interruption)))?;
 
-    let others = others.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
-    let clients = context.node.interrupt_clients(filter, interruption) + others.sum::<usize>();
+    let remote_counts =
+        responses.iter().filter_map(|count| serde_json::from_slice::<usize>(count).ok());
+    let local_count = context.node.interrupt_clients(filter, interruption);
+    let clients = local_count + remote_counts.sum::<usize>();
 
     if interruption == Interruption::Kill {
         tracing::info!(
@@ -163,6 +167,7 @@ fn filter_by_type(filter: &mut ClientFilter, kind: &[u8]) -> Result<(), CommandE
     match keyword(kind).as_str() {
         "normal" => filter.is_subscriber = Some(false),
         "pubsub" => filter.is_subscriber = Some(true),
+        // No connection has one of these types, so an empty list of IDs selects nothing.
         "master" | "replica" | "slave" => filter.ids = Some([].into()),
         _ => return Err(format!("ERR Unknown client type '{}'", display_bytes(kind)).into()),
     }

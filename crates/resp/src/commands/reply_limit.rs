@@ -24,6 +24,8 @@ pub(super) struct ReplyLimit {
     elements_left: usize,
     /// With a slow disk or database, the reply ends at this time.
     end: Option<Instant>,
+    /// Whether the current key has no element in the reply yet. Its first element ignores the
+    /// limit.
     is_new_key: bool,
 }
 
@@ -39,10 +41,11 @@ impl ReplyLimit {
 
     /// For a read of new stream entries. Without a count, it leaves memory for other consumers.
     pub(super) fn for_new_entries(context: &CommandContext<'_>, count: u64) -> Self {
-        if count == u64::MAX {
-            Self::new(context, BACKLOG_REPLY_BYTES_MAX, BACKLOG_REPLIES_PER_BUDGET)
-        } else {
+        let has_count = count != u64::MAX;
+        if has_count {
             Self::large(context)
+        } else {
+            Self::new(context, BACKLOG_REPLY_BYTES_MAX, BACKLOG_REPLIES_PER_BUDGET)
         }
     }
 

@@ -107,6 +107,7 @@ fn visit_page(
     result.and(advanced).map(|()| true)
 }
 
+/// The limit and the projection for pages that are as long as possible and have no values.
 const KEYS_ONLY: (usize, Projection) = (PAGE_ENTRIES_MAX, Projection::Header);
 
 pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -126,8 +127,10 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut matches = MatchingNames::new(options.pattern, context);
     scan_pages(context, &mut listing, &options, &mut matches)?;
 
-    let last = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?.or(listing.into_cursor());
-    let next = match last {
+    // If the long names fill the reply, the scan continues earlier than the listing would.
+    let last_in_full_reply = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?;
+    let last_key = last_in_full_reply.or(listing.into_cursor());
+    let next = match last_key {
         Some(key) => {
             node.cursors.lock().issue(context.client.id, key, has_restarted.then_some(now))
         }
@@ -157,7 +160,8 @@ fn scan_pages(
                     options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content));
                 if is_wanted { matches.add(key) } else { Ok(()) }
             })?;
-        if !has_read_page || remaining < SCAN_KEYS_MIN / 2 {
+        let has_enough = remaining < SCAN_KEYS_MIN / 2;
+        if !has_read_page || has_enough {
             break;
         }
     }
@@ -188,10 +192,13 @@ pub(super) fn count(
     let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
 
     let mut count = KeyCount::default();
-    while visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
-        count.add(content.media_type.as_ref(), content.ttl.is_some());
-        Ok(())
-    })? {}
+    let mut has_read_page = true;
+    while has_read_page {
+        has_read_page = visit_page(context, &mut listing, KEYS_ONLY, |_, content| {
+            count.add(content.media_type.as_ref(), content.ttl.is_some());
+            Ok(())
+        })?;
+    }
 
     Ok(count)
 }
@@ -215,10 +222,16 @@ pub(super) fn dbsize(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandRe
 pub(super) fn randomkey(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let database = context.client.database;
     let mut listing = KeyListing::new(context.view.caller(), Permission::Read, database, "", None)?;
-    let mut keys = Vec::new();
-    while keys.is_empty() && collect_page(context, &mut listing, &mut keys)? {}
 
-    let Some(key) = keys.get(rand::random_range(0..keys.len().max(1))) else {
+    // The key is chosen from the first page that has any.
+    let mut keys = Vec::new();
+    while keys.is_empty() {
+        let has_read_page = collect_page(context, &mut listing, &mut keys)?;
+        if !has_read_page {
+            return Ok(Reply::Null);
+        }
+    }
+    let Some(key) = keys.get(rand::random_range(0..keys.len())) else {
         return Ok(Reply::Null);
     };
 

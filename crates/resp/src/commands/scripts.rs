@@ -44,9 +44,9 @@ pub(super) fn check_server_permission(
     command: &str,
 ) -> Result<(), CommandError> {
     let caller = context.view.caller();
-    let may_change_server = caller.has(Permission::Admin)
-        || caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
-    if may_change_server {
+    let writes_all_keys =
+        caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
+    if caller.has(Permission::Admin) || writes_all_keys {
         return Ok(());
     }
 
@@ -124,10 +124,14 @@ fn run(
 
     let invocation =
         lua::ScriptInvocation { sha: &script.sha, bytecode: &script.bytecode, keys, values };
+
+    // Remember whether the script calls a command that depends on this node. A follower runs such a
+    // script itself the next time, instead of forwarding it to the leader first.
     context.state.uses_node = false;
     let result = lua::run(context, &invocation, access);
     script.uses_node.store(context.state.uses_node, Relaxed);
 
+    // A `Text` error is a result of the script, while any other error has interrupted the script.
     let is_unfinished = result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)));
     if !is_on_thread && is_unfinished {
         script.runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);

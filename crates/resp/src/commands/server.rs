@@ -46,6 +46,7 @@ pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResu
         state.time_micros = Some(view.now().as_micros());
     }
 
+    // All calls within one script or `MULTI` block return the same time.
     let micros = *state.time_micros.get_or_insert_with(|| {
         node.time.next(|| node.service.store_clock().max(view.now()).as_micros())
     });
@@ -106,7 +107,8 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
 
 /// Implements `CONFIG SET notify-keyspace-events`. If the setting is repeated, the last value wins.
 fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (pairs @ [.., [_, value]], []) = arguments.as_chunks() else { return Err(SYNTAX) };
+    let (pairs, []) = arguments.as_chunks() else { return Err(SYNTAX) };
+    let [_, value] = pairs.last().ok_or(SYNTAX)?;
     let unknown = pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events");
     if let Some([name, _]) = unknown {
         let name = display_bytes(name);
@@ -121,10 +123,10 @@ fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
     context.node.service.check_change_feed()?;
     let setting = &context.node.channels.event_flags;
-    match check_server_permission(context, "CONFIG SET") {
+    if let Err(denied) = check_server_permission(context, "CONFIG SET") {
         // Libraries send this command at startup, so any token may confirm the current setting.
-        Err(_) if *setting.lock() == flags => return Ok(Reply::OK),
-        permission => permission?,
+        let is_unchanged = *setting.lock() == flags;
+        return if is_unchanged { Ok(Reply::OK) } else { Err(denied) };
     }
 
     context.view.broadcast(|| {
@@ -142,6 +144,7 @@ pub(super) fn wait(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     Ok(Reply::count(context.node.service.replicas_per_write()))
 }
 
+/// Like [`wait`], but the reply starts with 1, because every write is also on the local disk.
 pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let [local, rest @ ..] = arguments else { return Err(SYNTAX) };
     if !matches!(parse_integer(local)?, 0 | 1) {
@@ -200,7 +203,8 @@ fn get_keys(table: &CommandTable, name: &[u8], arguments: &[Bytes]) -> CommandRe
     if spec.keys == KeyPositions::None {
         return Err(CommandError::text("ERR The command has no key arguments"));
     }
-    if !spec.accepts(arguments.len() + 1) {
+    let count_with_name = arguments.len() + 1;
+    if !spec.accepts(count_with_name) {
         return Err(CommandError::text("ERR Invalid number of arguments specified for command"));
     }
 

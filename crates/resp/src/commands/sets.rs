@@ -40,7 +40,14 @@ fn open_all(
 ) -> Result<Vec<Collection>, CommandError> {
     // A name may be repeated, and each repetition would hold the parsed set again.
     let mut seen = HashSet::new();
-    names.iter().filter(|name| seen.insert(*name)).map(|name| open(context, name, Set)).collect()
+    let mut sets = Vec::new();
+    for name in names {
+        let is_new = seen.insert(name);
+        if is_new {
+            sets.push(open(context, name, Set)?);
+        }
+    }
+    Ok(sets)
 }
 
 pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -105,24 +112,26 @@ pub(super) fn spop(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     };
 
     let mut popped = update(context, name, Set, |context, set| {
-        let mut popped = Vec::new();
         let count = count.unwrap_or(1);
         if count >= set.len() {
-            popped = payloads(context, set, 0..set.len(), Forward)?;
+            let members = payloads(context, set, 0..set.len(), Forward)?;
             set.remove(context.view, 0..set.len())?;
+            return Ok(members);
         }
 
-        while (popped.len() as u64) < count && !set.is_empty() {
+        let mut members = Vec::new();
+        for _ in 0..count {
             let rank = rand::random_range(0..set.len());
-            popped.push(member_at(context, set, rank)?);
+            members.push(member_at(context, set, rank)?);
             set.remove(context.view, rank..rank + 1)?;
         }
-        Ok(popped)
+        Ok(members)
     })?;
 
     Ok(if count.is_some() { Reply::Set(popped) } else { popped.pop().unwrap_or(Reply::Null) })
 }
 
+/// Estimates the work of `SRANDMEMBER` as the number of members that it asks for.
 pub(super) fn srandmember_steps(arguments: &[Bytes]) -> usize {
     let count = arguments.get(1).and_then(|count| integer(count)).unwrap_or(0);
     count.unsigned_abs().min(u32::MAX.into()) as usize
@@ -157,6 +166,7 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
     for name in names {
         let set = open(context, name, Set)?;
         let added = replies_while(context, &set, 0..set.len(), Forward, |element, replies| {
+            // A single set has no duplicates to filter out.
             if names.len() == 1 {
                 replies.push(Reply::Bulk(element.payload));
             } else if !seen.contains(&element.payload) {
@@ -181,6 +191,7 @@ pub(super) fn store_result(
     let ([destination], names) = split(arguments)?;
     let Reply::Set(members) = command(context, names)? else { return Err(SYNTAX) };
 
+    // The sort keys of a set are insertion counters, which start at 1.
     let elements = (1..).zip(members).filter_map(|(position, member)| match member {
         Reply::Bulk(member) => Some(Element::new(position, member)),
         _ => None,
@@ -189,7 +200,7 @@ pub(super) fn store_result(
 }
 
 pub(super) fn sinter(context: &mut CommandContext<'_>, names: &[Bytes]) -> CommandResult {
-    intersect(context, names, None)
+    intersect(context, names, Output::Members)
 }
 
 pub(super) fn sintercard(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -209,25 +220,21 @@ pub(super) fn sintercard(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
         };
     }
 
-    intersect(context, names, Some(limit))
+    intersect(context, names, Output::Count { limit })
 }
 
-fn intersect(
-    context: &mut CommandContext<'_>,
-    names: &[Bytes],
-    count_up_to: Option<u64>,
-) -> CommandResult {
+fn intersect(context: &mut CommandContext<'_>, names: &[Bytes], output: Output) -> CommandResult {
     let mut sets = open_all(context, names)?;
     sets.sort_by_key(Collection::len);
     let (smallest, others) = sets.split_first().ok_or(SYNTAX)?;
-    filter(context, smallest, others, Membership::InAll, count_up_to)
+    filter(context, smallest, others, Membership::InAll, output)
 }
 
 pub(super) fn sdiff(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], names) = split(arguments)?;
     let first = open(context, name, Set)?;
     let others = open_all(context, names)?;
-    filter(context, &first, &others, Membership::InNone, None)
+    filter(context, &first, &others, Membership::InNone, Output::Members)
 }
 
 /// The condition on the other sets that a member of the result satisfies.
@@ -237,14 +244,23 @@ enum Membership {
     InNone,
 }
 
-/// Returns the members of `set` that are in all of the others, or in none of them. With
-/// `count_up_to`, it only counts them, and 0 means no limit.
+/// The reply of an intersection or a difference.
+#[derive(Clone, Copy)]
+enum Output {
+    Members,
+    /// The number of members. Counting stops at `limit`, unless that is 0.
+    Count {
+        limit: u64,
+    },
+}
+
+/// Selects the members of `set` that are in all of the others, or in none of them.
 fn filter(
     context: &mut CommandContext<'_>,
     set: &Collection,
     others: &[Collection],
     membership: Membership,
-    count_up_to: Option<u64>,
+    output: Output,
 ) -> CommandResult {
     let CommandContext { view, state, node, deadline, .. } = context;
     let must_be_member = membership == Membership::InAll;
@@ -254,7 +270,8 @@ fn filter(
     let mut members = Vec::new();
     let mut count = 0;
 
-    set.visit(view, 0..set.len(), false, |view, element| {
+    // The closure returns whether to continue with the next member.
+    set.visit(view, 0..set.len(), Forward.is_reverse(), |view, element| {
         for other in &others {
             deadline.check()?;
             if other.contains(view, &element.payload)? != must_be_member {
@@ -263,7 +280,7 @@ fn filter(
         }
 
         count += 1;
-        if let Some(limit) = count_up_to {
+        if let Output::Count { limit } = output {
             return Ok(count != limit);
         }
 
@@ -273,5 +290,8 @@ fn filter(
         Ok::<_, CommandError>(true)
     })?;
 
-    Ok(if count_up_to.is_some() { count.into() } else { Reply::Set(members) })
+    Ok(match output {
+        Output::Members => Reply::Set(members),
+        Output::Count { .. } => count.into(),
+    })
 }

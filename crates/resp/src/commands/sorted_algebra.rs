@@ -22,6 +22,8 @@ use crate::{
 
 /// The approximate memory that a member of the result needs in addition to its name.
 const MEMBER_BYTES: usize = 160;
+/// The maximum number of members that a set stores inline, which means in the value of its key.
+const INLINE_MEMBERS_MAX: u64 = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SetOperator {
@@ -84,11 +86,16 @@ pub(super) fn combine(
     sorted.sort_unstable();
     let sorted = sorted.into_iter().map(|(key, member)| Element::new(key, member));
 
-    Ok(match destination {
-        Some(name) => store(context, (name, SortedSet), sorted)?,
-        _ if output == SetOutput::Card => count.into(),
-        _ if combination.with_scores => Reply::Pairs(sorted.flat_map(member_with_score).collect()),
-        _ => Reply::Array(sorted.map(|element| Reply::Bulk(element.payload)).collect()),
+    if let Some(destination) = destination {
+        return store(context, (destination, SortedSet), sorted);
+    }
+
+    Ok(if output == SetOutput::Card {
+        count.into()
+    } else if combination.with_scores {
+        Reply::Pairs(sorted.flat_map(member_with_score).collect())
+    } else {
+        Reply::Array(sorted.map(|element| Reply::Bulk(element.payload)).collect())
     })
 }
 
@@ -101,7 +108,8 @@ impl Operand {
         };
 
         // An inline set keeps the position of each member.
-        context.charge(size_of::<Self>() + set.len().min(128) as usize * size_of::<usize>())?;
+        let positions = set.len().min(INLINE_MEMBERS_MAX) as usize;
+        context.charge(size_of::<Self>() + positions * size_of::<usize>())?;
         Ok(Self { set, has_scores, weight: 1.0 })
     }
 
@@ -154,6 +162,8 @@ impl Combination {
             self.operands.sort_by_key(|operand| operand.set.len());
         }
 
+        // A union visits all operands. The other operators visit the first operand, and only look
+        // up its members in the others.
         let source_count =
             if self.operator == SetOperator::Union { self.operands.len() } else { 1 };
         let (sources, filters) = self.operands.split_at(source_count);
@@ -161,8 +171,10 @@ impl Combination {
         let mut count = 0;
         let mut scores = HashMap::new();
         for source in sources {
-            source.set.visit(context.view, 0..source.set.len(), false, |view, element| {
+            let reverse = false;
+            source.set.visit(context.view, 0..source.set.len(), reverse, |view, element| {
                 context.deadline.check()?;
+                // A weight of 0 times an infinite score is NaN, which `sum` turns into 0.
                 let score = sum(0.0, source.score(element.sort_key));
                 let Some(score) = self.apply_filters(view, filters, &element.payload, score)?
                 else {

@@ -181,6 +181,10 @@ impl RangeOptions {
 
         while let Some((option, rest)) = arguments.split_first() {
             arguments = rest;
+
+            // The direction and the kind of bounds can each be chosen only once.
+            let may_reverse = !is_fixed && options.direction == Forward;
+            let may_choose_by = !is_fixed && options.by == RangeBy::Rank;
             match (keyword(option).as_str(), rest) {
                 ("withscores", _) if !is_store => options.with_scores = true,
                 ("limit", [offset, limit, rest @ ..]) => {
@@ -188,10 +192,9 @@ impl RangeOptions {
                     options.limit = parse_integer(limit)?;
                     arguments = rest;
                 }
-                _ if is_fixed => return Err(SYNTAX),
-                ("rev", _) if options.direction == Forward => options.direction = Reverse,
-                ("byscore", _) if options.by == RangeBy::Rank => options.by = RangeBy::Score,
-                ("bylex", _) if options.by == RangeBy::Rank => options.by = RangeBy::Member,
+                ("rev", _) if may_reverse => options.direction = Reverse,
+                ("byscore", _) if may_choose_by => options.by = RangeBy::Score,
+                ("bylex", _) if may_choose_by => options.by = RangeBy::Member,
                 _ => return Err(SYNTAX),
             }
         }
@@ -231,8 +234,11 @@ impl RangeOptions {
             return range;
         }
 
-        // A negative offset skips everything, and a negative limit allows everything.
+        // A negative number becomes huge when it is cast. A negative offset therefore skips
+        // everything, and a negative limit allows everything.
         let remaining = (range.end - range.start).saturating_sub(self.offset.cast_unsigned());
+
+        // Skipping elements at the near end is the same as keeping the others from the far end.
         let after_offset = take(range, remaining, self.direction.opposite());
         take(after_offset, self.limit.cast_unsigned(), self.direction)
     }
@@ -286,7 +292,7 @@ fn store_range(
     destination: &[u8],
 ) -> CommandResult {
     let mut elements = Vec::new();
-    set.visit(context.view, range, false, |_, element| {
+    set.visit(context.view, range, Forward.is_reverse(), |_, element| {
         let bytes = size_of_val(&element) + element.payload.len();
         elements.push(element);
         context.state.meter.add(&context.node.reply_budget, bytes).map(|()| true)
@@ -321,12 +327,15 @@ pub(super) fn zremrange(
         let range = bounds.ranks(context, set, Forward)?;
         let removed = remove_range(context, set, range.clone(), Reverse)?;
 
-        // The next batch must select the rest of the range in the smaller set.
+        // A large removal runs in batches, and this batch has removed the end of the range. The
+        // next batch must select the rest of the range in the smaller set. A negative start is now
+        // closer to the end of the set, while a negative stop has moved along with the end.
         if let Some(batch) = &mut context.state.removal
             && let SortedRange::Indexes(start, stop) = bounds
         {
             let start = if start < 0 { start + removed.cast_signed() } else { start };
-            let stop = if stop < 0 { stop } else { (range.end - removed).cast_signed() - 1 };
+            let last_remaining = (range.end - removed).cast_signed() - 1;
+            let stop = if stop < 0 { stop } else { last_remaining };
             batch.indexes = Some([start, stop]);
         }
         Ok(removed.into())

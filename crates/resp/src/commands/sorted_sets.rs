@@ -46,29 +46,47 @@ impl AddOptions {
         }
 
         let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(SYNTAX) };
-        let problem = if self.nx && self.xx {
-            "ERR XX and NX options at the same time are not compatible"
-        } else if (self.gt && self.lt) || (self.nx && (self.gt || self.lt)) {
-            "ERR GT, LT, and/or NX options at the same time are not compatible"
-        } else if self.incr && pairs.len() > 1 {
-            "ERR INCR option supports a single increment-element pair"
-        } else {
-            return Ok((self, pairs));
-        };
-        Err(CommandError::text(problem))
+        self.validate(pairs.len())?;
+        Ok((self, pairs))
+    }
+
+    fn validate(&self, pair_count: usize) -> Result<(), CommandError> {
+        if self.nx && self.xx {
+            return Err(CommandError::text(
+                "ERR XX and NX options at the same time are not compatible",
+            ));
+        }
+
+        let has_comparison = self.gt || self.lt;
+        if (self.gt && self.lt) || (self.nx && has_comparison) {
+            return Err(CommandError::text(
+                "ERR GT, LT, and/or NX options at the same time are not compatible",
+            ));
+        }
+
+        if self.incr && pair_count > 1 {
+            return Err(CommandError::text(
+                "ERR INCR option supports a single increment-element pair",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns a member's new score, or `None` if the options leave it unchanged.
     fn new_score(&self, current: Option<f64>, score: f64) -> Result<Option<f64>, CommandError> {
         let Some(current) = current else { return Ok((!self.xx).then_some(score)) };
+        if self.nx {
+            return Ok(None);
+        }
 
         let score = if self.incr { current + score } else { score };
-        if score.is_nan() && !self.nx {
+        if score.is_nan() {
             return Err(CommandError::text("ERR resulting score is not a number (NaN)"));
         }
 
-        let is_skipped = self.nx || (self.gt && score <= current) || (self.lt && score >= current);
-        Ok((!is_skipped).then_some(score))
+        let fails_gt = self.gt && score <= current;
+        let fails_lt = self.lt && score >= current;
+        Ok(if fails_gt || fails_lt { None } else { Some(score) })
     }
 }
 
@@ -110,20 +128,45 @@ fn add_members(
             })?;
             context.check_deadline()?;
 
-            let previous = set.sort_key_of(context.view, member)?;
-            new_score = options.new_score(previous.map(score_of), score)?;
-            if let Some(sort_key) = new_score.map(score_key)
-                && previous != Some(sort_key)
-            {
-                set.set_score(context.view, previous, Element::new(sort_key, member.clone()))?;
-                if previous.is_none() || options.ch {
-                    counted += 1;
-                }
+            let outcome = add_member(context, set, &options, score, member)?;
+            new_score = outcome.score;
+            if outcome.is_counted {
+                counted += 1;
             }
         }
 
         Ok(if options.incr { new_score.map_or(Reply::Null, Reply::Double) } else { counted.into() })
     })
+}
+
+/// The effect of `ZADD` on one member.
+struct AddOutcome {
+    /// The member's score, or `None` if the options have skipped the member.
+    score: Option<f64>,
+    /// The reply counts new members, and with `CH` also changed ones.
+    is_counted: bool,
+}
+
+#[inline]
+fn add_member(
+    context: &mut CommandContext<'_>,
+    set: &mut Collection,
+    options: &AddOptions,
+    score: f64,
+    member: &Bytes,
+) -> Result<AddOutcome, CommandError> {
+    let previous = set.sort_key_of(context.view, member)?;
+    let Some(score) = options.new_score(previous.map(score_of), score)? else {
+        return Ok(AddOutcome { score: None, is_counted: false });
+    };
+
+    let sort_key = score_key(score);
+    if previous == Some(sort_key) {
+        return Ok(AddOutcome { score: Some(score), is_counted: false });
+    }
+
+    set.set_score(context.view, previous, Element::new(sort_key, member.clone()))?;
+    Ok(AddOutcome { score: Some(score), is_counted: previous.is_none() || options.ch })
 }
 
 fn score_reply(context: &mut CommandContext<'_>, set: &Collection, member: &[u8]) -> CommandResult {

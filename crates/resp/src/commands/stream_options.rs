@@ -68,6 +68,7 @@ impl StreamOptions {
         command: TrimmingCommand,
     ) -> Result<(Self, &[Bytes]), CommandError> {
         let mut options = Self::default();
+        let is_add = command == TrimmingCommand::Add;
 
         while options.id.is_none()
             && let Some((option, rest)) = arguments.split_first()
@@ -82,9 +83,10 @@ impl StreamOptions {
                     options.limit = Some(limit);
                     arguments = rest;
                 }
-                _ if command == TrimmingCommand::Trim => return Err(SYNTAX),
-                ("nomkstream", _) => options.must_exist = true,
-                _ => options.id = Some(NewId::parse(option)?),
+                ("nomkstream", _) if is_add => options.must_exist = true,
+                // The first argument of `XADD` that is not an option is the ID.
+                _ if is_add => options.id = Some(NewId::parse(option)?),
+                _ => return Err(SYNTAX),
             }
         }
 
@@ -123,18 +125,25 @@ impl StreamOptions {
     }
 
     fn validate(&self, command: TrimmingCommand) -> Result<(), CommandError> {
-        match (self.threshold, self.limit) {
-            (None, Some(1..)) => Err(CommandError::text(
-                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
-            )),
-            (None, _) if command == TrimmingCommand::Trim => Err(CommandError::text(
-                "ERR syntax error, XTRIM must be called with a trimming strategy",
-            )),
-            (_, Some(_)) if !self.is_approximate => Err(CommandError::text(
-                "ERR syntax error, LIMIT cannot be used without the special ~ option",
-            )),
-            _ => Ok(()),
+        if self.threshold.is_none() {
+            if self.limit.is_some_and(|limit| limit > 0) {
+                return Err(CommandError::text(
+                    "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
+                ));
+            }
+            if command == TrimmingCommand::Trim {
+                return Err(CommandError::text(
+                    "ERR syntax error, XTRIM must be called with a trimming strategy",
+                ));
+            }
         }
+
+        if self.limit.is_some() && !self.is_approximate {
+            return Err(CommandError::text(
+                "ERR syntax error, LIMIT cannot be used without the special ~ option",
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -164,6 +173,8 @@ impl SetIdOptions {
                              max_deleted_entry_id",
                         ));
                     }
+
+                    // As in Redis, the ID 0-0 has the same effect as omitting the option.
                     options.max_deleted_id = (id > 0).then_some(id);
                 }
                 _ => return Err(SYNTAX),
@@ -187,6 +198,7 @@ pub(crate) struct StreamRead<'a> {
     /// The names of the group and the consumer.
     pub(crate) group: Option<(&'a Bytes, &'a Bytes)>,
     pub(super) no_ack: bool,
+    /// `u64::MAX` if the client has set no limit.
     pub(super) count: u64,
     pub(super) block: Block,
     pub(crate) names: &'a [Bytes],
@@ -213,21 +225,24 @@ impl<'a> StreamRead<'a> {
                     count = if value > 0 { value.cast_unsigned() } else { u64::MAX };
                     rest
                 }
-                ("group", [name, consumer, rest @ ..]) if in_group => {
+                ("group", [name, consumer, rest @ ..]) => {
+                    check_in_group(in_group, "GROUP")?;
                     group = Some((name, consumer));
                     rest
                 }
-                ("noack", _) if in_group => {
+                ("noack", _) => {
+                    check_in_group(in_group, "NOACK")?;
                     no_ack = true;
                     rest
                 }
-                ("streams", [_, ..]) if rest.len().is_multiple_of(2) => {
+                ("streams", [_, ..]) => {
+                    if !rest.len().is_multiple_of(2) {
+                        return Err(unbalanced_streams(in_group));
+                    }
+
                     let (names, ids) = rest.split_at(rest.len() / 2);
                     return Ok(Self { group, no_ack, count, block, names, ids });
                 }
-                ("streams", [_, ..]) => return Err(unbalanced_streams(in_group)),
-                ("group", [_, _, ..]) => return Err(only_for_groups("GROUP")),
-                ("noack", _) => return Err(only_for_groups("NOACK")),
                 _ => return Err(SYNTAX),
             };
         }
@@ -257,7 +272,14 @@ fn unbalanced_streams(in_group: bool) -> CommandError {
     .into()
 }
 
-fn only_for_groups(option: &str) -> CommandError {
-    format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.")
-        .into()
+/// Rejects an option of `XREADGROUP` that was passed to `XREAD`.
+fn check_in_group(in_group: bool, option: &str) -> Result<(), CommandError> {
+    if in_group {
+        return Ok(());
+    }
+
+    let text = format!(
+        "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+    );
+    Err(text.into())
 }

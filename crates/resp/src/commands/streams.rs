@@ -80,6 +80,7 @@ fn choose_id(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     ))?;
 
+    // The addition cannot overflow, because `next_id` has found a higher ID.
     let lowest = stream.last_id() + 1;
     let id = match requested {
         NewId::Automatic => automatic,
@@ -128,7 +129,8 @@ fn trim(
 
     let removed = remove_range(context, stream, 0..count, Forward)?;
 
-    // Do not run another batch, because the batches together would exceed the trim limit.
+    // A large removal runs in batches. If the trim limit applies, do not run another batch, because
+    // the batches together would exceed that limit.
     if count < excess
         && let Some(batch) = &mut context.state.removal
     {
@@ -223,6 +225,8 @@ pub(super) fn xrange(
     }
 
     let stream = open(context, name, Stream)?;
+    // As in Redis, `COUNT 0` returns null for an existing stream, but an empty array for a missing
+    // one.
     if count == 0 && stream.exists() {
         return Ok(Reply::NullArray);
     }
@@ -233,7 +237,8 @@ pub(super) fn xrange(
 
 /// Makes one attempt of `XREAD`.
 pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let StreamRead { count, names, ids, block, .. } = StreamRead::parse(arguments, false)?;
+    let in_group = false;
+    let StreamRead { count, names, ids, block, .. } = StreamRead::parse(arguments, in_group)?;
     let mut limit = match block {
         Block::Never => ReplyLimit::NONE,
         Block::Forever | Block::For(_) => ReplyLimit::for_new_entries(context, count),

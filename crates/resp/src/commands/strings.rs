@@ -90,9 +90,10 @@ impl<'a> SetOptions<'a> {
     }
 }
 
+/// Returns how much of the previous value a `SET` with these arguments has to read.
 pub(super) fn set_needs(arguments: &[Bytes]) -> ReadRequirement {
-    let has =
-        |name: &[u8]| arguments.iter().skip(2).any(|option| option.eq_ignore_ascii_case(name));
+    let options = if let [_key, _value, options @ ..] = arguments { options } else { &[] };
+    let has = |name: &[u8]| options.iter().any(|option| option.eq_ignore_ascii_case(name));
 
     if has(b"get") {
         ReadRequirement::Bytes
@@ -103,6 +104,8 @@ pub(super) fn set_needs(arguments: &[Bytes]) -> ReadRequirement {
     }
 }
 
+/// Passes a `SET` to `put` as a plain write. Returns `None` if the command is invalid, depends on
+/// the previous value or deletes the key.
 pub(super) fn set_puts(arguments: &[Bytes], now_ms: i64, put: &mut PutSink<'_>) -> Option<()> {
     let [name, value, options @ ..] = arguments else { return None };
     if options.is_empty() {
@@ -119,6 +122,7 @@ pub(super) fn set_puts(arguments: &[Bytes], now_ms: i64, put: &mut PutSink<'_>) 
     }
 }
 
+/// Like [`set_puts`], for `SETEX` and `PSETEX`.
 pub(super) fn expiring_put(
     unit: TimeUnit,
     arguments: &[Bytes],
@@ -129,10 +133,12 @@ pub(super) fn expiring_put(
     put(name, value, Some(future_ttl(unit, time, now_ms)?))
 }
 
+/// Like [`set_puts`], for `MSET`.
 pub(super) fn mset_puts(arguments: &[Bytes], _: i64, put: &mut PutSink<'_>) -> Option<()> {
     pairs("mset", arguments).ok()?.iter().try_for_each(|[name, value]| put(name, value, None))
 }
 
+/// Estimates the work of padding a string up to the offset of `SETRANGE`.
 pub(super) fn setrange_steps(arguments: &[Bytes]) -> usize {
     let offset = arguments.get(1).and_then(|offset| u32::try_from(integer(offset)?).ok());
     offset.unwrap_or(0) as usize / STEP_BYTES
@@ -182,7 +188,8 @@ fn store(
         None => None,
     };
 
-    if expiration.is_some() && ttl.is_none() {
+    let has_already_expired = expiration.is_some() && ttl.is_none();
+    if has_already_expired {
         context.view.delete(&key)?;
     } else {
         context.view.put(&key, TransactionValue { bytes: bytes.clone(), media_type: None, ttl })?;
@@ -295,7 +302,9 @@ pub(super) fn getrange(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let last = position_of_index(end, bytes.len());
     let range = first..last.saturating_add(1).min(bytes.len());
 
-    let is_empty = range.is_empty() || (start < 0 && start > end);
+    // Two negative indexes in reverse order select nothing, even if both are clamped to position 0.
+    let is_reversed = start < 0 && start > end;
+    let is_empty = range.is_empty() || is_reversed;
     Ok(Reply::Bulk(if is_empty { Bytes::new() } else { bytes.slice(range) }))
 }
 

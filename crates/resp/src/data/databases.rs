@@ -15,6 +15,8 @@ use crate::{
 /// into at most one character.
 const SHORT_NAME_BYTES_MAX: usize = redis_names::KEPT_CHARS;
 
+/// Warns once about a name such as `db1:x` in database 0, which is stored as the key `x` of
+/// database 1.
 #[cold]
 fn warn_if_in_other_database(name: &[u8]) {
     static WARNED: Once = Once::new();
@@ -87,7 +89,8 @@ impl DatabaseNumber {
     /// with its key, and warns if the key belongs to another database.
     #[inline]
     pub(crate) fn name_for_write(self, name: &[u8]) -> Option<LongName> {
-        if let (0, [b'd', b'b', b'1'..=b'9', ..]) = (self.0, name) {
+        let may_have_database_prefix = matches!(name, [b'd', b'b', b'1'..=b'9', ..]);
+        if self.0 == 0 && may_have_database_prefix {
             warn_if_in_other_database(name);
         }
 

@@ -39,7 +39,8 @@ pub(crate) fn is_hash(content: &TransactionValue) -> bool {
 
 #[derive(Default)]
 pub(crate) struct RedisHash {
-    /// If this is set, `fields` is empty until a change needs it.
+    /// The unindexed text of a small and simple hash. If this is set, `fields` is empty until a
+    /// change needs the index.
     plain: Option<PlainHash>,
     /// Maps field names to JSON-encoded values. Most of them are slices of the stored document. A
     /// deleted field keeps its position with an empty value, because removing it would shift all
@@ -128,10 +129,16 @@ impl RedisHash {
 
     /// Stores the result of an increment. A JSON number stays a number.
     pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
-        match self.get(field) {
-            None | Some(HashElement::Value([b'"', ..], _)) => self.set(field, number.as_bytes()),
-            _ => self.set_json(field, json_number(number)),
+        let is_json_number = match self.get(field) {
+            Some(HashElement::Value(json, _)) => !json.starts_with(b"\""),
+            Some(HashElement::Name(..)) | None => false,
         };
+
+        if is_json_number {
+            self.set_json(field, json_number(number));
+        } else {
+            self.set(field, number.as_bytes());
+        }
     }
 
     /// Removes a field and returns whether it existed.
@@ -181,17 +188,21 @@ impl RedisHash {
         }
     }
 
+    /// Sets a field to a JSON value, and returns whether the field is new.
     fn set_json(&mut self, field: &[u8], json: String) -> bool {
         let name = escape::to_text(field);
 
-        // Each replacement copies the text, so a series of them uses the index.
+        // Each replacement in the plain text copies all of it, so only the first change is made
+        // there.
         if !self.is_changed
             && let Some(plain) = &mut self.plain
-            && plain.replace(name.as_bytes(), json.as_bytes()).is_some()
         {
-            self.is_changed = true;
-            self.added_bytes = plain.json.len();
-            return false;
+            let is_replaced = plain.replace(name.as_bytes(), json.as_bytes()).is_some();
+            if is_replaced {
+                self.is_changed = true;
+                self.added_bytes = plain.json.len();
+                return false;
+            }
         }
 
         self.build_index();

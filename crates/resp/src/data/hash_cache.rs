@@ -33,7 +33,7 @@ pub(crate) struct HashCache(HashMap<Key, OpenHash>);
 #[derive(Default)]
 pub(crate) struct OpenHash {
     pub(crate) hash: RedisHash,
-    /// The length of the value in the view.
+    /// The length of the JSON object in the view, or 0 if the key is missing or holds a collection.
     pub(crate) stored_bytes: usize,
     /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
     growth_bytes: usize,
@@ -65,6 +65,7 @@ impl HashCache {
             (None, _) => Ok(OpenHash::default()),
             (Some(_), Some(cached)) => Ok(cached),
             (Some(content), None) => match OpenHash::parse(&content, budget) {
+                // The other cached hashes may be using the memory that this hash needs.
                 Err(error) if error.is_retryable() && !self.is_empty() => {
                     self.evict_all(view)?;
                     OpenHash::parse(&content, budget)
@@ -117,8 +118,8 @@ impl HashCache {
     pub(crate) fn write_all(&mut self, view: &mut TransactionView) -> Result<(), CommandError> {
         let result = self.0.iter_mut().try_for_each(|(key, open)| open.write_if_present(view, key));
 
-        // A hash that has become a collection is changed without this cache, and may then become a
-        // JSON object again.
+        // Forget the hashes that have become collections. Commands change those without this cache,
+        // so a cached copy would be outdated if the hash became a JSON object again.
         self.0.retain(|_, open| open.stored_bytes > 0);
         result
     }
@@ -171,9 +172,9 @@ impl OpenHash {
     ) -> bool {
         // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
         // fields than one transaction can convert.
-        let is_conversion_due = self.hash.len() >= DEFERRED_FIELDS_MAX
-            && is_large(view, self.stored_bytes + self.hash.memory_bytes())
+        let has_become_large = is_large(view, self.stored_bytes + self.hash.memory_bytes())
             && !is_large(view, self.stored_bytes);
+        let is_conversion_due = self.hash.len() >= DEFERRED_FIELDS_MAX && has_become_large;
         if self.stored_bytes < CACHED_BYTES_MIN || is_conversion_due {
             return false;
         }
@@ -249,9 +250,10 @@ impl OpenHash {
         key: &Key,
         edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
     ) -> Result<Option<T>, CommandError> {
-        // If one command has made the hash this long, the limit on arguments bounds it.
-        let is_too_long =
-            is_large(view, self.stored_bytes) && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
+        // The limit on fields applies only to a hash that was already large when it was stored. A
+        // hash that has just become large is bounded by the limit on the arguments of a command.
+        let was_stored_large = is_large(view, self.stored_bytes);
+        let is_too_long = was_stored_large && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
         if is_too_long
             || !view.can_afford(self.hash.len(), self.stored_bytes)
             || !view.supports_collections()
@@ -311,6 +313,7 @@ impl OpenHash {
     }
 }
 
+/// Returns whether a transaction has failed because it exceeds a limit on its size.
 const fn needs_too_much(error: &ViewError) -> bool {
     match error {
         ViewError::Service(error) => error.is_too_large_to_read(),

@@ -1,4 +1,6 @@
 //! HyperLogLog counters in Redis's string format, so that both servers can use each other's.
+//! A counter is an array of *registers*. An element's hash selects a register, which keeps the
+//! highest *rank* that it has seen: the position of the lowest set bit in the rest of the hash.
 //!
 //! ```text
 //! header   "HYLL", encoding, 3 unused bytes, cached count (its top bit marks it as outdated)
@@ -112,13 +114,14 @@ impl HyperLogLog {
         let mut rest = &mut self.registers[..];
 
         while let Some(code) = runs.next() {
-            // A run has one register more than its encoded length.
-            let (rank, extra) = match code {
+            let (rank, length_minus_one) = match code {
                 ..LONG_ZEROS => (0, code.into()),
                 LONG_ZEROS..RANK_RUN => (0, u16::from_be_bytes([code & !LONG_ZEROS, runs.next()?])),
                 RANK_RUN.. => ((code >> 2 & 0b1_1111) + 1, (code & 0b11).into()),
             };
-            for register in rest.split_off_mut(..=usize::from(extra))? {
+
+            let length = usize::from(length_minus_one) + 1;
+            for register in rest.split_off_mut(..length)? {
                 *register = rank.max(*register);
             }
         }
@@ -143,10 +146,12 @@ impl HyperLogLog {
 
         let mut out = header(SPARSE);
         for run in self.registers.chunk_by(u8::eq) {
-            let extra = run.len() - 1;
+            let length_minus_one = run.len() - 1;
             match *run.first()? {
-                0 if extra < usize::from(LONG_ZEROS) => out.push(extra as u8),
-                0 => out.extend((u16::from(LONG_ZEROS) << 8 | extra as u16).to_be_bytes()),
+                0 if length_minus_one < usize::from(LONG_ZEROS) => out.push(length_minus_one as u8),
+                0 => {
+                    out.extend((u16::from(LONG_ZEROS) << 8 | length_minus_one as u16).to_be_bytes())
+                }
                 rank @ ..=SPARSE_RANK_MAX => {
                     let parts = run.chunks(RANK_RUN_LENGTH_MAX);
                     out.extend(

@@ -30,7 +30,8 @@ impl KeyListing {
         name_prefix: &str,
         after: Option<Key>,
     ) -> Result<Self, CommandError> {
-        // A shortened key contains only the beginning of its name.
+        // The key of a very long name keeps only the name's first characters, so a longer prefix
+        // would miss that key.
         let text = escape::to_text(name_prefix.as_bytes());
         let prefix: String =
             database.prefix().chars().chain(text.chars()).take(KEPT_CHARS).collect();
@@ -94,10 +95,12 @@ impl KeyListing {
 
     /// Returns whether a key from a page belongs to the listed database.
     pub(crate) fn includes(&self, key: &Key) -> bool {
-        self.database.is_none_or(|database| {
-            DatabaseNumber::containing(key.as_str()) == database
-                && (self.includes_bare_prefix || key.as_str() != database.prefix())
-        })
+        let Some(database) = self.database else { return true };
+        if DatabaseNumber::containing(key.as_str()) != database {
+            return false;
+        }
+
+        self.includes_bare_prefix || key.as_str() != database.prefix()
     }
 
     /// Advances past a page. `next` is the last key that the page examined, or `None` at the end of
@@ -108,6 +111,7 @@ impl KeyListing {
             return Ok(());
         };
 
+        // If the page has ended in another database, skip the rest of that database's keys.
         let owner = DatabaseNumber::containing(next.as_str());
         let is_foreign = self.database.is_some_and(|database| database != owner);
         let after =

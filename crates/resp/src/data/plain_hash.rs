@@ -20,14 +20,16 @@ impl PlainHash {
             return None;
         }
 
-        let mut rest = json.strip_prefix(b"{")?;
+        let mut from_name = json.strip_prefix(b"{")?;
         let mut fields = Vec::with_capacity(json.len() / 8);
         loop {
-            let value = skip_string(rest)?.strip_prefix(b":")?;
-            fields.push([rest, value].map(|text| (json.len() - text.len()) as u16));
-            match skip_string(value)? {
+            let from_value = skip_string(from_name)?.strip_prefix(b":")?;
+            let offsets = [from_name, from_value].map(|suffix| (json.len() - suffix.len()) as u16);
+            fields.push(offsets);
+
+            match skip_string(from_value)? {
                 b"}" => return Some(Self { json: json.clone(), fields }),
-                next => rest = next.strip_prefix(b",")?,
+                after_value => from_name = after_value.strip_prefix(b",")?,
             }
         }
     }
@@ -54,7 +56,10 @@ impl PlainHash {
         }
 
         self.json = [self.json.get(..old.start)?, value, self.json.get(old.end..)?].concat().into();
-        for offset in self.fields.iter_mut().flatten().filter(|at| usize::from(**at) > old.start) {
+
+        // The fields after the replaced value move by the difference in length.
+        let offsets = self.fields.iter_mut().flatten();
+        for offset in offsets.filter(|offset| usize::from(**offset) > old.start) {
             *offset = (usize::from(*offset) + value.len() - old.len()) as u16;
         }
         Some(())
@@ -77,12 +82,13 @@ impl PlainHash {
             let next =
                 self.fields.get(index + 1).map_or(self.json.len(), |[next, _]| (*next).into());
 
-            // A name ends before `":`, and a value ends before `,` or `}`.
+            // A name starts after its quote and ends before `":`. A value ends before `,` or `}`.
             (name + 1..value - 2, value..next - 1)
         })
     }
 }
 
+/// Returns the text after a JSON string that has no escape sequences.
 fn skip_string(json: &[u8]) -> Option<&[u8]> {
     let text = json.strip_prefix(b"\"")?;
     text.get(text.iter().position(|byte| *byte == b'"')? + 1..)

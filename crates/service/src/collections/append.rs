@@ -21,6 +21,8 @@ use crate::{
     limits::{APPEND_OVERHEAD_BYTES_MAX, STAGED_COLLECTION_SECONDS},
 };
 
+const NO_TTL_CODE: u64 = 0;
+
 /// A request to add elements to a collection, which is created if it does not exist.
 #[derive(Debug, Clone)]
 pub struct AppendElements {
@@ -79,7 +81,7 @@ pub(super) struct AppendStep {
     last_id: Option<String>,
     #[serde(default)]
     pub(super) groups: Vec<GroupRecord>,
-    /// `None` keeps the expiry, and 0 clears it.
+    /// `None` keeps the expiry, and [`NO_TTL_CODE`] clears it.
     ttl_code: Option<u64>,
     idempotency: Option<(String, [u8; 32])>,
     #[serde(skip)]
@@ -113,7 +115,7 @@ impl From<AppendElements> for AppendStep {
         let AppendElements { kind, elements, at_front, replace, last_id, groups, .. } = append;
         let ttl_code = match append.expiry {
             Expiry::Keep => None,
-            Expiry::Set(ttl) => Some(ttl.map_or(0, Ttl::code)),
+            Expiry::Set(ttl) => Some(ttl.map_or(NO_TTL_CODE, Ttl::code)),
         };
         let idempotency = append.idempotency.map(|(key, hash)| (key.as_str().into(), hash.0));
 
@@ -134,8 +136,8 @@ impl From<AppendElements> for AppendStep {
 
 impl AppendStep {
     /// Appends the elements unless the idempotency key has been used. The idempotency record is
-    /// stored as a part. It cannot be attached to the batch, because a transaction shares its batch
-    /// with other requests.
+    /// stored as a hidden entry. It cannot be attached to the batch, because a transaction shares
+    /// its batch with other requests.
     pub(super) fn run(
         &self,
         view: &mut TransactionView,
@@ -159,6 +161,8 @@ impl AppendStep {
             }
         };
 
+        // Without `replace`, a collection that was built in several appends must not overwrite a
+        // value.
         if let Some(AppendStage::Commit(id)) = &self.extras.stage
             && !self.replace
             && view.contains(key, Permission::Write)?
@@ -220,15 +224,17 @@ impl AppendStep {
 
         // A small hash whose TTLs have all passed would be saved as a JSON object, which the next
         // append could not extend.
-        let has_field_ttls = self.kind == CollectionKind::Hash
-            && elements.iter().any(|it| it.deadline().is_some() && !it.has_expired(view.now()));
+        let is_expiring =
+            |field: &Element| field.deadline().is_some() && !field.has_expired(view.now());
+        let has_field_ttls = self.kind == CollectionKind::Hash && elements.iter().any(is_expiring);
         if has_field_ttls && !collection.exists() {
             collection = Collection::empty_with_field_ttls(collection.key, None);
         }
 
         for (index, element) in elements.iter().enumerate() {
             if has_members(self.kind) {
-                collection.prefetch(view, (&elements, index), |it| self.member_use(it))?;
+                collection
+                    .prefetch(view, (&elements, index), |element| self.member_use(element))?;
             }
             self.add(view, &mut collection, element.clone())?;
         }
@@ -353,13 +359,15 @@ impl AppendStep {
             return Ok(());
         }
 
-        collection.ttl = match self.ttl_code {
-            None => return Ok(()),
-            Some(0) => None,
-            Some(code) => {
-                Some(Ttl::from_code(code).map_err(|_| invalid("the TTL is invalid".into()))?)
-            }
+        let Some(code) = self.ttl_code else { return Ok(()) };
+        collection.ttl = if code == NO_TTL_CODE {
+            None
+        } else {
+            Some(Ttl::from_code(code).map_err(|_| invalid("the TTL is invalid".into()))?)
         };
+
+        // The new expiry must be saved even if no element was added, but it must not create the
+        // key.
         if collection.exists() {
             collection.is_changed = true;
         }

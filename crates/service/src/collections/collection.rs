@@ -1,5 +1,8 @@
 //! Defines `Collection`, which gives a transaction access to the elements of a collection by rank,
 //! whether they are inline or paged.
+//!
+//! The value under a collection's key is its *head*. An *inline* collection has its elements in the
+//! head, while the head of a *paged* one names a tree. A *rank* is a position, counted from 0.
 
 use std::ops::Range;
 
@@ -50,8 +53,11 @@ impl Collection {
             return Err(ViewError::WrongType);
         }
 
+        // An earlier command of the transaction may already have found the elements of this head.
         let known = view.parts.split_heads.get(&value.bytes);
-        let head = match known.and_then(|it| CollectionHead::split(kind, &value.bytes, Some(it))) {
+        let reused =
+            known.and_then(|elements| CollectionHead::split(kind, &value.bytes, Some(elements)));
+        let head = match reused {
             Some(head) => head,
             None => decode_head(view, &key, kind, &value.bytes)?,
         };
@@ -185,7 +191,8 @@ impl Collection {
     /// Returns the element with this rank.
     pub fn get(&self, view: &mut TransactionView, rank: u64) -> Result<Element, ViewError> {
         let mut found = None;
-        self.visit(view, rank..rank + 1, false, |_, element| {
+        let reverse = false;
+        self.visit(view, rank..rank + 1, reverse, |_, element| {
             found = Some(element);
             Ok::<_, ViewError>(false)
         })?;
@@ -204,6 +211,7 @@ impl Collection {
         payload: &[u8],
         mut found: impl FnMut(u64) -> Result<bool, E>,
     ) -> Result<(), E> {
+        // `report` is called once for each element in order, so it can track the element's rank.
         let mut ranks = range.clone();
         let mut report = |is_match: bool| match next_rank(&mut ranks, reverse) {
             Some(rank) if is_match => found(rank),
@@ -266,6 +274,8 @@ impl Collection {
     ) -> Result<(), ViewError> {
         self.check_size(view, &element)?;
 
+        // The sort key of a sorted set is a score, and not an ID or a counter that must keep
+        // growing.
         if self.kind != CollectionKind::SortedSet {
             self.head.last_key = self.head.last_key.max(element.sort_key);
         }
@@ -294,6 +304,7 @@ impl Collection {
             return Ok(());
         }
 
+        // Each member has an index entry to delete, so this removal could never be committed.
         if has_members(self.kind) && range.end - range.start > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
@@ -344,7 +355,9 @@ impl Collection {
             _ => 0,
         };
 
-        (self.kind == CollectionKind::Hash && !self.uses_field_ttls())
+        // A small hash without field TTLs is a JSON object, so it has no inline form.
+        let has_no_inline_form = self.kind == CollectionKind::Hash && !self.uses_field_ttls();
+        has_no_inline_form
             || self.len() >= INLINE_ELEMENTS_MAX as u64
             || inline_bytes + element.payload.len() > INLINE_HEAD_BYTES_MAX
     }
@@ -355,7 +368,7 @@ impl Collection {
         view: &mut TransactionView,
         head: PagedHead,
     ) -> Result<(), ViewError> {
-        // A large tree is left to the garbage collector.
+        // A small tree is deleted now, while a large tree is left to the garbage collector.
         if head.length <= INLINE_ELEMENTS_MAX as u64 {
             self.edit(view, 0..head.length, None)?;
 
@@ -371,6 +384,8 @@ impl Collection {
         Ok(())
     }
 
+    /// Removes a range of ranks and inserts `element` there, without the checks and the bookkeeping
+    /// of [`Self::splice`] and [`Self::remove`].
     pub(super) fn edit(
         &mut self,
         view: &mut TransactionView,

@@ -94,7 +94,8 @@ impl Service {
 
             self.delete_trees(dead, &mut round).await;
 
-            if page.next.is_none() || page.next <= query.after {
+            let has_next_page = page.next.is_some() && page.next > query.after;
+            if !has_next_page {
                 break;
             }
             query.after = page.next;
@@ -144,6 +145,8 @@ impl Service {
     async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
         let tree = tree_of(owner)?;
         let name = owner.value.clone().ok_or_else(|| corrupt(owner))?;
+
+        // An earlier round has marked the tree as dead.
         if name.is_empty() {
             return Ok(true);
         }
@@ -159,18 +162,29 @@ impl Service {
 
         // A PostgreSQL database can be sharded at any time. A commit that spans shards can then
         // make an owner record visible before its head, so a live tree looks dead. Only a write
-        // waits for such a commit to finish, so check the head again in a write transaction. If the
-        // head is still missing, the transaction marks the tree as dead by storing an empty owner
-        // record, and the next round deletes the tree.
+        // waits for such a commit to finish, so check the head again in a write transaction. The
+        // next round then deletes the tree.
+        self.mark_if_dead(tree, key, name).await?;
+        Ok(false)
+    }
+
+    /// Marks a tree as dead by storing an empty owner record, if `key` does not name the tree and
+    /// the record still contains `name`.
+    async fn mark_if_dead(&self, tree: TreeId, key: Key, name: Bytes) -> Result<(), ServiceError> {
         let caller = Arc::new(Caller::root().with_staging());
-        self.transact_on_key(caller, key.clone(), 1, move |view| {
+        let steps = 1;
+
+        self.transact_on_key(caller, key.clone(), steps, move |view| {
             let head = view.get(&key, Projection::Full)?;
-            let is_named =
-                head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes));
-            if !is_named && view.read_validated_part(&tree.owner_key())?.as_ref() == Some(&name) {
+            if head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes)) {
+                return Ok(());
+            }
+
+            let current_name = view.read_validated_part(&tree.owner_key())?;
+            if current_name.as_ref() == Some(&name) {
                 view.write_part(&tree.owner_key(), Some(Bytes::new()), None)?;
             }
-            Ok(false)
+            Ok(())
         })
         .await
     }
@@ -198,33 +212,44 @@ impl Service {
         } else {
             Some(Condition::Revision(owner.header.revision))
         };
-        let guard = |mutation| Item { key: owner.key.clone(), mutation, condition };
+        let on_owner = |mutation| Item { key: owner.key.clone(), mutation, condition };
 
         let range = tree_of(&owner)?.parts();
         let mut query = RangeQuery { projection: Projection::Header, ..RangeQuery::of(range) };
         loop {
-            let read = self.store.read_range(&query, Consistency::Linearizable).await?;
-            for entries in read.value.entries.chunks(COLLECTED_PARTS_MAX) {
-                let started = Instant::now();
-                let items =
-                    entries.iter().map(deletion_of).chain([guard(Mutation::Check)]).collect();
-                let is_still_dead = self.delete_parts(items, entries.len()).await?;
-                if !is_still_dead {
-                    return Ok(());
-                }
-                sleep(started.elapsed()).await;
+            let page = self.store.read_range(&query, Consistency::Linearizable).await?.value;
+            let is_still_dead =
+                self.delete_slowly(&page.entries, &on_owner(Mutation::Check)).await?;
+            if !is_still_dead {
+                return Ok(());
             }
 
-            match read.value.next {
-                None => return self.delete_parts(vec![guard(Mutation::Delete)], 1).await.map(drop),
-                next if next > query.after => query.after = next,
-                _ => {
-                    return Err(RejectionReason::StoreFailed
-                        .caused_by("a listing is stuck")
-                        .into());
-                }
+            if page.next.is_none() {
+                break;
             }
+            if page.next <= query.after {
+                return Err(RejectionReason::StoreFailed.caused_by("a listing is stuck").into());
+            }
+            query.after = page.next;
         }
+
+        self.delete_parts(vec![on_owner(Mutation::Delete)], 1).await?;
+        Ok(())
+    }
+
+    /// Deletes parts in batches that each contain `check`, and pauses after each batch. Returns
+    /// `false` as soon as the check fails.
+    async fn delete_slowly(&self, parts: &[Entry], check: &Item) -> Result<bool, ServiceError> {
+        for batch in parts.chunks(COLLECTED_PARTS_MAX) {
+            let started = Instant::now();
+            let items = batch.iter().map(deletion_of).chain([check.clone()]).collect();
+            let is_still_dead = self.delete_parts(items, batch.len()).await?;
+            if !is_still_dead {
+                return Ok(false);
+            }
+            sleep(started.elapsed()).await;
+        }
+        Ok(true)
     }
 
     /// Writes a batch of deletes. Returns `false` if its condition failed.

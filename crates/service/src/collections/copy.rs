@@ -21,9 +21,11 @@ impl Collection {
         view: &mut TransactionView,
         kept: &[Range<u64>],
     ) -> Result<bool, ViewError> {
-        let count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
-        let is_cheaper = count <= TRANSACTION_ITEMS_MAX as u64 / 2
-            && self.len().saturating_sub(count) > TRIMMED_IN_PLACE_MAX.max(count * 2);
+        let kept_count: u64 = kept.iter().map(|range| range.end.saturating_sub(range.start)).sum();
+        let removed_count = self.len().saturating_sub(kept_count);
+        let fits_in_transaction = kept_count <= TRANSACTION_ITEMS_MAX as u64 / 2;
+        let is_cheaper =
+            fits_in_transaction && removed_count > TRIMMED_IN_PLACE_MAX.max(kept_count * 2);
         if !is_cheaper {
             return Ok(false);
         }
@@ -41,6 +43,8 @@ impl Collection {
     /// Stores a copy of the elements, the consumer groups and the expiry under the key `to`.
     pub fn copy_to(mut self, view: &mut TransactionView, to: Key) -> Result<(), ViewError> {
         view.caller().check_key(Permission::Write, &to)?;
+
+        // Each member needs an index entry, so this copy could never be committed.
         if has_members(self.kind) && self.len() > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
@@ -66,10 +70,11 @@ impl Collection {
     ) -> Result<bool, ViewError> {
         let mut paged = self.paged(view, head);
         let mut bytes = 0_u64;
+        let reverse = false;
 
         for mut range in ranges.iter().cloned() {
             while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, false)?;
+                let cells = paged.next_cells(&mut range, reverse)?;
                 bytes =
                     cells.iter().map(|cell| cell.size(self.kind)).fold(bytes, u64::saturating_add);
                 if bytes > TRIM_COPIED_BYTES_MAX {
@@ -80,6 +85,7 @@ impl Collection {
         Ok(true)
     }
 
+    /// Returns an unsaved collection for the key `to` with the elements in these ranges of ranks.
     fn copy(
         &self,
         view: &mut TransactionView,
@@ -88,11 +94,14 @@ impl Collection {
     ) -> Result<Self, ViewError> {
         let mut copy = Self::empty(to, self.kind, self.ttl);
         if self.uses_field_ttls() {
+            // The copy needs its own reminder to delete expired fields, because a reminder names
+            // one key.
             copy.head.reminder = ReminderState::Missing;
         }
 
+        let reverse = false;
         for range in ranges {
-            self.visit(view, range.clone(), false, |view, element| {
+            self.visit(view, range.clone(), reverse, |view, element| {
                 match self.kind {
                     CollectionKind::Hash => copy.copy_field(view, element)?,
                     _ => copy.insert(view, copy.len(), element)?,

@@ -1,6 +1,6 @@
 //! Makes a paged hash look like the JSON object that it was before it grew, because programs
 //! already read and patch hashes over HTTP. If the object would exceed `max_value_bytes`, a read
-//! returns the hash's head instead.
+//! returns the hash's *head* instead, which is the value that is stored under the key.
 //!
 //! A hash with field TTLs has a head even if it is small. Here and in the callers, it counts as paged.
 
@@ -31,6 +31,16 @@ pub(crate) enum FieldTtlListing {
     Object,
     /// The entry has the hash's head as its value, whatever the projection.
     Head,
+}
+
+/// The result of assembling one hash of a listing.
+enum ListedHash {
+    /// The entry to list. It is the head if the hash cannot be assembled.
+    Entry(Entry),
+    /// The hash has been deleted since it was listed.
+    Deleted,
+    /// The page ends before the hash, so that the next page can try again.
+    Postponed,
 }
 
 /// Returns whether an entry is the head of a paged hash.
@@ -120,6 +130,9 @@ impl Service {
         let head = decode_hash_head(&entry);
         let may_have_deadlines = head.as_ref().is_some_and(may_have_deadlines);
         let is_inline = head.is_some_and(|head| head.paged().is_none());
+
+        // The head of an inline hash shows exactly whether a field has a deadline. For a paged hash
+        // that takes a read of its tree, which a listing without values does not make.
         if may_have_deadlines && (is_inline || projection == Projection::Header) {
             return Ok(Some(entry));
         }
@@ -133,6 +146,8 @@ impl Service {
             return Ok(Some(document));
         }
 
+        // Either the tree has to be checked for deadlines, or the hash has changed since it was
+        // listed.
         let caller = Arc::clone(Caller::unrestricted());
         let keys = vec![key.clone()];
         let read = self.read_snapshot(caller, keys, u32::MAX, move |view| {
@@ -215,45 +230,68 @@ impl Service {
 
         let deadline = Instant::now() + Duration::from_millis(DOCUMENT_PAGE_MS_MAX);
         let mut bytes = 0;
-        let mut last = None;
+        let mut last_key = None;
 
         for entry in std::mem::take(entries) {
-            if last.is_some() && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
-                return Ok(last);
+            // A page always covers its first key, so that a listing makes progress.
+            let may_end_page = last_key.is_some();
+            if may_end_page && (bytes >= PAGE_BYTES_MAX || Instant::now() > deadline) {
+                return Ok(last_key);
             }
 
             let key = entry.key.clone();
             let listed = if is_hash_head(&entry) {
-                let head = entry.clone();
-                let read = match form {
-                    FieldTtlListing::Object => {
-                        Box::pin(self.document_of(head, projection, consistency)).await
-                    }
-                    FieldTtlListing::Head => {
-                        Box::pin(self.document_unless_field_ttls(head, projection, consistency))
-                            .await
-                    }
-                };
-
-                match read {
-                    Ok(document) => document,
-                    Err(error) if cannot_be_assembled(&error) => Some(entry),
-                    Err(error) if error.is_retryable() && last.is_some() => return Ok(last),
-                    Err(error) if self.may_never_fit(&entry, &error) => Some(entry),
-                    Err(error) => return Err(error),
-                }
+                Box::pin(self.assemble_listed(entry, projection, consistency, form, may_end_page))
+                    .await?
             } else {
-                Some(entry)
+                ListedHash::Entry(entry)
             };
 
-            // The hash may have been deleted since it was listed.
-            if let Some(entry) = listed {
-                bytes += entry.value.as_ref().map_or(0, Bytes::len);
-                entries.push(entry);
+            match listed {
+                ListedHash::Entry(entry) => {
+                    bytes += entry.value.as_ref().map_or(0, Bytes::len);
+                    entries.push(entry);
+                }
+                ListedHash::Deleted => {}
+                ListedHash::Postponed => return Ok(last_key),
             }
-            last = Some(key);
+            last_key = Some(key);
         }
         Ok(None)
+    }
+
+    /// Assembles one hash of a listing, and decides how the listing continues if that fails.
+    async fn assemble_listed(
+        &self,
+        head: Entry,
+        projection: Projection,
+        consistency: Consistency,
+        form: FieldTtlListing,
+        may_end_page: bool,
+    ) -> Result<ListedHash, ServiceError> {
+        let read = match form {
+            FieldTtlListing::Object => {
+                self.document_of(head.clone(), projection, consistency).await
+            }
+            FieldTtlListing::Head => {
+                self.document_unless_field_ttls(head.clone(), projection, consistency).await
+            }
+        };
+        let error = match read {
+            Ok(document) => return Ok(document.map_or(ListedHash::Deleted, ListedHash::Entry)),
+            Err(error) => error,
+        };
+
+        if cannot_be_assembled(&error) {
+            return Ok(ListedHash::Entry(head));
+        }
+        if may_end_page && error.is_retryable() {
+            return Ok(ListedHash::Postponed);
+        }
+        if self.may_never_fit(&head, &error) {
+            return Ok(ListedHash::Entry(head));
+        }
+        Err(error)
     }
 
     /// Returns whether a hash has failed for lack of memory that even an idle server may not have.
@@ -305,6 +343,7 @@ fn read_document_unless_field_ttls(
 
 /// Reads a key, and assembles its value if it is a paged hash that is small enough.
 fn read_document(view: &mut TransactionView, key: &Key) -> Result<Option<Entry>, ViewError> {
+    // The read loads the entry into the view, where `stored_entry` finds it with its header.
     view.get(key, Projection::Full)?;
     let Some(entry) = view.stored_entry(key).cloned() else { return Ok(None) };
 

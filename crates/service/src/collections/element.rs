@@ -77,7 +77,7 @@ impl Element {
         self.deadline().is_some_and(|deadline| deadline.has_passed(now))
     }
 
-    /// Returns the score of a member of a sorted set.
+    /// Returns the score of a member of a sorted set. This reverses [`score_key`].
     #[must_use]
     pub const fn score(&self) -> f64 {
         let key = self.sort_key as u64;
@@ -182,7 +182,8 @@ impl Element {
             }
             CollectionKind::Hash => {
                 let mut digits = itoa::Buffer::new();
-                let deadline = self.deadline().map(|it| digits.format(it.as_millis()).as_bytes());
+                let deadline =
+                    self.deadline().map(|time| digits.format(time.as_millis()).as_bytes());
                 write_json_array(unpack(&self.payload).chain(deadline), out);
             }
             _ => write_json_string(&self.payload, out),
@@ -207,7 +208,11 @@ pub(super) const fn has_members(kind: CollectionKind) -> bool {
 /// Returns a sort key that orders like the score. Both zeros have the same key.
 #[must_use]
 pub const fn score_key(score: f64) -> u128 {
+    // Adding 0 turns -0 into 0.
     let bits = (score + 0.0).to_bits();
+
+    // Setting the sign bit puts the positive numbers above the negative ones. Inverting the bits of
+    // a negative number puts larger magnitudes lower.
     (if bits & SIGN_BIT == 0 { bits | SIGN_BIT } else { !bits }) as u128
 }
 
@@ -237,9 +242,14 @@ pub fn format_double(number: f64) -> String {
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let exponent: i32 = exponent.parse().unwrap_or_default();
 
-    let is_plain = match exponent - digits + 1 {
-        trailing_zeros @ 0.. => trailing_zeros < 8,
-        last_place => last_place > -7 || exponent.abs() < 4,
+    // The last digit stands for 10 to this power, which is 2 for 1500 and -2 for 1.25.
+    let last_digit_exponent = exponent - digits + 1;
+
+    // These are Redis's thresholds for writing a number without an exponent.
+    let is_plain = if last_digit_exponent >= 0 {
+        last_digit_exponent < 8
+    } else {
+        last_digit_exponent > -7 || exponent.abs() < 4
     };
     if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
@@ -281,7 +291,8 @@ fn has_significant_digit(number: &str) -> bool {
 
 /// Returns the number of bytes that [`write_json_string`] writes.
 fn json_size(bytes: &[u8]) -> u64 {
-    // A short escape such as `\n` adds one byte, and one such as `\u0001` adds five.
+    // A short escape such as `\n` adds one byte, and one such as `\u0001` adds five. NUL needs
+    // neither, because `escape::to_text` replaces it.
     let escapes = bytes.iter().map(|byte| {
         let is_short = matches!(byte, b'"' | b'\\' | 8..=10 | 12 | 13);
         let is_long = !is_short & matches!(byte, 1..0x20);

@@ -28,6 +28,8 @@ pub(super) fn json_chunks(
         _ => vec![element.payload.clone()],
     };
 
+    // A single string has no brackets, as in `"a"`, and several strings form an array, as in
+    // `["a","b"]`.
     let (start, end) = if strings.len() == 1 { ("\"", "\"") } else { ("[\"", "\"]") };
     let separators = iter::once(start).chain(iter::repeat("\",\""));
     separators
@@ -38,6 +40,7 @@ pub(super) fn json_chunks(
         .chain([end.into()])
 }
 
+/// Escapes a string for JSON in pieces, without the surrounding quotes.
 fn escaped_segments(mut rest: Bytes) -> impl Iterator<Item = Bytes> {
     iter::from_fn(move || {
         if rest.is_empty() {

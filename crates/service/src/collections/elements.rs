@@ -99,7 +99,7 @@ impl ElementsPage {
     }
 }
 
-/// The place at which a page starts.
+/// The point in a collection at which a page starts.
 #[derive(Clone, Copy)]
 enum ElementCursor {
     Start,
@@ -245,7 +245,9 @@ impl<'a> PageReader<'a> {
             // Fields may have moved since the hash got its first field TTL.
             ElementCursor::SortKey { .. } if self.collection.uses_field_ttls() => true,
             ElementCursor::SortKey { skipped, .. } => {
-                has_counters(self.collection.kind) && skipped > 1 && self.tree_tag != Some(skipped)
+                // In the cursor of a set or hash, a count above 1 is the tag of a tree.
+                let has_tag = has_counters(self.collection.kind) && skipped > 1;
+                has_tag && self.tree_tag != Some(skipped)
             }
             ElementCursor::Scan { tree_tag, .. } => self.tree_tag != Some(tree_tag),
         }
@@ -258,19 +260,47 @@ impl<'a> PageReader<'a> {
         cursor: ElementCursor,
         limit: usize,
     ) -> Result<(PageContents, Option<String>), ViewError> {
-        let may_move = self.collection.uses_field_ttls() && !self.is_read_whole();
-        let (start, cursor) = match cursor {
-            ElementCursor::Scan { cursor, .. } => return self.scan(view, cursor, limit),
-            ElementCursor::Start if may_move && !self.reverse => return self.scan(view, 0, limit),
-            // A scan has only one direction, so a reverse read continues by position.
-            ElementCursor::Start if may_move => (0, ElementCursor::Position(0)),
-            ElementCursor::Start => (0, cursor),
-            ElementCursor::Position(position) => (position.min(self.collection.len()), cursor),
-            ElementCursor::SortKey { sort_key, skipped } => {
-                (self.position_of(view, sort_key, skipped)?, cursor)
+        match cursor {
+            ElementCursor::Start => self.read_first_page(view, limit),
+            ElementCursor::Scan { cursor, .. } => self.scan(view, cursor, limit),
+            ElementCursor::Position(position) => {
+                self.read_in_order(view, position.min(self.collection.len()), cursor, limit)
             }
-        };
+            ElementCursor::SortKey { sort_key, skipped } => {
+                let start = self.position_of(view, sort_key, skipped)?;
+                self.read_in_order(view, start, cursor, limit)
+            }
+        }
+    }
 
+    /// Like [`Self::read_from`], but also chooses the kind of cursor that the later pages use.
+    fn read_first_page(
+        &self,
+        view: &mut TransactionView,
+        limit: usize,
+    ) -> Result<(PageContents, Option<String>), ViewError> {
+        let fields_may_move = self.collection.uses_field_ttls() && !self.is_read_whole();
+        if !fields_may_move {
+            return self.read_in_order(view, 0, ElementCursor::Start, limit);
+        }
+
+        // A scan has only one direction, so a reverse read continues by position.
+        if self.reverse {
+            return self.read_in_order(view, 0, ElementCursor::Position(0), limit);
+        }
+        self.scan(view, 0, limit)
+    }
+
+    /// Like [`Self::read_from`], in the collection's own order. `start` is the position of
+    /// `cursor`.
+    #[inline]
+    fn read_in_order(
+        &self,
+        view: &mut TransactionView,
+        start: u64,
+        cursor: ElementCursor,
+        limit: usize,
+    ) -> Result<(PageContents, Option<String>), ViewError> {
         let contents = self.read(view, start, limit)?;
         let next = self.next_cursor(view, cursor, &contents)?;
         Ok((contents, next))
@@ -293,6 +323,7 @@ impl<'a> PageReader<'a> {
         let mut has_room = true;
         for element in elements {
             if !has_room {
+                // The next page starts at the first element that did not fit.
                 let member =
                     element.member(collection.kind).ok_or_else(|| collection.corruption())?;
                 next = cursor_of(hash(member));
@@ -306,12 +337,14 @@ impl<'a> PageReader<'a> {
 
     /// Adds an element to a page, and returns whether the page has room for another one.
     fn push(&self, page: &mut PageContents, mut element: Element) -> bool {
-        if page.json.len() > 1 {
+        let has_elements = page.json.len() > "[".len();
+        if has_elements {
             page.json.push(b',');
         }
         page.end += 1;
         page.last_key = element.sort_key;
 
+        // A field's deadline is part of its sort key.
         if self.omits_deadlines {
             element.sort_key = 0;
         }

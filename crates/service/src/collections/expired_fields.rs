@@ -1,9 +1,10 @@
 //! The task that reclaims the expired fields of hashes.
 //!
-//! It lists the [reminders](super::reminders) that are due, and handles each in an ordinary
-//! transaction on its hash. Those only remove data, so they also work on a full disk. In a cluster
-//! only the leader runs the task. On PostgreSQL every node does, and the transactions' conditions
-//! make that harmless.
+//! It lists the [reminders](super::reminders) that are due, which are hidden entries that each name
+//! a hash and a time. It handles each reminder in an ordinary transaction on its hash. These
+//! transactions only remove data, so they also work on a full disk. In a cluster only the leader
+//! runs the task. On PostgreSQL every node does, and the transactions' conditions make that
+//! harmless.
 
 use std::{
     sync::{
@@ -71,7 +72,9 @@ impl Service {
             }
 
             let now_ms = FieldDeadline::at(self.store_clock()).as_millis();
-            if last_full_round.elapsed() >= self.collections.collect_every || start_ms > now_ms {
+            let is_full_round_due = last_full_round.elapsed() >= self.collections.collect_every;
+            let has_clock_moved_back = start_ms > now_ms;
+            if is_full_round_due || has_clock_moved_back {
                 start_ms = 0;
                 last_full_round = Instant::now();
             }
@@ -91,32 +94,46 @@ impl Service {
         let mut is_incomplete = true;
 
         while is_incomplete && self.store.may_collect_garbage() {
-            is_incomplete = false;
-            let now_ms = FieldDeadline::at(self.store_clock()).as_millis();
-            let mut query = RangeQuery {
-                after: Some(reminder_key(start_ms.saturating_sub(1), 0)),
-                limit: REMINDERS_PER_PAGE,
-                ..RangeQuery::of(reminder_keys_until(now_ms))
-            };
-
-            loop {
-                // Each transaction reads its hash again, so an outdated reminder is harmless.
-                let page = self.store.read_range(&query, Consistency::Stale).await?.value;
-                for result in self.handle_reminders(page.entries).await {
-                    match result {
-                        Ok(reclaimed) => is_incomplete |= reclaimed.is_incomplete,
-                        Err(error) => first_error = first_error.or(Some(error)),
-                    }
-                }
-
-                if page.next.is_none() || page.next <= query.after {
-                    break;
-                }
-                query.after = page.next;
-            }
+            is_incomplete = self.reclaim_pass(start_ms, &mut first_error).await?;
         }
 
         first_error.map_or(Ok(()), Err)
+    }
+
+    /// Handles each reminder that is due once, and returns whether expired fields remain. An error
+    /// in one hash is recorded in `first_error`, and does not keep the others from being handled.
+    async fn reclaim_pass(
+        &self,
+        start_ms: u64,
+        first_error: &mut Option<ServiceError>,
+    ) -> Result<bool, ServiceError> {
+        // A listing starts after a key, so start in the previous millisecond to include `start_ms`.
+        let now_ms = FieldDeadline::at(self.store_clock()).as_millis();
+        let mut query = RangeQuery {
+            after: Some(reminder_key(start_ms.saturating_sub(1), 0)),
+            limit: REMINDERS_PER_PAGE,
+            ..RangeQuery::of(reminder_keys_until(now_ms))
+        };
+
+        let mut is_incomplete = false;
+        loop {
+            // Each transaction reads its hash again, so an outdated reminder is harmless.
+            let page = self.store.read_range(&query, Consistency::Stale).await?.value;
+            for result in self.handle_reminders(page.entries).await {
+                match result {
+                    Ok(reclaimed) => is_incomplete |= reclaimed.is_incomplete,
+                    Err(error) => {
+                        first_error.get_or_insert(error);
+                    }
+                }
+            }
+
+            let has_next_page = page.next.is_some() && page.next > query.after;
+            if !has_next_page {
+                return Ok(is_incomplete);
+            }
+            query.after = page.next;
+        }
     }
 
     /// Runs the transactions concurrently, so that they share commits.
@@ -146,8 +163,9 @@ impl Service {
             return Err(StoreError::Corrupt(problem).into());
         };
 
+        let steps = 1;
         let reclaimed = self
-            .transact_on_key(caller, key.clone(), 1, move |view| {
+            .transact_on_key(caller, key.clone(), steps, move |view| {
                 view.mark_as_removal();
                 reclaim(view, &key, &reminder.key)
             })
@@ -164,7 +182,8 @@ fn reclaim(view: &mut TransactionView, key: &Key, reminder: &Key) -> Result<Recl
     let mut hash = match Collection::open(view, key.clone(), CollectionKind::Hash) {
         Ok(hash) if hash.uses_field_ttls() => hash,
         Ok(_) | Err(ViewError::WrongType) => {
-            view.write_part(reminder, None, None)?;
+            // The key has been deleted or replaced, or the hash no longer uses field TTLs.
+            delete_reminder(view, reminder)?;
             return Ok(Reclaimed::default());
         }
         Err(error) => return Err(error),
@@ -172,27 +191,32 @@ fn reclaim(view: &mut TransactionView, key: &Key, reminder: &Key) -> Result<Recl
 
     // If every field has expired, deleting the head leaves the rest to the garbage collector.
     let expired = hash.expired_ranks(view)?;
-    let mut fields = expired.end - expired.start;
-    if fields == hash.len() {
-        view.write_part(reminder, None, None)?;
+    let expired_count = expired.end - expired.start;
+    if expired_count == hash.len() {
+        delete_reminder(view, reminder)?;
         view.delete(key)?;
-        return Ok(Reclaimed { fields, is_incomplete: false });
+        return Ok(Reclaimed { fields: expired_count, is_incomplete: false });
     }
 
-    let is_incomplete = fields > RECLAIMED_FIELDS_MAX;
-    fields = fields.min(RECLAIMED_FIELDS_MAX);
+    let fields = expired_count.min(RECLAIMED_FIELDS_MAX);
+    let is_incomplete = fields < expired_count;
     if fields > 0 {
         hash.edit(view, expired.start..expired.start + fields, None)?;
     }
     if is_incomplete {
-        // The hash keeps this reminder, and gets no other one until the next pass has finished.
+        // The reminder stays, so the next pass finds the hash again. `save` could add a second
+        // reminder.
         hash.write_head(view)?;
         return Ok(Reclaimed { fields, is_incomplete });
     }
 
-    view.write_part(reminder, None, None)?;
+    delete_reminder(view, reminder)?;
     schedule_next_reminder(view, hash)?;
     Ok(Reclaimed { fields, is_incomplete })
+}
+
+fn delete_reminder(view: &mut TransactionView, reminder: &Key) -> Result<(), ViewError> {
+    view.write_part(reminder, None, None)
 }
 
 /// Saves a hash that has no expired fields, and gives it the reminder that it needs from now on.
@@ -200,7 +224,8 @@ fn schedule_next_reminder(
     view: &mut TransactionView,
     mut hash: Collection,
 ) -> Result<(), ViewError> {
-    // Commands rely on a reminder at the time that the head names, even if no field needs one now.
+    // While the time in the head is in the future, commands write no reminder for later deadlines.
+    // That time therefore needs a reminder even if no field expires then.
     let next = match hash.head.reminder.pending(view.now()) {
         Some(promised) => Some(promised),
         None => hash.earliest_deadline(view)?,

@@ -133,7 +133,8 @@ impl Collection {
         if let FieldTtl::Until(deadline) = ttl {
             view.check_field_ttls()?;
             if deadline.has_passed(view.now()) {
-                return Ok(!self.remove_field(view, field)?);
+                let existed = self.remove_field(view, field)?;
+                return Ok(!existed);
             }
         }
 
@@ -148,6 +149,7 @@ impl Collection {
             FieldTtl::Until(deadline) => Some(deadline),
         };
 
+        // A stored field, even an expired one, is replaced in place unless its deadline changes.
         if let Some(old_key) = old_key {
             let rank = self.rank_of_field(view, old_key, field)?;
             if FieldDeadline::of_sort_key(old_key) == deadline {
@@ -263,7 +265,8 @@ impl Collection {
         element: &Element,
     ) -> Result<(), ViewError> {
         self.check_size(view, element)?;
-        if self.needs_tree_for(&(0..0), element) {
+        let nothing_replaced = 0..0;
+        if self.needs_tree_for(&nothing_replaced, element) {
             self.make_paged(view)?;
         }
         Ok(())
@@ -285,6 +288,8 @@ impl Collection {
         let mut paged = self.paged(view, head);
         let cell = paged.take_cell(rank)?;
         let field_hash = paged.member_hash(&cell)?;
+
+        // `claim_position` must see the tree without the field.
         let head = paged.head;
         self.head.body = HeadBody::Paged(head);
 
@@ -296,7 +301,8 @@ impl Collection {
         Ok(())
     }
 
-    /// Returns the rank and the sort key for a field that is about to be inserted.
+    /// Returns the rank and the sort key for a field that is about to be inserted. Records its
+    /// insertion counter or its deadline in the head.
     fn claim_position(
         &mut self,
         view: &mut TransactionView,
@@ -304,6 +310,8 @@ impl Collection {
         field_hash: impl FnOnce() -> u128,
     ) -> Result<(u64, u128), ViewError> {
         let Some(deadline) = deadline else {
+            // A field without a TTL follows the other such fields, and precedes those that have a
+            // TTL.
             self.head.last_key += 1;
             let rank = if self.uses_field_ttls() {
                 self.rank_of(view, FIRST_EXPIRING_KEY)?
@@ -315,6 +323,7 @@ impl Collection {
 
         self.head.reminder.admit(deadline);
         let Some(&head) = self.head.paged() else {
+            // An inline field follows the other fields with the same deadline.
             return Ok((self.rank_of(view, deadline.end_sort_key())?, deadline.first_sort_key()));
         };
 
@@ -342,6 +351,7 @@ impl Collection {
         match FieldExpiry::of_sort_key(Some(sort_key), view.now()) {
             FieldExpiry::NoField => Ok(None),
             FieldExpiry::Never => self.paged(view, head).element_at(sort_key).map(Some),
+            // Unlike an insertion counter, this sort key can be shared by several fields.
             FieldExpiry::At(_) => {
                 let rank = self.rank_of_field(view, sort_key, field)?;
                 self.get(view, rank).map(Some)

@@ -69,11 +69,11 @@ impl StreamGroups<'_> {
         let mut records = Vec::new();
         let mut cursor = Some(start);
 
-        while let Some(at) = cursor
+        while let Some(position) = cursor
             && records.len() < limit
         {
             let wanted = (limit - records.len()) as u64;
-            cursor = self.export_stage(at, wanted, &mut records)?;
+            cursor = self.export_stage(position, wanted, &mut records)?;
         }
         Ok((records, cursor))
     }
@@ -86,22 +86,23 @@ impl StreamGroups<'_> {
     /// Appends up to `wanted` records of one stage, and returns the cursor that follows them.
     fn export_stage(
         &mut self,
-        at: GroupCursor,
+        cursor: GroupCursor,
         wanted: u64,
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<GroupCursor>, ViewError> {
-        if at.stage == COUNTERS {
+        if cursor.stage == COUNTERS {
             let StreamCounters { entries_added, max_deleted_id } = self.stream.counters();
             let max_deleted_entry_id = format_stream_id(max_deleted_id);
             records.push(GroupRecord::Stream { entries_added, max_deleted_entry_id });
             return Ok(Some(GroupCursor::start_of(0, GROUP)));
         }
 
-        let Some(id) = self.children(STREAM, at.group, 1)?.pop() else { return Ok(None) };
+        // Find the cursor's group, or the next group if the cursor's group does not exist.
+        let Some(id) = self.children(STREAM, cursor.group, 1)?.pop() else { return Ok(None) };
         let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
 
-        // If the cursor's group does not exist, the export continues with the next group.
-        if id != at.group || at.stage == GROUP {
+        let starts_group = id != cursor.group || cursor.stage == GROUP;
+        if starts_group {
             records.push(GroupRecord::Group {
                 name: to_text(&group.name),
                 last_delivered_id: format_stream_id(group.last_delivered_id),
@@ -110,14 +111,15 @@ impl StreamGroups<'_> {
             return Ok(Some(GroupCursor::start_of(id, CONSUMERS)));
         }
 
-        if at.stage == CONSUMERS {
-            let last = self.export_consumers(&group, at.from, wanted, records)?;
-            return Ok(at.after(last).or(Some(GroupCursor::start_of(id, PENDING))));
+        // Each of the remaining stages continues until a call finds no more records.
+        if cursor.stage == CONSUMERS {
+            let last = self.export_consumers(&group, cursor.from, wanted, records)?;
+            return Ok(cursor.after(last).or(Some(GroupCursor::start_of(id, PENDING))));
         }
 
-        let last = self.export_pending(&mut group, at.from, wanted, records)?;
+        let last = self.export_pending(&mut group, cursor.from, wanted, records)?;
         let next_group = id.checked_add(1).map(|next| GroupCursor::start_of(next, GROUP));
-        Ok(at.after(last).or(next_group))
+        Ok(cursor.after(last).or(next_group))
     }
 
     /// Appends a group's consumers from an ID on, and returns the ID of the last one.

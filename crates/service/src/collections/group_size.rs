@@ -37,6 +37,7 @@ impl StreamGroups<'_> {
             let group = self.read_group(*id)?.ok_or_else(|| self.inconsistency())?;
             let consumers = self.consumer_count(&group)?;
             pending = pending.saturating_add(group.pending_count());
+            // The group itself has a record too.
             records = records.saturating_add(consumers).saturating_add(1);
         }
 
@@ -64,6 +65,7 @@ impl Service {
             return Ok(size);
         }
 
+        // The stream has changed since `head` was read, so measure its current state.
         let caller = Arc::clone(Caller::unrestricted());
         Ok(self.read_snapshot(caller, vec![head.key.clone()], u32::MAX, read).await??)
     }

@@ -1,6 +1,6 @@
-//! The storage for consumer groups: records, which are parts that are named by a hash, and sorted
-//! tables, which are counted trees. The root page of a table is stored inside a record, so a short
-//! list of pending entries needs no further part.
+//! The storage for consumer groups: records, which are hidden entries that are named by a hash, and
+//! sorted tables, which are counted trees. The root page of a table is stored inside a record, so a
+//! short list of pending entries needs no further entry.
 
 use std::ops::Range;
 
@@ -33,6 +33,7 @@ pub struct StreamGroups<'a> {
 pub(super) struct SortedTable {
     pub(super) length: u64,
     root: Bytes,
+    /// The decoded form of `root`, once it has been needed.
     checked_root: Option<TreePage>,
 }
 
@@ -141,8 +142,9 @@ impl OpenTable<'_, '_> {
         let mut ranks = ranks.start..ranks.end.min(self.table.length);
         let mut rows = Vec::new();
 
+        let from_end = false;
         while !ranks.is_empty() {
-            for cell in self.tree().cells(self, ranks.clone(), false, PREFETCHED_PARTS_MAX)? {
+            for cell in self.tree().cells(self, ranks.clone(), from_end, PREFETCHED_PARTS_MAX)? {
                 let key = cell.first_chunk().ok_or_else(|| self.inconsistency())?;
                 rows.push((u128::from_be_bytes(*key), cell.slice(KEY_BYTES..)));
                 ranks.start += 1;
@@ -173,6 +175,8 @@ impl OpenTable<'_, '_> {
     }
 
     fn splice(&mut self, ranks: Range<u64>, cell: Option<&[u8]>) -> Result<(), ViewError> {
+        // This marks the stream as changed, even if the splice only touches the root page in a
+        // record.
         self.groups.head()?;
 
         let mut tree = self.tree();

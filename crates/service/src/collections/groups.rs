@@ -1,5 +1,6 @@
-//! The consumer groups of a stream, their consumers and their pending entries. Like all parts, they
-//! are guarded by the stream's head. Optional numbers are stored plus one, so 0 means none.
+//! The consumer groups of a stream, their consumers and their pending entries. Every change also
+//! rewrites the value under the stream's key, so that value's revision guards all of them. Optional
+//! numbers are stored plus one, so 0 means none.
 //!
 //! ```text
 //! directory   table of the record IDs of all groups, or of one group's consumers
@@ -25,7 +26,7 @@ use crate::{
     limits::{GROUP_NAME_BYTES_MAX, GROUP_RECORDS_MAX},
 };
 
-/// The parent of all groups. The directory of a parent's children has the parent's ID, inverted.
+/// The ID that stands for the stream as the parent of all groups.
 pub(super) const STREAM: u128 = 0;
 
 #[derive(Debug, Default)]
@@ -102,14 +103,15 @@ impl StreamGroups<'_> {
     pub fn names(&mut self, group: Option<&ConsumerGroup>) -> Result<Vec<Bytes>, ViewError> {
         let parent = group.map_or(STREAM, |group| group.id);
         let mut names = Vec::new();
-        let mut memory = Vec::new();
+        // These reservations limit the list while it grows.
+        let mut reservations = Vec::new();
 
         for id in self.children(parent, 0, u64::MAX)? {
             let name = self.read_record(id, |record| {
                 (&mut &record[..]).take_bytes().map(Bytes::copy_from_slice)
             })?;
             let name = name.ok_or_else(|| self.inconsistency())?;
-            memory.push(self.view.reserve(name.len() + size_of::<Consumer>())?);
+            reservations.push(self.view.reserve(name.len() + size_of::<Consumer>())?);
             names.push(name);
         }
 
@@ -244,6 +246,8 @@ impl StreamGroups<'_> {
         if let Some(previous) = self.table(&mut group.pending).set(id, Some(&value))? {
             self.take_from_owner(&self.decode_pending(id, &previous)?, Some(consumer))?;
         }
+
+        // A consumer's table needs only the IDs, so its rows have empty values.
         self.table(&mut consumer.pending).set(id, Some(&[])).map(drop)
     }
 
@@ -297,12 +301,14 @@ impl StreamGroups<'_> {
         })
     }
 
+    /// Removes an entry from its owner's table. If the owner is `loaded`, which the caller is going
+    /// to save, this changes that copy. Saving `loaded` would otherwise undo the removal.
     fn take_from_owner(
         &mut self,
         entry: &PendingEntry,
-        open: Option<&mut Consumer>,
+        loaded: Option<&mut Consumer>,
     ) -> Result<(), ViewError> {
-        if let Some(owner) = open.filter(|consumer| consumer.id == entry.owner) {
+        if let Some(owner) = loaded.filter(|consumer| consumer.id == entry.owner) {
             return self.table(&mut owner.pending).set(entry.id, None).map(drop);
         }
 
@@ -317,7 +323,8 @@ impl StreamGroups<'_> {
 
     /// A parent without children has no directory record, and gets an empty table.
     fn directory(&mut self, parent: u128) -> Result<SortedTable, ViewError> {
-        let directory = self.read_record(!parent, |record| SortedTable::decode(record, record))?;
+        let directory =
+            self.read_record(directory_id(parent), |record| SortedTable::decode(record, record))?;
         Ok(directory.unwrap_or_default())
     }
 
@@ -348,8 +355,14 @@ impl StreamGroups<'_> {
         self.table(&mut directory).set(id, row)?;
 
         let record = (directory.length > 0).then(|| directory.encode(Vec::new()));
-        self.write_record(!parent, record)
+        self.write_record(directory_id(parent), record)
     }
+}
+
+/// Returns the record ID of the directory of a parent's children. The parent's own record already
+/// has the parent's ID.
+const fn directory_id(parent: u128) -> u128 {
+    !parent
 }
 
 fn child_id(parent: u128, name: &[u8]) -> u128 {

@@ -1,4 +1,4 @@
-//! The JSON form of a head.
+//! The JSON form of a *head*, which is the value that is stored under a collection's key.
 //!
 //! An inline head is `{"length":2,"elements":["a","b"]}`, and a client may store one. A paged head
 //! starts with `{"tree":"` and is only ever written by the server. The head of a stream also has
@@ -138,9 +138,12 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
         return Err(format!("it has more than {INLINE_ELEMENTS_MAX} elements"));
     }
 
+    if elements.is_empty() && kind != CollectionKind::Stream {
+        return Err("only a stream can be empty".into());
+    }
+
     let checked = match kind {
         CollectionKind::Stream => check_stream_ids(&elements, last_key),
-        _ if elements.is_empty() => Err("only a stream can be empty"),
         CollectionKind::List => Ok(()),
         _ => check_members(&elements),
     };
@@ -197,6 +200,7 @@ impl CollectionHead {
 
     /// Every version has written paged heads in the layout of [`Self::encode`].
     fn decode_paged(kind: CollectionKind, mut json: &[u8]) -> Option<Self> {
+        // Each step removes its text from the front of `rest`.
         let rest = &mut json;
         let tree = TreeId::parse(take_string(rest, b"")?)?;
         let length = take_number(rest, b",\"length\":")?;
@@ -228,7 +232,7 @@ impl CollectionHead {
         };
 
         let body = HeadBody::Paged(PagedHead { tree, length, bytes, last_part });
-        (json == b"}").then_some(Self { body, last_key, groups, reminder })
+        (*rest == b"}").then_some(Self { body, last_key, groups, reminder })
     }
 
     /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
@@ -238,6 +242,8 @@ impl CollectionHead {
         bytes: &Bytes,
         known: Option<InlineElements>,
     ) -> Option<Self> {
+        // The length sizes an allocation, so a corrupt head must not make it large. No valid inline
+        // head has more than 255 elements.
         let mut rest = &bytes[..];
         let length = usize::from(u8::try_from(take_number(&mut rest, b"{\"length\":")?).ok()?);
         let array = bytes.slice_ref(rest.strip_prefix(b",\"elements\":[")?);
@@ -258,6 +264,7 @@ impl CollectionHead {
             (CollectionKind::Stream, _) => {
                 parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?
             }
+            // An inline head stores no insertion counters, so its elements are numbered from 1.
             (CollectionKind::Set | CollectionKind::Hash, b"}") => length as u128,
             (_, b"}") => 0,
             _ => return None,

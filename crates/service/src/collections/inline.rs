@@ -11,6 +11,9 @@ use super::{
     field_deadline::FieldDeadline,
 };
 
+/// The first UTF-8 byte of the characters that stand for binary data in a JSON string.
+const BINARY_ESCAPE_LEAD_BYTE: u8 = 0xF4;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct InlineElements {
     /// The elements without whitespace, separated by commas.
@@ -65,6 +68,7 @@ impl InlineElements {
         let json = self.slice(index..index + 1)?;
         let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
 
+        // Without escapes, the common kinds can be decoded without the JSON parser.
         let mut element = match (kind, json) {
             (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
                 Element::new(0, Bytes::copy_from_slice(text))
@@ -83,6 +87,7 @@ impl InlineElements {
             _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
         };
 
+        // An inline head stores no insertion counters, so its members are numbered from 1.
         match kind {
             CollectionKind::Set => element.sort_key = index as u128 + 1,
             CollectionKind::Hash => element.sort_key = self.sort_key_of_field(index)?,
@@ -110,12 +115,10 @@ impl InlineElements {
             return None;
         }
 
-        // Escape sequences and binary data have several spellings.
-        if memchr::memchr2(b'\\', 0xF4, &self.text).is_some() {
-            return (0..self.len()).find(|index| {
-                let Some(element) = self.get(kind, *index) else { return true };
-                element.member(kind).is_none_or(|own| own == member)
-            });
+        // Escape sequences and binary data have several spellings, so a substring search could miss
+        // them.
+        if memchr::memchr2(b'\\', BINARY_ESCAPE_LEAD_BYTE, &self.text).is_some() {
+            return self.position_by_decoding(kind, member);
         }
 
         let mut wanted = Vec::with_capacity(member.len() + 8);
@@ -123,15 +126,33 @@ impl InlineElements {
             wanted.push(b'[');
         }
         write_json_string(member, &mut wanted);
+        self.position_of_prefix(&wanted)
+    }
 
-        // Other matches start in the middle of an element, and can overlap the right one.
+    #[inline]
+    fn position_by_decoding(&self, kind: CollectionKind, member: &[u8]) -> Option<usize> {
+        (0..self.len()).find(|index| {
+            let Some(element) = self.get(kind, *index) else { return true };
+            element.member(kind).is_none_or(|stored| stored == member)
+        })
+    }
+
+    /// Returns the index of the first element whose text starts with `wanted`.
+    #[inline]
+    fn position_of_prefix(&self, wanted: &[u8]) -> Option<usize> {
         let mut from = 0;
         loop {
-            let start = from + memchr::memmem::find(self.text.get(from..)?, &wanted)?;
+            let start = from + memchr::memmem::find(self.text.get(from..)?, wanted)?;
+
+            // An element starts at the beginning of the text, or after the comma that ends another
+            // element.
             let Some(comma) = start.checked_sub(1) else { return Some(0) };
             if let Ok(previous) = self.ends.binary_search(&comma) {
                 return Some(previous + 1);
             }
+
+            // This match starts inside an element and can overlap the right one, so skip only one
+            // byte.
             from = start + 1;
         }
     }
@@ -229,6 +250,7 @@ fn skip_string(json: &[u8]) -> Option<&[u8]> {
     loop {
         match rest.get(find_quote_or_escape(rest)?..)? {
             [b'"', after @ ..] => return Some(after),
+            // Skip the backslash and the byte after it, which may be a quote.
             escape => rest = escape.get(2..)?,
         }
     }

@@ -47,11 +47,12 @@ impl Collection {
         tests: u64,
     ) -> Result<MemberFilter<'_>, ViewError> {
         let mut filter = MemberFilter { collection: self, hashes: None };
-        let lookup_cost =
+        let members_per_lookup =
             if view.reads_locally() { MEMBERS_PER_LOOKUP } else { MEMBERS_PER_REMOTE_LOOKUP };
 
+        // Reading all members pays off if it costs less than one index lookup for each test.
         if let Some(head) = self.head.paged()
-            && head.length / lookup_cost < tests
+            && head.length / members_per_lookup < tests
             && let Some(bytes) = (head.length as usize).checked_mul(size_of::<u128>())
             && let Ok(reservation) = view.reserve(bytes)
         {
@@ -69,8 +70,9 @@ impl Collection {
         let mut paged = self.paged(view, head);
         let mut range = 0..head.length;
         let mut hashes = Vec::with_capacity(head.length as usize);
+        let reverse = false;
         while !range.is_empty() {
-            for cell in &paged.next_cells(&mut range, false)? {
+            for cell in &paged.next_cells(&mut range, reverse)? {
                 hashes.push(paged.member_hash(cell)?);
             }
         }
@@ -130,11 +132,13 @@ impl Collection {
             Some(cell) => cell,
             None => self.cell_at(view, start)?,
         };
-        let belongs_at_first = match &first {
-            cell if cell.sort_key() != sort_key => true,
-            LeafCell::InPage(element) => *element.payload >= *member,
-            LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
-        };
+        let has_tie = first.sort_key() == sort_key;
+        let belongs_at_first = !has_tie
+            || match &first {
+                LeafCell::InPage(element) => *element.payload >= *member,
+                // The leaf has only the hash of a large member, which shows equality but no order.
+                LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
+            };
         if belongs_at_first {
             return Ok((start, Some(first)));
         }
@@ -205,6 +209,8 @@ impl Collection {
             rank -= 1;
         }
 
+        // A member that is stored in its leaf can move without the bookkeeping of a removal and an
+        // insert.
         if let Some(head) = self.head.paged()
             && matches!(old_cell, Some(LeafCell::InPage(old)) if old.payload == element.payload)
         {
@@ -244,11 +250,15 @@ impl Collection {
 
         let reservation = view.reserve(size)?;
         let mut json = Vec::with_capacity(size);
-        self.visit(view, 0..self.len(), false, |_, element| {
+        let reverse = false;
+        self.visit(view, 0..self.len(), reverse, |_, element| {
+            // A comma precedes the field, and a colon precedes the value.
             for (text, separator) in element.fields().zip([b',', b':']) {
                 json.push(if json.is_empty() { b'{' } else { separator });
                 write_json_string(&text, &mut json);
             }
+
+            // Stop at the reserved size, which only an inconsistent tree can exceed.
             Ok::<_, ViewError>(json.len() < size)
         })?;
         json.push(b'}');

@@ -46,7 +46,7 @@ pub(super) struct ChildRef {
     pub(super) count: u64,
 }
 
-/// The place of a child in an inner page.
+/// The position of a child in an inner page.
 pub(super) struct ChildPosition {
     pub(super) index: usize,
     /// The number of elements below the children that precede it.
@@ -56,7 +56,8 @@ pub(super) struct ChildPosition {
 impl ChildRef {
     /// Decodes the end of an inner cell. Returns `None` if the cell is too short.
     pub(super) fn from_cell(cell: &[u8]) -> Option<Self> {
-        // Each number is loaded as eight bytes, two of which belong to the other number.
+        // Each six-byte number is loaded as eight bytes, and the shifts then remove the two bytes
+        // that belong to the other number.
         let numbers: &[u8; CHILD_BYTES] = cell.last_chunk()?;
         let [page @ .., _, _, _, _] = numbers;
         let [_, _, _, _, count @ ..] = numbers;
@@ -232,7 +233,9 @@ impl TreePage {
         // The cells after the range move. The shift wraps around if the page shrinks.
         let shift = added_bytes.wrapping_sub(removed_bytes) as u32;
         bytes.extend_from_slice(self.encoded(range.end..self.len())?);
-        offsets.extend(self.0.offsets.get(range.end..)?.iter().map(|at| at.wrapping_add(shift)));
+        offsets.extend(
+            self.0.offsets.get(range.end..)?.iter().map(|offset| offset.wrapping_add(shift)),
+        );
 
         Some(Self(Arc::new(IndexedPage { bytes: bytes.into(), offsets, count, level })))
     }
@@ -245,6 +248,7 @@ impl TreePage {
 
     /// Returns the number of cells whose middle is in the first half of the page.
     pub(super) fn middle(&self) -> usize {
+        // This compares `(start + end) / 2` with `size / 2`.
         let cells = self.0.offsets.array_windows();
         cells.take_while(|[start, end]| ((start + end) as usize) < self.size()).count()
     }
@@ -347,7 +351,7 @@ fn take_cell<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 #[inline]
 fn starts_below(bytes: &[u8], key: &[u8]) -> bool {
     match (bytes.first_chunk(), key.as_array()) {
-        (Some(own), Some(key)) => u64::from_be_bytes(*own) < u64::from_be_bytes(*key),
+        (Some(stored), Some(key)) => u64::from_be_bytes(*stored) < u64::from_be_bytes(*key),
         _ => bytes < key,
     }
 }

@@ -39,6 +39,7 @@ impl TransactionView {
             return self.check_time().map(|()| Some(page));
         }
 
+        // Another view may already have decoded the page for the same state of the head.
         let version = self.shareable_head(head).map(|head| PageVersion { tree, number, head });
         if let Some(page) = version.and_then(|version| self.shared_pages().get(&version)) {
             return self.check_time().map(|()| Some(page));
@@ -50,7 +51,8 @@ impl TransactionView {
             return Ok(None);
         };
 
-        // A large tree has too many leaves for any one of them to be needed again soon.
+        // Only inner pages are offered to other views. A large tree has too many leaves for any one
+        // of them to be needed again soon.
         if let Some(version) = version
             && page.level() > 0
             && self.parts.unshared_pages.len() < CHECKED_PAGES_MAX
@@ -86,6 +88,11 @@ impl TransactionView {
             }
         };
 
-        self.write_part(&key, bytes, None).inspect_err(|_| self.parts.pages.clear())
+        // The cache may already hold the new page, which must not be read if the write fails.
+        let result = self.write_part(&key, bytes, None);
+        if result.is_err() {
+            self.parts.pages.clear();
+        }
+        result
     }
 }

@@ -1,4 +1,6 @@
-//! Stores the elements of a paged collection in its tree, its overflow values and its index.
+//! Stores the elements of a paged collection in its tree, its overflow values and its index. An
+//! *overflow value* is a separate entry for a payload that is too large for a page. The *index*
+//! maps the hash of each member to its sort key.
 //!
 //! A leaf cell is the sort key followed by a tag. Tag 0 is followed by the payload. Tag 1 is
 //! followed by the hash of the member, the number of the overflow value that holds the payload, and
@@ -185,7 +187,8 @@ impl PagedElements<'_> {
         match cell {
             LeafCell::InPage(element) => Ok(element),
             LeafCell::Overflow { sort_key, part, size, .. } => {
-                // An async worker would abandon the read, whose memory the retry may then lack.
+                // An async worker would abandon a large read and retry on a thread. The abandoned
+                // read could then still hold the memory that the retry needs.
                 if size > INLINE_READ_BYTES_MAX as u64 {
                     self.view.require_thread()?;
                 }
@@ -224,7 +227,8 @@ impl PagedElements<'_> {
         let next_key = self.encode_sort_key(sort_key.wrapping_add(1));
         let cell = self.tree().last_before(self, &next_key)?;
 
-        let cell = cell.and_then(|cell| self.parse(cell)).filter(|it| it.sort_key() == sort_key);
+        let cell =
+            cell.and_then(|cell| self.parse(cell)).filter(|cell| cell.sort_key() == sort_key);
         self.load(cell.ok_or_else(|| self.inconsistency())?)
     }
 
@@ -257,13 +261,15 @@ impl PagedElements<'_> {
         member_hash: u128,
     ) -> Result<u64, ViewError> {
         let (start, first) = self.seek(sort_key)?;
+        // Most sort keys are unique, so the first candidate usually decides.
         if let Some(first) = first
             && (first.sort_key() != sort_key || self.member_hash(&first)? >= member_hash)
         {
             return Ok(start);
         }
 
-        let mut ranks = start..self.seek(sort_key + 1)?.0;
+        let (end, _) = self.seek(sort_key + 1)?;
+        let mut ranks = start..end;
         while !ranks.is_empty() {
             let middle = ranks.start.midpoint(ranks.end);
             let cell = self.cell_at(middle)?;
@@ -319,6 +325,7 @@ impl PagedElements<'_> {
     /// Looks up a member in the index.
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
         let key = self.head.tree.index_key(hash(member));
+        // The store has no entries of a tree that this view has created, so it need not be read.
         let stored = if self.view.parts.new_trees.contains(&self.head.tree) {
             self.view.written_part(&key)
         } else {
@@ -427,6 +434,8 @@ impl PagedElements<'_> {
             if parts.any(|part| part.is_multiple_of(READ_AHEAD_INTERVAL)) {
                 released.is_read_ahead_due = true;
             }
+            // If the new element replaces a single large one, it can reuse the overflow value's
+            // number.
             if let [LeafCell::Overflow { part, .. }] = *cells {
                 released.freed_part = Some(part);
             }

@@ -1,4 +1,4 @@
-//! The keys of the parts of paged collections.
+//! The keys of *parts*, which are the hidden entries that store paged collections.
 //!
 //! They share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
@@ -23,7 +23,7 @@ use kvstore_types::{Key, KeyRange};
 
 /// The greatest key that sorts before all parts. It is reserved itself, and never stored.
 pub(crate) static BEFORE_PARTS: LazyLock<Key> = LazyLock::new(|| key(PREFIX));
-/// The smallest key that sorts after all parts.
+/// The smallest key that sorts after all parts. The prefix ends with `:`, and `;` follows `:`.
 pub(crate) static AFTER_PARTS: LazyLock<Key> = LazyLock::new(|| key(&PREFIX.replace(':', ";")));
 
 /// Returns whether a key is reserved for the parts of collections.
@@ -74,7 +74,7 @@ impl TreeId {
     }
 
     pub(crate) fn part_key(&self, number: u64) -> Key {
-        // The number 0 has no logarithm, and one digit.
+        // Each hexadecimal digit holds four bits. The number 0 has no logarithm, and one digit.
         let digits = number.checked_ilog2().unwrap_or(0) as usize / 4 + 1;
         self.key_with('.', number.into(), digits)
     }
@@ -127,6 +127,7 @@ const fn hex_digit(value: u8) -> u8 {
 #[inline(always)]
 fn hex_distance(byte: u8) -> u8 {
     let as_digit = byte.wrapping_sub(b'0');
+    // Adding 4 maps the six letters to 4 through 9, so that `g` is the first to reach 10.
     let as_letter = byte.wrapping_sub(b'a').saturating_add(4);
     as_digit.min(as_letter)
 }

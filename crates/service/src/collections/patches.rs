@@ -47,6 +47,23 @@ struct MergedBatch {
     documents: Vec<(usize, Value)>,
 }
 
+/// The values that the failed patches of a batch have met.
+enum PatchTargets {
+    PagedHashes,
+    /// One of the values really is not JSON, so the store's rejection stands.
+    NotJson,
+    /// One of the values has changed since the store rejected the batch.
+    Changed,
+}
+
+/// The result of computing one patch of a batch.
+enum MergeStep {
+    Merged,
+    /// The hash has changed, so the batch must be repeated.
+    Changed,
+    Failed(PatchError),
+}
+
 impl Session<'_> {
     /// Writes a batch that may contain patches.
     pub(crate) async fn write_with_patches(
@@ -76,17 +93,20 @@ impl Service {
         class: SpaceClass,
         mut outcome: BatchWriteOutcome,
     ) -> Result<BatchWriteOutcome, ServiceError> {
-        let mut deadline = None;
+        // The time limit starts when the first attempt has failed.
+        let mut retry_deadline = None;
+
         while needs_merge(&outcome)
             && let BatchWriteOutcome::PatchConflict(conflicts) = outcome
         {
-            let is_retry = deadline.is_some();
+            let is_retry = retry_deadline.is_some();
             if let Some(merged) = self.merge_into_hashes(batch, class, conflicts, is_retry).await? {
                 return Ok(merged);
             }
 
-            let wait = self.limits().time.lock_wait;
-            if Instant::now() > *deadline.get_or_insert_with(|| Instant::now() + wait) {
+            let now = Instant::now();
+            let deadline = *retry_deadline.get_or_insert(now + self.limits().time.lock_wait);
+            if now > deadline {
                 return Err(RejectionReason::Contention.into());
             }
             outcome = self.write(batch, class).await?;
@@ -102,19 +122,10 @@ impl Service {
         conflicts: Vec<FailedPatch>,
         is_retry: bool,
     ) -> Result<Option<BatchWriteOutcome>, ServiceError> {
-        let mut merged = MergedBatch { items: batch.items().to_vec(), documents: Vec::new() };
-        let consistency = Consistency::Linearizable;
-
-        for failed in &conflicts {
-            let item =
-                batch.items().get(failed.index).ok_or_else(ServiceError::unexpected_outcome)?;
-            match self.store.read(&item.key, Projection::Header, consistency).await? {
-                Some(head) if is_hash_head(&head) => {}
-                Some(entry) if !entry.media_type.as_ref().is_some_and(MediaType::is_json) => {
-                    return Ok(Some(BatchWriteOutcome::PatchConflict(conflicts)));
-                }
-                _ => return Ok(None),
-            }
+        match self.patch_targets(batch, &conflicts).await? {
+            PatchTargets::PagedHashes => {}
+            PatchTargets::NotJson => return Ok(Some(BatchWriteOutcome::PatchConflict(conflicts))),
+            PatchTargets::Changed => return Ok(None),
         }
 
         let manager = TransactionManager::new(self.clone());
@@ -126,43 +137,84 @@ impl Service {
             _leader_locks = Some(LeaderLocks::acquire(&self.store, keys().collect()).await);
         }
 
+        let mut merged = MergedBatch { items: batch.items().to_vec(), documents: Vec::new() };
         for (index, item) in failed_items(batch, &conflicts) {
-            let head = self.store.read(&item.key, Projection::Full, consistency).await?;
-            let Some(head) = head.filter(is_hash_head) else { return Ok(None) };
-            let Mutation::Patch(patch) = item.mutation.clone() else { return Ok(None) };
-            if item.condition.is_some_and(|condition| !condition.holds(Some(&head.header))) {
-                return Ok(None);
-            }
-
-            let key = item.key.clone();
-            let revision = head.header.revision;
-            let expiry = patch.expiry;
-            let result =
-                self.read_parts_of(head, move |view| patch_hash(view, key.clone(), &patch));
-            match result.await? {
-                None => return Ok(None),
-                Some(Ok(patched)) => merged.replace_patch(index, patched, revision, expiry)?,
-                Some(Err(reason)) => {
+            match self.merge_item(&mut merged, index, item).await? {
+                MergeStep::Merged => {}
+                MergeStep::Changed => return Ok(None),
+                MergeStep::Failed(reason) => {
                     let conflict = FailedPatch { index, reason };
                     return Ok(Some(BatchWriteOutcome::PatchConflict(vec![conflict])));
                 }
             }
         }
 
-        let claim = class.into();
-        Ok(
-            match self
-                .write_ignoring_locks(&Arc::new(with_items(batch, merged.items)?), claim)
-                .await?
-            {
-                BatchWriteOutcome::Applied(mut applied) => {
-                    report_documents(&mut applied, batch, merged.documents);
-                    Some(BatchWriteOutcome::Applied(applied))
-                }
-                BatchWriteOutcome::ConditionFailed(_) => None,
-                outcome => Some(outcome),
-            },
-        )
+        let merged_batch = Arc::new(with_items(batch, merged.items)?);
+        let outcome = self.write_ignoring_locks(&merged_batch, class.into()).await?;
+        Ok(match outcome {
+            BatchWriteOutcome::Applied(mut applied) => {
+                report_documents(&mut applied, batch, merged.documents);
+                Some(BatchWriteOutcome::Applied(applied))
+            }
+            BatchWriteOutcome::ConditionFailed(_) => None,
+            outcome => Some(outcome),
+        })
+    }
+
+    /// Checks whether every failed patch has failed because its key holds a paged hash.
+    async fn patch_targets(
+        &self,
+        batch: &WriteBatch,
+        conflicts: &[FailedPatch],
+    ) -> Result<PatchTargets, ServiceError> {
+        for failed in conflicts {
+            let item =
+                batch.items().get(failed.index).ok_or_else(ServiceError::unexpected_outcome)?;
+            let entry =
+                self.store.read(&item.key, Projection::Header, Consistency::Linearizable).await?;
+            let Some(entry) = entry else { return Ok(PatchTargets::Changed) };
+
+            if !is_hash_head(&entry) {
+                let is_json = entry.media_type.as_ref().is_some_and(MediaType::is_json);
+                return Ok(if is_json { PatchTargets::Changed } else { PatchTargets::NotJson });
+            }
+        }
+
+        Ok(PatchTargets::PagedHashes)
+    }
+
+    /// Computes the patch of the item at `index`, and replaces that item in `merged` with the
+    /// result.
+    async fn merge_item(
+        &self,
+        merged: &mut MergedBatch,
+        index: usize,
+        item: &Item,
+    ) -> Result<MergeStep, ServiceError> {
+        let head = self.store.read(&item.key, Projection::Full, Consistency::Linearizable).await?;
+        let Some(head) = head.filter(is_hash_head) else { return Ok(MergeStep::Changed) };
+        let Mutation::Patch(patch) = item.mutation.clone() else { return Ok(MergeStep::Changed) };
+
+        // The merged item gets another condition, so the client's condition is checked here. If it
+        // fails, the store reports that when the batch is repeated.
+        if item.condition.is_some_and(|condition| !condition.holds(Some(&head.header))) {
+            return Ok(MergeStep::Changed);
+        }
+
+        let key = item.key.clone();
+        let revision = head.header.revision;
+        let expiry = patch.expiry;
+        let result =
+            self.read_parts_of(head, move |view| patch_hash(view, key.clone(), &patch)).await?;
+
+        match result {
+            None => Ok(MergeStep::Changed),
+            Some(Err(reason)) => Ok(MergeStep::Failed(reason)),
+            Some(Ok(patched)) => {
+                merged.replace_patch(index, patched, revision, expiry)?;
+                Ok(MergeStep::Merged)
+            }
+        }
     }
 
     /// Replaces the heads of paged hashes in a write's results with their JSON objects. A patch
@@ -251,7 +303,7 @@ fn patch_hash(
     key: Key,
     patch: &Patch,
 ) -> Result<Result<PatchedHash, PatchError>, ViewError> {
-    let mut hash = Collection::open(view, key, CollectionKind::Hash)?;
+    let hash = Collection::open(view, key, CollectionKind::Hash)?;
     let Some(current) = hash.document(view)? else {
         let bytes = hash.head.document_bytes().ok_or_else(|| hash.corruption())?;
         return Ok(Err(PatchError::TooLarge { bytes: bytes as usize }));
@@ -269,21 +321,31 @@ fn patch_hash(
         return Ok(Ok(PatchedHash { document, paged: None, has_field_ttls }));
     };
 
-    let uses_field_ttls = hash.uses_field_ttls();
+    patch_fields(view, hash, &fields, document).map(Ok)
+}
+
+/// Sets fields, or removes those without a value. `document` is the JSON object after the patch.
+fn patch_fields(
+    view: &mut TransactionView,
+    mut hash: Collection,
+    fields: &[(Bytes, Option<Bytes>)],
+    document: Value,
+) -> Result<PatchedHash, ViewError> {
+    let used_field_ttls = hash.uses_field_ttls();
     for (index, (field, value)) in fields.iter().enumerate() {
-        hash.prefetch(view, (&fields, index), |(field, _)| (field, MemberUse::Edit))?;
+        hash.prefetch(view, (fields, index), |(field, _)| (field, MemberUse::Edit))?;
         match value {
             Some(value) => hash.set_field(view, field, value, FieldTtl::Persist)?,
             None => hash.remove_field(view, field)?,
         };
     }
 
-    let patched = match hash.saved_form(view)? {
+    Ok(match hash.saved_form(view)? {
         SavedForm::Nothing => PatchedHash::of_document(json_value("{}".into())?),
         SavedForm::Document(json) => PatchedHash::of_document(json_value(json)?),
         SavedForm::Head(head) => {
             // A field that has lost its TTL has moved, so the patched object has another order.
-            let reordered = if uses_field_ttls { hash.document(view)? } else { None };
+            let reordered = if used_field_ttls { hash.document(view)? } else { None };
             let head = Value::new(head, Some(hash.kind.media_type()))
                 .map_err(|_| ServiceError::unexpected_outcome())?;
 
@@ -293,8 +355,7 @@ fn patch_hash(
                 paged: Some(PagedWrites { head, parts: view.part_writes() }),
             }
         }
-    };
-    Ok(Ok(patched))
+    })
 }
 
 fn json_value(json: Bytes) -> Result<Value, ServiceError> {
@@ -328,7 +389,8 @@ fn to_exact_bytes(text: &str) -> Option<Bytes> {
     is_exact.then_some(bytes)
 }
 
-/// To a store, the head of a paged hash is a value that is not JSON.
+/// Returns whether a batch may have failed only because it patches paged hashes. A store rejects
+/// such a patch with `NotJson`, because the head of a hash has another media type.
 fn needs_merge(outcome: &BatchWriteOutcome) -> bool {
     let BatchWriteOutcome::PatchConflict(conflicts) = outcome else { return false };
     conflicts.iter().all(|item| item.reason == PatchError::NotJson)

@@ -1,5 +1,5 @@
-//! Reads the parts for many members at once, so that a command does not need a round trip to the
-//! store for each member.
+//! Reads the hidden entries (*parts*) for many members of a paged collection at once, so that a
+//! command does not need a round trip to the store for each member.
 
 use super::{collection::Collection, page::ChildRef, paged::PagedElements, part_keys::hash};
 use crate::{
@@ -29,13 +29,18 @@ impl Collection {
         (items, index): (&[T], usize),
         member: impl Fn(&T) -> (&[u8], MemberUse),
     ) -> Result<(), ViewError> {
-        if let Some(head) = self.head.paged()
-            && index.is_multiple_of(PREFETCHED_MEMBERS_MAX)
-            && let Some(next @ [_, _, ..]) = items.get(index..)
-            && view.benefits_from_prefetch()
-            && !view.parts.new_trees.contains(&head.tree)
-        {
-            let members: Vec<_> = next.iter().take(PREFETCHED_MEMBERS_MAX).map(member).collect();
+        let Some(head) = self.head.paged() else { return Ok(()) };
+        if !index.is_multiple_of(PREFETCHED_MEMBERS_MAX) {
+            return Ok(());
+        }
+
+        // A single item has no round trip to share.
+        let Some(upcoming @ [_, _, ..]) = items.get(index..) else { return Ok(()) };
+
+        // The store has no parts of a tree that this view has created.
+        if view.benefits_from_prefetch() && !view.parts.new_trees.contains(&head.tree) {
+            let members: Vec<_> =
+                upcoming.iter().take(PREFETCHED_MEMBERS_MAX).map(member).collect();
             self.paged(view, *head).fetch_members(&members)?;
         }
         Ok(())
@@ -56,7 +61,7 @@ impl PagedElements<'_> {
         }
 
         let mut leaves = self.leaves_with(&sort_keys)?;
-        // Members that share a score can fill any number of leaves.
+        // Members that share a score can fill any number of leaves, so limit the leaves per member.
         leaves.truncate(members.len() * 3);
         self.view.fetch_parts(leaves.iter().map(|leaf| tree.part_key(leaf.page)).collect());
 

@@ -5,9 +5,10 @@
 //! reminder for a hash that has changed or no longer exists is harmless, so commands never delete
 //! one.
 //!
-//! A head records the deadline for which it last wrote a reminder. A command that sets a later
-//! deadline, as most do, therefore writes nothing but the hash. If a reminder turns out to be too
-//! early, the task replaces it without changing the head, so no client notices.
+//! A *head*, which is the value under the hash's key, records the deadline for which it last wrote
+//! a reminder. A command that sets a later deadline, as most do, therefore writes nothing but the
+//! hash. If a reminder turns out to be too early, the task replaces it without changing the head,
+//! so no client notices.
 
 use bytes::Bytes;
 use kvstore_types::{Key, Timestamp};
@@ -38,7 +39,8 @@ pub(super) enum ReminderState {
 impl ReminderState {
     /// Records that a field gets this deadline.
     pub(super) fn admit(&mut self, deadline: FieldDeadline) {
-        if !matches!(*self, Self::Written(written) if written <= deadline) {
+        let is_covered = matches!(*self, Self::Written(written) if written <= deadline);
+        if !is_covered {
             *self = Self::Missing;
         }
     }
@@ -101,11 +103,13 @@ pub(super) fn write_reminder(
 /// reminder of a deleted hash could stay for years.
 ///
 /// Each key has fixed times, so that its distant reminders overwrite each other. They are whole
-/// minutes, so that the renewals of many keys share their commits.
+/// minutes, so that the renewals of many keys share their commits. The times repeat every
+/// `REMINDER_HORIZON_MINUTES`, and the key's hash shifts them within that cycle.
 const fn next_renewal_ms(key_hash: u128, now_ms: u64) -> u64 {
     let phase = key_hash as u64 % REMINDER_HORIZON_MINUTES;
     let minute = now_ms / MINUTE_MS;
-    let minutes_left = REMINDER_HORIZON_MINUTES - (minute + phase) % REMINDER_HORIZON_MINUTES;
+    let minute_of_cycle = (minute + phase) % REMINDER_HORIZON_MINUTES;
+    let minutes_left = REMINDER_HORIZON_MINUTES - minute_of_cycle;
     (minute + minutes_left) * MINUTE_MS
 }
 

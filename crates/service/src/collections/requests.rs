@@ -56,6 +56,7 @@ impl Session<'_> {
             return Ok(outcome);
         }
 
+        // The collection has changed since `head` was read, so read its current state.
         let caller = Arc::clone(Caller::unrestricted());
         Ok(self.read_snapshot(caller, vec![key.clone()], u32::MAX, read).await??)
     }
@@ -84,6 +85,9 @@ impl Session<'_> {
             AppendWithGroups
         };
         let mut step = AppendStep::from(append);
+
+        // A forwarded request cannot carry the extras, so even a follower runs such an append
+        // itself.
         let has_extras =
             !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None });
         if has_extras {
@@ -93,6 +97,8 @@ impl Session<'_> {
             return Ok(outcome.ok_or(RejectionReason::NoLeader)?);
         }
 
+        // The leader runs the append itself. It forwards the append only if it loses its leadership
+        // first.
         let request = Arc::new(variant(step));
         if !self.is_follower()
             && let Some(outcome) = self.run_locally(key.clone(), Arc::clone(&request), None).await?
@@ -105,6 +111,8 @@ impl Session<'_> {
             return serde_json::from_slice(&response)
                 .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error).into());
         }
+
+        // No leader has taken the request, so this node has to run it.
         Ok(self.run_locally(key, request, None).await?.ok_or(RejectionReason::NoLeader)?)
     }
 }
@@ -183,9 +191,11 @@ impl Service {
             None => Ok(None),
         };
 
-        if !result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {
-            let _ = response.send(result.unwrap_or(None));
+        // Declining would make the other node repeat an append that may have been applied.
+        if result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {
+            return;
         }
+        let _ = response.send(result.unwrap_or(None));
     }
 }
 

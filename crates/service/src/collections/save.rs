@@ -1,4 +1,5 @@
-//! Chooses the form in which a changed collection is stored, and writes it.
+//! Chooses the form in which a changed collection is stored, and writes it. The value under its key
+//! is its *head*, which either holds the elements (*inline*) or names a tree of them (*paged*).
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
@@ -59,12 +60,15 @@ impl Collection {
         {
             return Ok(form);
         }
+
+        // A stream with consumer groups is always paged.
         if self.head.groups.is_some() {
             self.make_paged(view)?;
         }
 
         let mut bytes = self.head.encode(self.kind);
-        if !self.fits_inline(view, bytes.len()) && !self.is_empty() && self.head.paged().is_none() {
+        let has_inline_elements = self.head.paged().is_none() && !self.is_empty();
+        if has_inline_elements && !self.fits_inline(view, bytes.len()) {
             self.make_paged(view)?;
             bytes = self.head.encode(self.kind);
         }
@@ -94,7 +98,8 @@ impl Collection {
             return Ok(None);
         }
 
-        // Without field TTLs, a hash cannot be inline.
+        // Without field TTLs, a hash cannot be inline. It becomes a JSON object, or it becomes
+        // paged if that object would be too large for a value.
         match self.document(view)? {
             Some(document) => Ok(Some(SavedForm::Document(document))),
             None => {

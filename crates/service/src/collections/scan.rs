@@ -46,14 +46,16 @@ impl Collection {
         cursor: u64,
         count: usize,
     ) -> Result<(Vec<Element>, u64), ViewError> {
-        if let Some(head) = self.head.paged()
-            && (cursor != 0 || head.length > count as u64 || head.bytes > SCAN_BYTES_MAX)
-        {
-            return self.paged(view, *head).scan(cursor, count);
+        if let Some(head) = self.head.paged() {
+            let fits_one_page = head.length <= count as u64 && head.bytes <= SCAN_BYTES_MAX;
+            if cursor != 0 || !fits_one_page {
+                return self.paged(view, *head).scan(cursor, count);
+            }
         }
 
         let mut elements = Vec::new();
-        self.visit(view, 0..self.len(), false, |_, element| {
+        let reverse = false;
+        self.visit(view, 0..self.len(), reverse, |_, element| {
             elements.push(element);
             Ok::<_, ViewError>(true)
         })?;
@@ -68,8 +70,7 @@ impl PagedElements<'_> {
         cursor: u64,
         count: usize,
     ) -> Result<(Vec<Element>, u64), ViewError> {
-        let position = cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
-        let start = u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS);
+        let start = first_hash_of(cursor);
 
         let mut count = count.min(SCAN_MEMBERS_MAX);
         let average_bytes = (self.head.bytes / self.head.length.max(1)).max(1);
@@ -83,7 +84,9 @@ impl PagedElements<'_> {
             // If shared scores spread the members over many leaves, start again with a larger page.
             let sort_keys = distinct_sort_keys(&entries);
             let leaves = self.leaves_with(&sort_keys)?;
-            if leaves.len() > count * 2 && count < count_max && next != 0 {
+            let is_spread_out = leaves.len() > count * 2;
+            let is_last_page = next == 0;
+            if is_spread_out && !is_last_page && count < count_max {
                 count = leaves.len().min(count_max);
                 continue;
             }
@@ -108,6 +111,7 @@ impl PagedElements<'_> {
         let mut entries = Vec::new();
 
         loop {
+            // One entry beyond the page provides the next cursor.
             query.limit = (count.saturating_sub(entries.len()) + 1).max(PREFETCHED_PARTS_MAX);
             query.after = self.list_index(&query, &mut entries)?;
             entries.sort_unstable();
@@ -174,18 +178,19 @@ impl PagedElements<'_> {
     ) -> Result<(Vec<Element>, u64), ViewError> {
         let mut elements = Vec::new();
         let mut bytes = 0;
-        let mut previous = 0;
+        let mut previous_cursor = 0;
 
         for cells in cells.chunks(PREFETCHED_PARTS_MAX) {
             self.prefetch_payloads(cells.iter().map(|(_, cell)| cell));
             for (cursor, cell) in cells {
-                if bytes >= SCAN_BYTES_MAX && *cursor != previous {
+                // Members with the same cursor must be on the same page.
+                if bytes >= SCAN_BYTES_MAX && *cursor != previous_cursor {
                     return Ok((elements, *cursor));
                 }
 
                 let element = self.load(cell.clone())?;
                 bytes += element.payload.len() as u64;
-                previous = *cursor;
+                previous_cursor = *cursor;
                 elements.push(element);
             }
         }
@@ -216,6 +221,12 @@ fn distinct_sort_keys(entries: &[IndexEntry]) -> Vec<u128> {
     sort_keys.sort_unstable();
     sort_keys.dedup();
     sort_keys
+}
+
+/// Returns the lowest member hash that a scan from this cursor covers.
+fn first_hash_of(cursor: u64) -> u128 {
+    let position = cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
+    u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS)
 }
 
 /// Returns the cursor at which a scan continues with this member.

@@ -92,6 +92,7 @@ impl CountedTree {
 
         let mut first_rank = 0;
         while page.level() > 0 {
+            // Order the children from the end at which the read starts, and keep the nearest ones.
             let mut children = children_in_range(&page, first_rank, &range)
                 .ok_or_else(|| store.inconsistency())?;
             if from_end {
@@ -100,6 +101,8 @@ impl CountedTree {
             store.prefetch(children.iter().map(|ranked| ranked.child.page));
             children.truncate(leaves_max);
 
+            // Several leaves are read only if they share this parent. They are visited in rank
+            // order.
             if page.level() == 1 && children.len() > 1 {
                 children.sort_unstable_by_key(|ranked| ranked.first_rank);
                 return self.visit_siblings(store, &children, &range, visit);
@@ -163,6 +166,8 @@ impl CountedTree {
         let mut page = self.root(store)?;
         let mut rank = 0;
         while page.level() > 0 {
+            // Descend into the last child whose lowest sort key is less than `key`, if there is
+            // one.
             let Some(index) = page.find_key(key).checked_sub(1) else { return Ok((rank, None)) };
 
             // The sum cannot wrap around, because it is at most the page's count.
@@ -225,16 +230,17 @@ impl CountedTree {
         keys: &'a [Vec<u8>],
         candidates: &mut Vec<Candidate<'a>>,
     ) -> Option<()> {
-        let mut lowest = self.sort_key_at(page, 0)?;
+        let mut lowest_in_child = self.sort_key_at(page, 0)?;
         for (index, child) in page.children(0)?.enumerate() {
-            let start = keys.partition_point(|key| **key < *lowest);
+            let start = keys.partition_point(|key| **key < *lowest_in_child);
 
             // Equal sort keys can span several pages, so the child can also contain the lowest key
             // of the next child.
             let mut end = keys.len();
             if index + 1 < page.len() {
-                lowest = self.sort_key_at(page, index + 1)?;
-                end = keys.partition_point(|key| **key <= *lowest);
+                let lowest_in_next = self.sort_key_at(page, index + 1)?;
+                end = keys.partition_point(|key| **key <= *lowest_in_next);
+                lowest_in_child = lowest_in_next;
             }
 
             if start < end {

@@ -1,9 +1,10 @@
-//! Gives the changes of paged hashes their JSON objects, because the feed contains only heads.
+//! Gives the changes of paged hashes their JSON objects. The feed contains only a hash's *head*,
+//! which is the value under its key and does not hold the fields.
 //!
 //! Only the current state of a hash can be read, so earlier changes are omitted. If a hash is so
 //! busy that even its last change in a page is outdated, its latest state is read from a snapshot
-//! and the page is read again. That state is then delivered in the place of the change that wrote
-//! it, so changes stay in commit order.
+//! and the page is read again. That state is then delivered instead of the change that wrote it, so
+//! changes stay in commit order.
 
 use std::collections::HashMap;
 
@@ -64,16 +65,7 @@ impl WatchedDocuments {
             };
 
             let is_last = last_changes.get(&head.key) == Some(&index);
-            let change = match self.latest_at(&head) {
-                Some(latest) => AssembledChange::Entry(latest.clone()),
-                None if !is_last => AssembledChange::Superseded,
-                None if bytes >= PAGE_BYTES_MAX => AssembledChange::DoesNotFit,
-                None => {
-                    let consistency = Consistency::Linearizable;
-                    let read = service.document_at(head.clone(), query.projection, consistency);
-                    AssembledChange::of_read(Box::pin(read).await, &head, bytes)?
-                }
-            };
+            let change = self.assemble_change(service, query, &head, is_last, bytes).await?;
 
             let entry = match change {
                 AssembledChange::Entry(entry) => entry,
@@ -92,7 +84,8 @@ impl WatchedDocuments {
             assembled.push(ChangeEvent::Put(entry));
         }
 
-        if busy.is_empty() || self.0.is_some() {
+        let has_read_latest = self.0.is_some();
+        if busy.is_empty() || has_read_latest {
             return Ok(AssembledPage::Events(assembled));
         }
 
@@ -102,6 +95,30 @@ impl WatchedDocuments {
         }
         self.0 = Some(latest);
         Ok(AssembledPage::Outdated)
+    }
+
+    /// Assembles the hash of one change, for a page whose hashes already have `page_bytes`.
+    /// `is_last` says whether this is the page's last change of that hash.
+    async fn assemble_change(
+        &self,
+        service: &Service,
+        query: &FeedQuery,
+        head: &Entry,
+        is_last: bool,
+        page_bytes: usize,
+    ) -> Result<AssembledChange, ServiceError> {
+        if let Some(latest) = self.latest_at(head) {
+            return Ok(AssembledChange::Entry(latest.clone()));
+        }
+        if !is_last {
+            return Ok(AssembledChange::Superseded);
+        }
+        if page_bytes >= PAGE_BYTES_MAX {
+            return Ok(AssembledChange::DoesNotFit);
+        }
+
+        let read = service.document_at(head.clone(), query.projection, Consistency::Linearizable);
+        AssembledChange::of_read(Box::pin(read).await, head, page_bytes)
     }
 
     /// Returns the latest state of a hash, if it has been read and the change `head` wrote it.

@@ -38,12 +38,13 @@ pub(crate) fn only_removes(arguments: &[Bytes]) -> bool {
 
 pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
+    // An arity also counts the names of the command and the subcommand.
     XGROUP.check(subcommand, arguments.len() + 2)?;
-    let [key, name, rest @ ..] = arguments else {
+    let [key, name, after_name @ ..] = arguments else {
         return XGROUP.other(subcommand, arguments.len());
     };
     let action = keyword(subcommand);
-    let options = GroupOptions::parse(subcommand, &action, rest)?;
+    let options = GroupOptions::parse(subcommand, &action, after_name)?;
 
     update(context, key, Stream, |context, stream| {
         if !stream.exists() && !options.creates_stream {
@@ -54,14 +55,19 @@ pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
 
         let existing = stream.groups(context.view).group(name)?;
-        match (action.as_str(), existing, rest) {
+        if existing.is_none() && !matches!(action.as_str(), "create" | "destroy") {
+            return Err(no_such_group(key, name));
+        }
+
+        match (action.as_str(), existing, after_name) {
             ("destroy", None, _) => Ok(false.into()),
             ("destroy", Some(group), _) => {
                 stream.groups(context.view).delete_group(group)?;
                 Ok(true.into())
             }
-            (_, None, _) if action != "create" => Err(no_such_group(key, name)),
-            ("create" | "setid", existing, [id, ..]) if rest.len() <= POSITION_ARGUMENTS_MAX => {
+            ("create" | "setid", existing, [id, ..])
+                if after_name.len() <= POSITION_ARGUMENTS_MAX =>
+            {
                 let id = parse_position(stream, &action, id)?;
                 if action == "create" && existing.is_some() {
                     return Err(CommandError::text("BUSYGROUP Consumer Group name already exists"));

@@ -88,16 +88,17 @@ impl ClaimRequest {
         let mut request = Self { ids, force: false, last_id: 0, claim };
 
         let now = context.now_ms();
-        let mut time = now;
+        let mut delivery_time = now;
         while let Some(option) = options.next() {
             match keyword(option).as_str() {
                 "force" => request.force = true,
                 "justid" => request.claim.just_id = true,
-                "idle" => time = now.saturating_sub(parse_number(option, options.next())?),
-                "time" => time = parse_number(option, options.next())?,
+                "idle" => delivery_time = now.saturating_sub(parse_number(option, options.next())?),
+                "time" => delivery_time = parse_number(option, options.next())?,
                 "retrycount" => {
-                    request.claim.deliveries =
-                        parse_number(option, options.next())?.try_into().ok();
+                    // A negative count has the same effect as omitting the option.
+                    let count = parse_number(option, options.next())?;
+                    request.claim.deliveries = u64::try_from(count).ok();
                 }
                 "lastid" => {
                     let id = options.next().ok_or_else(|| unrecognized_option(option))?;
@@ -108,8 +109,8 @@ impl ClaimRequest {
         }
 
         // A time that is negative or in the future is ignored.
-        if (0..now).contains(&time) {
-            request.claim.delivery_time = time.unsigned_abs();
+        if (0..now).contains(&delivery_time) {
+            request.claim.delivery_time = delivery_time.unsigned_abs();
         }
         Ok(request)
     }

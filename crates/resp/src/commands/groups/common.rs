@@ -11,7 +11,7 @@ pub(super) const fn now(context: &CommandContext<'_>) -> u64 {
     context.now_ms().unsigned_abs()
 }
 
-/// Returns a group, or the error of the commands that do not distinguish a missing key.
+/// Returns a group. A missing key and a missing group get the same error, which ends with `suffix`.
 pub(super) fn find_group(
     context: &mut CommandContext<'_>,
     stream: &mut Collection,
@@ -77,6 +77,7 @@ impl PendingScan {
     }
 }
 
+/// Returns the ID of the stream's first entry, or 0 if the stream is empty.
 pub(super) fn first_id(
     context: &mut CommandContext<'_>,
     stream: &Collection,
@@ -84,8 +85,9 @@ pub(super) fn first_id(
     Ok(if stream.is_empty() { 0 } else { stream.get(context.view, 0)?.sort_key })
 }
 
-/// Returns the number of entries that were ever added up to `id`, in the cases in which Redis knows
-/// it. `counted` is a group's own count, which a later deletion makes unreliable.
+/// Returns the number of entries that were ever added up to and including `id`, or `None` in the
+/// cases in which Redis does not know it. `counted` is the group's own count. That count is
+/// unreliable if `XDEL` has left a gap that the group has not passed.
 pub(super) fn entries_up_to(
     context: &mut CommandContext<'_>,
     stream: &Collection,
@@ -93,24 +95,31 @@ pub(super) fn entries_up_to(
     counted: Option<u64>,
 ) -> Result<Option<u64>, CommandError> {
     let added = stream.counters().entries_added;
-    let deleted = stream.counters().max_deleted_id;
+    let max_deleted_id = stream.counters().max_deleted_id;
     if added == 0 {
         return Ok(Some(0));
     }
-    if counted.is_some() && deleted < id {
+    if counted.is_some() && max_deleted_id < id {
         return Ok(counted);
     }
 
-    let first = first_id(context, stream)?;
-    let has_gaps = !stream.is_empty() && deleted >= first;
-    let trimmed = added.saturating_sub(stream.len());
+    let first_id = first_id(context, stream)?;
+    let has_gaps = !stream.is_empty() && max_deleted_id >= first_id;
+    if counted.is_some() && !has_gaps {
+        return Ok(counted);
+    }
 
-    Ok(match counted {
-        Some(_) if !has_gaps => counted,
-        _ if id > stream.last_id() => None,
-        _ if id == stream.last_id() || stream.is_empty() => Some(added),
-        _ if has_gaps || id > first => None,
-        _ if id == first => Some(trimmed + 1),
-        _ => Some(trimmed),
-    })
+    // Without a reliable count, the number is known only at the two ends of the stream.
+    if id > stream.last_id() {
+        return Ok(None);
+    }
+    if id == stream.last_id() || stream.is_empty() {
+        return Ok(Some(added));
+    }
+    if has_gaps || id > first_id {
+        return Ok(None);
+    }
+
+    let before_first = added.saturating_sub(stream.len());
+    Ok(Some(if id == first_id { before_first + 1 } else { before_first }))
 }

@@ -67,12 +67,13 @@ impl ClaimOptions {
 
     /// Returns the delivery count of an entry after it has been claimed.
     fn deliveries_after_claim(&self, pending: Option<PendingEntry>) -> u64 {
-        let previous = pending.map_or(1, |entry| entry.deliveries);
-        match self.deliveries {
-            Some(deliveries) => deliveries,
-            None if self.just_id => previous,
-            None => previous.saturating_add(1),
+        if let Some(deliveries) = self.deliveries {
+            return deliveries;
         }
+
+        // As in Redis, an entry that `FORCE` makes pending starts with one delivery.
+        let previous = pending.map_or(1, |entry| entry.deliveries);
+        if self.just_id { previous } else { previous.saturating_add(1) }
     }
 }
 
@@ -145,7 +146,9 @@ impl<'s> Delivery<'s> {
             ids.truncate(replies.len());
             self.replies.extend(replies);
             self.record_new(context, &ids, start, no_ack)?;
-            if ids.len() < DELIVERY_STEP_ENTRIES {
+
+            let is_last_step = ids.len() < DELIVERY_STEP_ENTRIES;
+            if is_last_step {
                 break;
             }
         }
@@ -228,8 +231,11 @@ impl<'s> Delivery<'s> {
         let idle = now(context).saturating_sub(last_seen);
         let is_new = last_seen == 0;
 
+        // A polling consumer without pending entries is recorded as seen in the near future. Its
+        // next polls then need no write, and it does not look idle in between.
+        let is_only_polling = !self.is_changed && !is_new && self.consumer.pending_count() == 0;
         self.consumer.seen_time = now(context);
-        if !self.is_changed && !is_new && self.consumer.pending_count() == 0 {
+        if is_only_polling {
             self.consumer.seen_time += CONSUMER_LEASE_MS;
         }
 
@@ -253,11 +259,16 @@ impl<'s> Delivery<'s> {
         no_ack: bool,
     ) -> Result<(), CommandError> {
         for (rank, &id) in (first_rank..).zip(ids) {
-            // The group's count would miss entries that were removed before it read them.
-            let may_skip =
-                rank == 0 || self.stream.counters().max_deleted_id >= self.group.last_delivered_id;
+            // The group's count would miss entries that were removed before the group read them. A
+            // trim can have removed some before the first entry, and `XDEL` some after the group's
+            // position.
+            let may_follow_trim = rank == 0;
+            let may_follow_deletion =
+                self.stream.counters().max_deleted_id >= self.group.last_delivered_id;
             let counted = match self.group.entries_read {
-                Some(read) if !may_skip => Some(read.saturating_add(1)),
+                Some(read) if !may_follow_trim && !may_follow_deletion => {
+                    Some(read.saturating_add(1))
+                }
                 _ => None,
             };
 
@@ -267,7 +278,8 @@ impl<'s> Delivery<'s> {
 
             if !no_ack {
                 self.consumer.active_time = Some(now(context));
-                self.assign(context, id, now(context), 1)?;
+                let first_delivery = 1;
+                self.assign(context, id, now(context), first_delivery)?;
             }
         }
 

@@ -48,10 +48,21 @@ pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         }
     }
 
+    pending_in_range(context, stream, &mut group, consumer.as_mut(), &query)
+}
+
+/// Lists the pending entries that match a query, of one consumer or else of the whole group.
+fn pending_in_range(
+    context: &mut CommandContext<'_>,
+    stream: &mut Collection,
+    group: &mut ConsumerGroup,
+    mut consumer: Option<&mut Consumer>,
+    query: &PendingQuery<'_>,
+) -> CommandResult {
     let mut rows = Vec::new();
     let mut scan = PendingScan::new(Some(query.start));
     while rows.len() < query.count
-        && let Some(entry) = scan.next(context, stream, &mut group, consumer.as_mut())?
+        && let Some(entry) = scan.next(context, stream, group, consumer.as_deref_mut())?
         && entry.id <= query.end
     {
         let idle = now(context).saturating_sub(entry.delivery_time);
@@ -67,15 +78,16 @@ pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
 
 pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
+    // An arity also counts the names of the command and the subcommand.
     XINFO.check(subcommand, arguments.len() + 2)?;
-    let [key, rest @ ..] = arguments else { return XINFO.other(subcommand, 0) };
+    let [key, after_key @ ..] = arguments else { return XINFO.other(subcommand, 0) };
 
     let stream = &mut open(context, key, Stream)?;
     if !stream.exists() {
         return Err(NO_KEY);
     }
 
-    match (keyword(subcommand).as_str(), rest) {
+    match (keyword(subcommand).as_str(), after_key) {
         ("groups", _) => describe_groups(context, stream, Detail::Summary),
         ("consumers", [name]) => {
             let mut group =
@@ -84,19 +96,10 @@ pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
                 Ok(Some(consumer_summary(&consumer, now(context))))
             })
         }
-        (_, []) => describe_stream(context, stream, Detail::Summary),
-        (_, [full]) if keyword(full) == "full" => {
-            describe_stream(context, stream, Detail::Full { count: FULL_COUNT })
+        _ => {
+            let detail = Detail::parse(subcommand, after_key)?;
+            describe_stream(context, stream, detail)
         }
-        (_, [full, option, count]) if keyword(full) == "full" && keyword(option) == "count" => {
-            let count = match parse_integer(count)? {
-                ..0 => FULL_COUNT,
-                0 => u64::MAX,
-                count => count.unsigned_abs(),
-            };
-            describe_stream(context, stream, Detail::Full { count })
-        }
-        _ => Err(subcommand_syntax("XINFO", subcommand)),
     }
 }
 
@@ -124,6 +127,7 @@ impl<'a> PendingQuery<'a> {
         };
 
         let ([start, end, count], rest) = split(arguments)?;
+        // A negative count selects no entries.
         let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
         let start = parse_start_bound(start)?;
         let end = parse_end_bound(end)?;
@@ -139,6 +143,25 @@ enum Detail {
     Full {
         count: u64,
     },
+}
+
+impl Detail {
+    /// Parses the options of `XINFO STREAM`, which are `[FULL [COUNT count]]`.
+    fn parse(subcommand: &[u8], options: &[Bytes]) -> Result<Self, CommandError> {
+        match options {
+            [] => Ok(Self::Summary),
+            [full] if keyword(full) == "full" => Ok(Self::Full { count: FULL_COUNT }),
+            [full, option, count] if keyword(full) == "full" && keyword(option) == "count" => {
+                let count = match parse_integer(count)? {
+                    ..0 => FULL_COUNT,
+                    0 => u64::MAX,
+                    count => count.unsigned_abs(),
+                };
+                Ok(Self::Full { count })
+            }
+            _ => Err(subcommand_syntax("XINFO", subcommand)),
+        }
+    }
 }
 
 fn pending_summary(context: &mut CommandContext<'_>, key: &[u8], name: &[u8]) -> CommandResult {
@@ -268,9 +291,10 @@ fn lag(
 ) -> Result<Option<i64>, CommandError> {
     let position = entries_up_to(context, stream, group.last_delivered_id, group.entries_read)?;
 
-    // Entries that were trimmed before the group read them are not part of its lag.
-    let removed_up_to = group.last_delivered_id.max(stream.counters().max_deleted_id);
-    if stream.is_empty() || removed_up_to < first_id(context, stream)? {
+    // If the group is before the first entry and `XDEL` has left no gap, every stored entry is
+    // unread. Entries that were trimmed before the group read them are not part of its lag.
+    let last_read_or_deleted = group.last_delivered_id.max(stream.counters().max_deleted_id);
+    if stream.is_empty() || last_read_or_deleted < first_id(context, stream)? {
         return Ok(Some(stream.len().cast_signed()));
     }
 
@@ -348,6 +372,7 @@ fn pending_rows(
     {
         let mut row = vec![id_reply(entry.id), entry.delivery_time.into(), entry.deliveries.into()];
         if consumer.is_none() {
+            // The owner's name follows the ID.
             row.insert(1, Reply::Bulk(stream.groups(context.view).owner(&entry)?.name));
         }
         rows.push(charged(context, Reply::Array(row))?);

@@ -22,7 +22,9 @@ const NEW_ENTRIES: &[u8] = b">";
 
 /// Makes one attempt of `XREADGROUP`.
 pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let StreamRead { group, no_ack, count, names, ids, .. } = StreamRead::parse(arguments, true)?;
+    let in_group = true;
+    let StreamRead { group, no_ack, count, names, ids, .. } =
+        StreamRead::parse(arguments, in_group)?;
     let (group, consumer) =
         group.ok_or(CommandError::text("ERR Missing GROUP option for XREADGROUP"))?;
 
@@ -49,7 +51,9 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
             delivery.finish(context)
         })?;
 
-        if !entries.is_empty() || id != NEW_ENTRIES {
+        // A read of the consumer's history lists its stream even if it finds no entries.
+        let reads_history = id != NEW_ENTRIES;
+        if reads_history || !entries.is_empty() {
             found.extend([Reply::Bulk(key.clone()), Reply::Array(entries)]);
         }
     }

@@ -145,9 +145,10 @@ impl CountedTree {
             change.replaced.end += 1;
 
             // The new cell goes into the first child.
+            let start_in_child = range.start.saturating_sub(child_start);
+            let end_in_child = range.end.min(child_end) - child_start;
             let child_edit = PageEdit {
-                range: range.start.saturating_sub(child_start)
-                    ..range.end.min(child_end) - child_start,
+                range: start_in_child..end_in_child,
                 cell: cell.take(),
                 split,
                 is_first: is_first && child_start == 0,
@@ -179,7 +180,7 @@ impl CountedTree {
             return store.write(child.page, None);
         }
 
-        let shrinks = (1..child.count).contains(&new_count);
+        let shrinks = new_count > 0 && new_count < child.count;
         let may_merge = shrinks && !edit.is_first && !edit.is_last;
         let split = edit.split;
 
@@ -190,7 +191,8 @@ impl CountedTree {
         }
 
         if may_merge && edited.size() < self.page_bytes / 4 {
-            change.underfull.push(change.replaced.start + change.cells.len());
+            let new_position = change.replaced.start + change.cells.len();
+            change.underfull.push(new_position);
         }
         self.save(store, child.page, edited, split, &mut change.cells)
     }
