@@ -15,7 +15,8 @@ use super::{
     head::{CollectionHead, HeadBody, PagedHead, is_paged_head},
     paged::{LeafCell, PagedElements},
     part_keys::{TreeId, hash},
-    reminders::{ReminderState, write_reminder},
+    reminder_state::ReminderState,
+    reminders::write_reminder,
 };
 use crate::{
     Permission, ServiceError, TransactionValue, TransactionView, ViewError,

@@ -6,7 +6,7 @@ use kvstore_types::{CollectionKind, Key, limits::TRANSACTION_ITEMS_MAX};
 
 use super::{
     collection::Collection, element::has_members, group_records::GroupCursor, head::PagedHead,
-    reminders::ReminderState,
+    reminder_state::ReminderState,
 };
 use crate::{
     Permission, TransactionView, ViewError,

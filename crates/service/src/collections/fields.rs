@@ -15,7 +15,7 @@ use super::{
     field_deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
     head::HeadBody,
     part_keys::hash,
-    reminders::ReminderState,
+    reminder_state::ReminderState,
 };
 use crate::{TransactionView, ViewError};
 

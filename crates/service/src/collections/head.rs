@@ -23,7 +23,7 @@ use super::{
     field_deadline::FieldDeadline,
     inline::InlineElements,
     part_keys::TreeId,
-    reminders::ReminderState,
+    reminder_state::ReminderState,
 };
 use crate::limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX};
 

@@ -45,6 +45,7 @@ mod paged;
 mod part_keys;
 mod patches;
 mod prefetch;
+mod reminder_state;
 mod reminders;
 mod requests;
 mod save;

@@ -11,78 +11,15 @@
 //! so no client notices.
 
 use bytes::Bytes;
-use kvstore_types::{Key, Timestamp};
+use kvstore_types::Key;
 
 use super::{
-    collection::Collection,
     field_deadline::FieldDeadline,
     part_keys::{hash, reminder_key},
 };
-use crate::{
-    TransactionView, ViewError,
-    limits::{REMINDER_HORIZON_MINUTES, REMINDER_TRUSTED_MS_MIN},
-};
+use crate::{TransactionView, ViewError, limits::REMINDER_HORIZON_MINUTES};
 
 const MINUTE_MS: u64 = 60_000;
-
-/// What a head knows about the reminders of its collection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ReminderState {
-    /// The collection is not a hash with field TTLs.
-    Unused,
-    /// A reminder must be written when the hash is saved. This state is never stored.
-    Missing,
-    /// A reminder has been written for this time. No field has an earlier deadline.
-    Written(FieldDeadline),
-}
-
-impl ReminderState {
-    /// Records that a field gets this deadline.
-    pub(super) fn admit(&mut self, deadline: FieldDeadline) {
-        let is_covered = matches!(*self, Self::Written(written) if written <= deadline);
-        if !is_covered {
-            *self = Self::Missing;
-        }
-    }
-
-    pub(super) fn may_have_expired_fields(self, now: Timestamp) -> bool {
-        match self {
-            Self::Unused => false,
-            Self::Missing => true,
-            Self::Written(written) => written.has_passed(now),
-        }
-    }
-
-    /// Returns the time of a reminder that is still far enough away for a command to rely on it.
-    /// One that is nearly due may already have been handled by a node whose clock is ahead.
-    pub(super) fn pending(self, now: Timestamp) -> Option<FieldDeadline> {
-        let Self::Written(written) = self else { return None };
-        let trusted_from = FieldDeadline::at(now).as_millis() + REMINDER_TRUSTED_MS_MIN;
-        (written.as_millis() >= trusted_from).then_some(written)
-    }
-}
-
-impl Collection {
-    /// Makes sure that a changed hash has a reminder if it needs one.
-    ///
-    /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
-    /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
-    pub(super) fn update_reminder(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
-        if self.head.reminder.pending(view.now()).is_some() {
-            return Ok(());
-        }
-
-        let Some(earliest) = self.earliest_deadline(view)? else {
-            self.head.reminder = ReminderState::Unused;
-            return Ok(());
-        };
-        if self.head.reminder != ReminderState::Written(earliest) {
-            write_reminder(view, &self.key, earliest)?;
-            self.head.reminder = ReminderState::Written(earliest);
-        }
-        Ok(())
-    }
-}
 
 /// Writes a reminder that is due no later than `deadline`, and returns the reminder's key.
 pub(super) fn write_reminder(

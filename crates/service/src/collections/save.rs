@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_storage::RejectionReason;
 use kvstore_types::{CollectionKind, MediaType};
 
-use super::collection::Collection;
+use super::{collection::Collection, reminder_state::ReminderState, reminders::write_reminder};
 use crate::{
     ServiceError, TransactionValue, TransactionView, ViewError, limits::INLINE_HEAD_BYTES_MAX,
 };
@@ -107,6 +107,30 @@ impl Collection {
                 Ok(None)
             }
         }
+    }
+
+    /// Makes sure that a changed hash has a reminder if it needs one.
+    ///
+    /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
+    /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
+    fn update_reminder(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        if self.head.reminder.pending(view.now()).is_some() {
+            return Ok(());
+        }
+
+        let Some(earliest) = self.earliest_deadline(view)? else {
+            self.head.reminder = ReminderState::Unused;
+            return Ok(());
+        };
+
+        // While expired fields wait to be reclaimed, their reminder still exists.
+        let is_waiting = self.head.reminder == ReminderState::Written(earliest)
+            && earliest.has_passed(view.now());
+        if !is_waiting {
+            write_reminder(view, &self.key, earliest)?;
+            self.head.reminder = ReminderState::Written(earliest);
+        }
+        Ok(())
     }
 
     /// Returns whether an inline head of this size may be stored.
