@@ -24,6 +24,7 @@ use super::{
     collection::Collection,
     field_deadline::FieldDeadline,
     part_keys::{reminder_key, reminder_keys_until},
+    reminder_state::ReminderState,
     reminders::write_reminder,
 };
 use crate::{
@@ -224,19 +225,16 @@ fn schedule_next_reminder(
     view: &mut TransactionView,
     mut hash: Collection,
 ) -> Result<(), ViewError> {
-    // While the time in the head is in the future, commands write no reminder for later deadlines.
-    // That time therefore needs a reminder even if no field expires then.
-    let next = match hash.head.reminder.pending(view.now()) {
-        Some(promised) => Some(promised),
-        None => hash.earliest_deadline(view)?,
+    let Some(earliest) = hash.earliest_deadline(view)? else {
+        // Saving the hash now returns it to the form that it had without field TTLs.
+        hash.head.reminder = ReminderState::Missing;
+        hash.is_changed = true;
+        return hash.save(view);
     };
 
-    match next {
-        Some(deadline) => {
-            write_reminder(view, &hash.key, deadline)?;
-        }
-        // Saving the hash returns it to the form that it had without field TTLs.
-        None => hash.is_changed = true,
-    }
+    // While the time in the head is in the future, commands write no reminder for later deadlines.
+    // That time therefore needs a reminder even if no field expires then.
+    let next = hash.head.reminder.pending(view.now()).unwrap_or(earliest);
+    write_reminder(view, &hash.key, next)?;
     hash.save(view)
 }

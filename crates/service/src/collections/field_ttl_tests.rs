@@ -333,6 +333,19 @@ fn distant_reminder_is_renewed_only_while_its_hash_exists() {
 }
 
 #[test]
+fn hash_that_lost_a_distant_ttl_becomes_a_json_object_within_the_horizon() {
+    let mut fixture = Fixture::new(1_800);
+    fixture.set([name(1)].into_iter(), fixture.after(365 * DAY_MS));
+    fixture.set([name(1)].into_iter(), FieldTtl::Persist);
+
+    fixture.advance(REMINDER_HORIZON_MINUTES * 60_000);
+    fixture.reclaim();
+    let value = fixture.transact(|view| view.get(&key(), Projection::Full)).unwrap();
+    assert_eq!(value.media_type, Some(MediaType::json()));
+    assert_eq!(fixture.reminders(), 0);
+}
+
+#[test]
 fn pages_of_elements_miss_no_field_whose_ttl_changes_between_them() {
     let fixture = Fixture::new(200);
     let fields = || (0..200).map(|number| format!("field-{number}"));
