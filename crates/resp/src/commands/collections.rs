@@ -349,7 +349,7 @@ pub(super) fn scan(
 
     let mut replies = Vec::new();
     for element in elements {
-        if is_hash && element.has_expired(context.view.now()) {
+        if is_hash && collection.hides(context.view, &element)? {
             continue;
         }
 

@@ -191,7 +191,7 @@ fn reclaim(view: &mut TransactionView, key: &Key, reminder: &Key) -> Result<Recl
     };
 
     // If every field has expired, deleting the head leaves the rest to the garbage collector.
-    let expired = hash.expired_ranks(view)?;
+    let expired = hash.ranks_to_reclaim(view)?;
     let expired_count = expired.end - expired.start;
     if expired_count == hash.len() {
         delete_reminder(view, reminder)?;

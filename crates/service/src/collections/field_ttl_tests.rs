@@ -313,6 +313,38 @@ fn sliding_ttl_keeps_few_reminders_whose_handling_does_not_change_the_hash() {
     }
 }
 
+/// A write that read the hash before the deadline depends on the hash's revision.
+#[test]
+fn first_report_of_an_expiry_changes_the_revision() {
+    type Read = fn(&Collection, &mut TransactionView) -> Result<bool, ViewError>;
+    let reports_expiry: [Read; 3] = [
+        |hash, view| Ok(hash.field(view, b"f1")?.is_none()),
+        |hash, view| Ok(!hash.field_expiry(view, b"f1")?.exists()),
+        |hash, view| Ok(hash.field_count(view)? == 1),
+    ];
+    let reads_other_field: Read = |hash, view| Ok(hash.field(view, b"f2")?.is_some());
+
+    for page_bytes in PAGE_SIZES {
+        for read in reports_expiry {
+            let mut fixture = Fixture::new(page_bytes);
+            fixture.set([name(1)].into_iter(), fixture.after(1_000));
+            fixture.set([name(2)].into_iter(), FieldTtl::Persist);
+            fixture.advance(1_000);
+
+            let changes_revision = |read: Read| {
+                let before = fixture.revision();
+                let caller = Arc::clone(Caller::unrestricted());
+                let result = fixture.service.read_snapshot(caller, vec![key()], 0, move |view| {
+                    read(&Collection::open(view, key(), CollectionKind::Hash)?, view)
+                });
+                assert!(fixture.runtime.block_on(result).unwrap().unwrap());
+                fixture.revision() != before
+            };
+            assert_eq!([reads_other_field, read, read].map(changes_revision), [false, true, false]);
+        }
+    }
+}
+
 #[test]
 fn distant_reminder_is_renewed_only_while_its_hash_exists() {
     let horizon_ms = REMINDER_HORIZON_MINUTES * 60_000;

@@ -3,6 +3,10 @@
 //! Such a hash is large, or has field TTLs, or both. An expired field stays in the hash until it is
 //! reclaimed (`expired_fields.rs`), so every operation here treats it as missing. A field's position
 //! depends on its deadline (`field_deadline.rs`), so a change of the deadline moves the field.
+//!
+//! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
+//! a read had reported the field as expired in between, the field would seem to come back. An
+//! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
 
 use std::ops::Range;
 
@@ -82,6 +86,24 @@ impl Collection {
 
     /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
     pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
+        let expired = self.ranks_to_reclaim(view)?;
+        if !expired.is_empty() {
+            let last_expired = self.cell_at(view, expired.end - 1)?;
+            self.confirm_expiry(view, last_expired.sort_key())?;
+        }
+        Ok(expired)
+    }
+
+    /// Returns whether an element of this hash has expired, so that a reply must omit it.
+    pub fn hides(&self, view: &mut TransactionView, element: &Element) -> Result<bool, ViewError> {
+        Ok(!self.expiry_of(view, Some(element.sort_key))?.exists())
+    }
+
+    /// Like [`Self::expired_ranks`], for a caller that writes the hash if any field has expired.
+    pub(super) fn ranks_to_reclaim(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Range<u64>, ViewError> {
         if !self.head.reminder.may_have_expired_fields(view.now()) {
             return Ok(0..0);
         }
@@ -106,7 +128,7 @@ impl Collection {
         field: &[u8],
     ) -> Result<FieldExpiry, ViewError> {
         let sort_key = self.sort_key_of(view, field)?;
-        Ok(FieldExpiry::of_sort_key(sort_key, view.now()))
+        self.expiry_of(view, sort_key)
     }
 
     /// Returns the value of a field.
@@ -194,7 +216,7 @@ impl Collection {
         };
 
         let Some(old_key) = self.sort_key_of(view, field)? else { return Ok(()) };
-        let old_expiry = FieldExpiry::of_sort_key(Some(old_key), view.now());
+        let old_expiry = self.expiry_of(view, Some(old_key))?;
         if !old_expiry.exists() || old_expiry.deadline() == deadline {
             return Ok(());
         }
@@ -343,12 +365,12 @@ impl Collection {
             HeadBody::Inline(elements) => {
                 let Some(rank) = elements.position(self.kind, field) else { return Ok(None) };
                 let element = self.get(view, rank as u64)?;
-                return Ok((!element.has_expired(view.now())).then_some(element));
+                return Ok(if self.hides(view, &element)? { None } else { Some(element) });
             }
         };
 
         let Some(sort_key) = self.sort_key_of(view, field)? else { return Ok(None) };
-        match FieldExpiry::of_sort_key(Some(sort_key), view.now()) {
+        match self.expiry_of(view, Some(sort_key))? {
             FieldExpiry::NoField => Ok(None),
             FieldExpiry::Never => self.paged(view, head).element_at(sort_key).map(Some),
             // Unlike an insertion counter, this sort key can be shared by several fields.
@@ -357,6 +379,34 @@ impl Collection {
                 self.get(view, rank).map(Some)
             }
         }
+    }
+
+    /// Returns the expiry of a field for a reply. `sort_key` is the result of [`Self::sort_key_of`].
+    #[inline]
+    fn expiry_of(
+        &self,
+        view: &mut TransactionView,
+        sort_key: Option<u128>,
+    ) -> Result<FieldExpiry, ViewError> {
+        let expiry = FieldExpiry::of_sort_key(sort_key, view.now());
+        if expiry == FieldExpiry::NoField
+            && let Some(expired_key) = sort_key
+        {
+            self.confirm_expiry(view, expired_key)?;
+        }
+        Ok(expiry)
+    }
+
+    /// Makes sure that no write can commit from now on that has seen this expired field alive.
+    fn confirm_expiry(&self, view: &mut TransactionView, sort_key: u128) -> Result<(), ViewError> {
+        let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
+        let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };
+
+        // A write that can still commit has read this head, and its clock is not behind the head's.
+        if deadline.has_passed(head.header.updated_at) {
+            return Ok(());
+        }
+        view.fence_earlier_writes(&self.key)
     }
 
     /// Returns the rank of a stored field. `sort_key` is the result of [`Self::sort_key_of`].

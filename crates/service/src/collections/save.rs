@@ -81,7 +81,7 @@ impl Collection {
         &self,
         view: &mut TransactionView,
     ) -> Result<bool, ViewError> {
-        Ok(self.uses_field_ttls() && self.field_count(view)? == 0)
+        Ok(self.uses_field_ttls() && self.ranks_to_reclaim(view)? == (0..self.len()))
     }
 
     /// Updates the reminder of a hash. Returns the hash's form if it no longer needs a head.

@@ -278,11 +278,17 @@ impl Service {
     ) -> Result<T, ServiceError> {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
-            return Ok(read_on_thread(thread, view, read).await?.result);
+            let finished = read_on_thread(thread, view, read).await?;
+            if finished.view.torn.is_empty() {
+                return Ok(finished.result);
+            }
+            read = finished.read;
+        } else {
+            drop(thread);
         }
-        drop(thread);
 
-        // The store has no snapshots, so only a transaction can keep the keys from changing.
+        // Either the store has no snapshots, so only a transaction can keep the keys from changing,
+        // or the read needs a commit (`fence_earlier_writes`).
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
         let manager = TransactionManager::new(self.clone());
         let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;

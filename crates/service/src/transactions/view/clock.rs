@@ -1,15 +1,44 @@
-//! Keeps a view correct if the store clock has been wrong.
+//! Keeps a view correct if its result depends on the store clock, even if that has been wrong.
 
 use kvstore_storage::limits::CLOCK_TOLERANCE_MICROS;
 use kvstore_types::{Key, Timestamp};
 
 use super::TransactionView;
-use crate::ViewError;
+use crate::{TransactionValue, ViewError};
 
 impl TransactionView {
     /// Deletes a key that appears to be missing, if a correction of the clock could bring it back.
     pub fn delete_if_hidden(&mut self, key: &Key) -> Result<(), ViewError> {
         if self.resources.store.may_revive_entries() { self.delete(key) } else { Ok(()) }
+    }
+
+    /// Makes the commit rewrite a key that was read, so that every transaction that has read the key
+    /// earlier conflicts. The value does not change, so this needs no permission and no free space.
+    ///
+    /// A read without locks cannot commit. It counts as inconsistent, and is repeated as a
+    /// transaction in the end.
+    pub(crate) fn fence_earlier_writes(&mut self, key: &Key) -> Result<(), ViewError> {
+        if !self.is_transaction() {
+            if !self.torn.contains(key) {
+                self.torn.push(key.clone());
+            }
+            return Ok(());
+        }
+
+        // The job must wait for the commit even if it writes nothing itself.
+        self.usage.may_see_others = true;
+
+        let (_, slot) = self.slot(key)?;
+        let Some(entry) = slot.entry() else { return Ok(()) };
+        if !slot.change.is_unchanged() {
+            return Ok(());
+        }
+        let same_value = TransactionValue::from_entry(entry);
+
+        let own_writes = self.usage.writes;
+        self.store_key(key, same_value)?;
+        self.usage.writes = own_writes;
+        Ok(())
     }
 
     /// Moves the view's time up to that of a write that it has seen, unless that write has a
