@@ -121,13 +121,13 @@ impl ServerAddress {
     }
 
     pub(crate) fn usage(&self, query: &[(&str, String)]) -> String {
-        let mut url = self.resource_url("usage", "");
+        let mut url = self.collection_url("usage");
         push_query(&mut url, '?', query);
         url
     }
 
     pub(crate) fn slow_log(&self) -> String {
-        self.resource_url("slowlog", "")
+        self.collection_url("slowlog")
     }
 
     pub(crate) fn batch(&self) -> String {
@@ -170,7 +170,7 @@ impl ServerAddress {
 
     /// Returns the URL of the cluster's leader resource.
     pub(crate) fn leader(&self) -> String {
-        self.resource_url("cluster/leader", "")
+        self.collection_url("cluster/leader")
     }
 
     /// Returns the URL of one token, or of all tokens if `name` is empty.
@@ -180,7 +180,7 @@ impl ServerAddress {
 
     /// Returns the URL of the caller's own permissions.
     pub(crate) fn access(&self) -> String {
-        self.resource_url("access", "")
+        self.collection_url("access")
     }
 
     pub(crate) fn link(&self) -> String {
@@ -191,6 +191,11 @@ impl ServerAddress {
         format!("{}/kv-store/v1/health/", self.0)
     }
 
+    fn collection_url(&self, collection: &str) -> String {
+        format!("{}/kv-store/v1/{collection}/", self.0)
+    }
+
+    /// Returns the URL of one item of a collection, or of the collection if `id` is empty.
     fn resource_url(&self, collection: &str, id: &str) -> String {
         let id = utf8_percent_encode(id, ENCODED);
         let mut url = format!("{}/kv-store/v1/{collection}/{id}", self.0);
@@ -206,12 +211,14 @@ pub(crate) fn decode_key(header: &str) -> Option<String> {
     percent_encoding::percent_decode_str(header).decode_utf8().ok().map(Into::into)
 }
 
+/// Returns whether URL normalization could change the key, as it changes `a/../b` to `b`.
 fn is_unsafe_in_path(key: &str) -> bool {
     key.split('/').any(|segment| matches!(segment, "" | "." | ".."))
 }
 
-fn push_query(url: &mut String, first: char, query: &[(&str, String)]) {
-    let mut separator = first;
+/// Appends query parameters. `first_separator` is `?`, or `&` if the URL already has a query.
+fn push_query(url: &mut String, first_separator: char, query: &[(&str, String)]) {
+    let mut separator = first_separator;
     for (name, value) in query {
         url.push(separator);
         url.push_str(name);

@@ -126,9 +126,11 @@ impl Client {
         items: &EncodedItems,
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
-        self.send_batch(items.body("{"), items.len(), items.is_undo, idempotency).await
+        let body_start = "{";
+        self.send_batch(items.body(body_start), items.len(), items.is_undo, idempotency).await
     }
 
+    /// Sends a body with `count` items. For `is_undo`, see [`EncodedItems::for_undo`].
     async fn send_batch(
         &self,
         body: RequestBody,

@@ -130,11 +130,12 @@ impl Client {
         tls: Result<ClientConfig, String>,
     ) -> Result<Self, ClientError> {
         let headers = default_headers(options)?;
-        let proxy = options
+        let applicable_proxy = options
             .proxy
             .as_ref()
             .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.as_str()));
-        let (proxy, proxy_address) = proxy.map(HttpsProxy::resolve).transpose()?.unzip();
+        let resolved_proxy = applicable_proxy.map(HttpsProxy::resolve).transpose()?;
+        let (proxy, proxy_address) = resolved_proxy.unzip();
 
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)

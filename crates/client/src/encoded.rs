@@ -84,7 +84,7 @@ impl EncodedItems {
                 // The range can be invalid only if the caller pushed an empty item.
                 kept.push(self.json.get(start..*end).unwrap_or_default());
             }
-            start = end + 1;
+            start = end + ",".len();
         }
         kept
     }
@@ -112,7 +112,8 @@ impl RequestBody {
             return Self { bytes: json.into(), media_type: "application/json" };
         };
 
-        // JSON has line feeds only between its tokens.
+        // A line feed separates the JSON from the attachment, so the JSON must not contain any.
+        // Removing them is safe, because JSON has line feeds only between its tokens.
         json.retain(|byte| *byte != b'\n');
         Self {
             bytes: [&json[..], b"\n", attachment].concat().into(),

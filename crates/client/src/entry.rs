@@ -83,7 +83,8 @@ fn serialize_value<M: SerializeMap>(
         return fields.serialize_entry("value", document);
     }
 
-    // Without `encoding`, the string would be mistaken for a JSON value.
+    // A JSON value that cannot be embedded is always encoded as base64. Without `encoding`, a
+    // reader would mistake the string that contains the document for the document itself.
     let (text, encoding) =
         if is_json { (STANDARD.encode(value).into(), Some(BASE64)) } else { wire_value(value) };
     fields.serialize_entry("value", &text)?;
@@ -111,10 +112,8 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
     let encoding: Option<String> = parse_field(wire.encoding, "encoding")?;
     let content_type: Option<String> = parse_field(wire.content_type, "content_type")?;
 
-    let value = wire.value.map(|raw| match (encoding.as_deref(), content_type.as_deref()) {
-        (None, Some(MediaType::JSON)) => Ok(Bytes::copy_from_slice(raw.get().as_bytes())),
-        (encoding, _) => decode_value(parse_field(Some(raw), "value")?, encoding),
-    });
+    let value =
+        wire.value.map(|raw| parse_value(raw, encoding.as_deref(), content_type.as_deref()));
 
     Ok(Entry {
         key: Key::new(&name).map_err(|error| format!("invalid key {name:?}: {error}"))?,
@@ -126,6 +125,19 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
         updated_at: parse_field(wire.updated_at, "updated_at")?,
         expires_at: parse_field(wire.expires_at, "expires_at")?,
     })
+}
+
+/// Returns the bytes of a `value` field, which is either an embedded JSON document or a string.
+fn parse_value(
+    raw: &RawValue,
+    encoding: Option<&str>,
+    content_type: Option<&str>,
+) -> Result<Bytes, String> {
+    let is_embedded_document = encoding.is_none() && content_type == Some(MediaType::JSON);
+    if is_embedded_document {
+        return Ok(Bytes::copy_from_slice(raw.get().as_bytes()));
+    }
+    decode_value(parse_field(Some(raw), "value")?, encoding)
 }
 
 /// Parses a field. A missing field is treated as `null`, which only an `Option` accepts.

@@ -50,7 +50,8 @@ pub struct ImportLine<'a> {
     /// that has a `revision`, as exported lines do.
     pub has_later_members: bool,
     redis_name: Option<&'a RawValue>,
-    /// The fields to send in place of a document that the server would otherwise normalize.
+    /// The document as base64, followed by an `encoding` field. This is sent in place of a document
+    /// that the server would otherwise normalize.
     exact_value: Option<String>,
     contents: LineContents<'a>,
 }
@@ -188,13 +189,16 @@ impl<'a> LineFields<'a> {
                 "redis_name" => redis_name = non_null(raw),
                 // `paged` and `large` only describe how the value was stored and exported.
                 "paged" | "large" => {}
-                _ if first_unknown.is_none() => first_unknown = Some(name.to_owned()),
-                _ => {}
+                _ => {
+                    first_unknown.get_or_insert_with(|| name.to_owned());
+                }
             }
             Ok(())
         });
         let entry = parsed.map_err(|error| invalid_item(&describe_json_error(&error)))?;
 
+        // A line with a `revision` comes from an export, possibly of a newer version that has more
+        // fields. Any other line must contain only known fields.
         if entry.revision.is_none()
             && let Some(name) = &first_unknown
         {
@@ -237,22 +241,26 @@ impl PutExpiry {
 
         let expiry = match (seconds, future_expiry) {
             (Some(_), Some(_)) => {
-                return Err(line_error("it has both ttl and expires_at; specify only one".into()));
+                Err(line_error("it has both ttl and expires_at; specify only one".into()))
             }
-            // The server limits a TTL to ten years, but accepts a later expiry time.
-            (Some(seconds), None) if seconds > TTL_SECONDS_MAX => {
-                let micros = seconds.saturating_mul(MICROS_PER_SECOND);
-                Self::at(Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros)))
-            }
-            (Some(seconds), None) => {
-                let ttl =
-                    Ttl::from_seconds(seconds).map_err(|error| line_error(error.to_string()))?;
-                Self { ttl: Some(ttl), ..Self::default() }
-            }
-            (None, Some(time)) => Self::at(time),
-            (None, None) => Self::default(),
+            (Some(seconds), None) => Self::after(seconds, now),
+            (None, Some(time)) => Ok(Self::at(time)),
+            (None, None) => Ok(Self::default()),
         };
-        Ok(Self { has_expired, ..expiry })
+        Ok(Self { has_expired, ..expiry? })
+    }
+
+    /// Returns an expiry that is `seconds` after `now`.
+    fn after(seconds: u64, now: Timestamp) -> Result<Self, ImportLineError> {
+        // The server limits a TTL to ten years, but accepts a later expiry time.
+        if seconds > TTL_SECONDS_MAX {
+            let micros = seconds.saturating_mul(MICROS_PER_SECOND);
+            let deadline = Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros));
+            return Ok(Self::at(deadline));
+        }
+
+        let ttl = Ttl::from_seconds(seconds).map_err(|error| line_error(error.to_string()))?;
+        Ok(Self { ttl: Some(ttl), ..Self::default() })
     }
 
     /// Returns an expiry at `wanted`, clamped to the range that a [`Ttl`] supports.
@@ -261,7 +269,7 @@ impl PutExpiry {
         Self {
             expires_at: deadline
                 .and_then(|at| jiff::Timestamp::from_microsecond(at.as_micros()).ok()),
-            expires_earlier: deadline < Some(wanted),
+            expires_earlier: deadline.is_none_or(|deadline| deadline < wanted),
             ..Self::default()
         }
     }
@@ -274,10 +282,9 @@ fn line_text(line: &[u8]) -> Result<&str, ImportLineError> {
     })?;
 
     if text.trim_start().starts_with('[') {
-        return Err(line_error(
-"it is an array instead of an item; an array is accepted only if it is the entire input"
-.into(),
-));
+        let reason = "it is an array instead of an item; an array is accepted only if it is the \
+                      entire input";
+        return Err(line_error(reason.into()));
     }
     Ok(text)
 }
@@ -303,10 +310,12 @@ fn parse_encoding(raw: &RawValue) -> Result<Cow<'_, str>, ImportLineError> {
     parse_string(raw).map_err(|reason| line_error(format!("encoding: {reason}")))
 }
 
-/// Encodes an exported document as base64 if it has spaces around it, or if it is a string with
-/// optional escapes. An export adds no spaces, so they belong to the value.
+/// Encodes an exported document as base64 if embedding it in a request would change its bytes. That
+/// is the case if it has spaces around it, or if it is a string with optional escapes. An export
+/// adds no spaces, so they belong to the value.
 fn exact_document(line: &str, value: &RawValue) -> Option<String> {
     let ValueSplit { before, value: document, after } = split_around_value(line, value)?;
+    // An export writes the key, the value and the content type in this order, without spaces.
     let is_exported = before.ends_with("\",\"value\":")
         && after.starts_with(",\"content_type\":\"application/json\"");
     if !is_exported {
@@ -318,6 +327,8 @@ fn exact_document(line: &str, value: &RawValue) -> Option<String> {
         .then(|| format!("\"{}\",\"encoding\":\"base64\"", STANDARD.encode(document)))
 }
 
+/// Returns whether a document is a string that JSON can also spell differently, such as `"\u0041"`
+/// for `"A"`.
 fn is_string_with_optional_escapes(document: &str) -> bool {
     document.starts_with('"') && (document.contains("\\u") || document.contains("\\/"))
 }
@@ -359,13 +370,13 @@ fn check_metadata_timestamp(name: &str, raw: Option<&RawValue>) -> Result<(), Im
 /// Returns the contents of a JSON string, borrowed if it has no escapes.
 fn parse_string(raw: &RawValue) -> Result<Cow<'_, str>, String> {
     let text = raw.get();
-    match text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) {
-        None => Err("it must be a string".into()),
-        Some(plain) if !plain.contains('\\') => Ok(plain.into()),
-        Some(_) => {
-            serde_json::from_str::<String>(text).map(Cow::Owned).map_err(|error| error.to_string())
-        }
+    let Some(contents) = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')) else {
+        return Err("it must be a string".into());
+    };
+    if !contents.contains('\\') {
+        return Ok(contents.into());
     }
+    serde_json::from_str::<String>(text).map(Cow::Owned).map_err(|error| error.to_string())
 }
 
 /// Validates a value locally, because the server's error would not identify the line.
@@ -411,11 +422,9 @@ fn describe_json_error(error: &serde_json::Error) -> String {
         return "it must be a JSON object with a key and a value".into();
     }
 
-    if error.column() == 0 {
-        text.to_owned()
-    } else {
-        format!("{text} at character {}", error.column())
-    }
+    // Columns start at 1, and `serde_json` reports 0 if it has no position within the line.
+    let has_column = error.column() > 0;
+    if has_column { format!("{text} at character {}", error.column()) } else { text.to_owned() }
 }
 
 fn parse_timestamp(name: &str, raw: &RawValue) -> Result<Timestamp, ImportLineError> {

@@ -58,13 +58,12 @@ impl NextPage {
         has_more: bool,
         cursor: Option<String>,
     ) -> Result<Self, ClientError> {
-        match (has_more, cursor) {
-            (false, None) => Ok(Self::End),
-            (true, Some(cursor)) => Ok(Self::After(cursor)),
-            (_, _) => Err(ClientError::BadAnswer(
+        if has_more != cursor.is_some() {
+            return Err(ClientError::BadAnswer(
                 "a page has inconsistent has_more and next_cursor fields".into(),
-            )),
+            ));
         }
+        Ok(cursor.map_or(Self::End, Self::After))
     }
 }
 
@@ -147,22 +146,30 @@ impl Pages {
     /// Requests the next page with additional parameters. Returns `None` after the last page.
     pub(crate) async fn request_page(
         &mut self,
-        more: &[(&'static str, String)],
+        extra_parameters: &[(&'static str, String)],
     ) -> Result<Option<BufferedResponse>, ClientError> {
         loop {
-            let mut parameters = more.to_vec();
-            if self.wants_field_ttls {
-                parameters.push((FIELD_TTLS, "true".into()));
-            }
-            let Some(url) = self.next_url_with(&parameters) else { return Ok(None) };
+            let Some(url) = self.next_page_url(extra_parameters) else { return Ok(None) };
+            let result = self.fetch(&url).await;
 
-            match self.fetch(&url).await {
-                Err(error) if self.wants_field_ttls && predates_field_ttls(&error) => {
-                    self.wants_field_ttls = false;
-                }
-                response => return response.map(Some),
+            let rejects_field_ttls =
+                self.wants_field_ttls && result.as_ref().is_err_and(predates_field_ttls);
+            if !rejects_field_ttls {
+                return result.map(Some);
             }
+
+            // An older server has no field TTLs, so repeat the request without asking for them.
+            self.wants_field_ttls = false;
         }
+    }
+
+    /// Like [`Self::next_url_with`], but also asks for field TTLs if they are wanted.
+    fn next_page_url(&self, extra_parameters: &[(&'static str, String)]) -> Option<String> {
+        let mut parameters = extra_parameters.to_vec();
+        if self.wants_field_ttls {
+            parameters.push((FIELD_TTLS, "true".into()));
+        }
+        self.next_url_with(&parameters)
     }
 
     async fn fetch(&self, url: &str) -> Result<BufferedResponse, ClientError> {
@@ -171,8 +178,9 @@ impl Pages {
             .await
     }
 
-    fn next_url_with(&self, more: &[(&'static str, String)]) -> Option<String> {
-        let mut query = [&self.query, more].concat();
+    /// Returns the URL of the next page, or `None` after the last page.
+    fn next_url_with(&self, extra_parameters: &[(&'static str, String)]) -> Option<String> {
+        let mut query = [&self.query, extra_parameters].concat();
         if let Some(limit) = self.limit {
             query.push(("limit", limit.to_string()));
         }

@@ -58,9 +58,10 @@ impl Prefix {
         self.advance(response.json()?)
     }
 
-    fn url(&self, more: &[(&str, String)]) -> Option<String> {
+    /// Returns the URL of the next batch, or `None` after the last batch.
+    fn url(&self, extra_parameters: &[(&str, String)]) -> Option<String> {
         let mut query = vec![("prefix", self.text.clone())];
-        query.extend(more.iter().cloned());
+        query.extend(extra_parameters.iter().cloned());
         match &self.next {
             NextPage::First => {}
             NextPage::After(cursor) => query.push(("cursor", cursor.clone())),

@@ -65,13 +65,22 @@ fn is_loopback(host: &Host<String>) -> bool {
 
 /// Returns whether one entry of the list of exceptions covers a server.
 fn matches_entry(host: &Host<String>, port: Option<u16>, entry: &str) -> bool {
-    let entry = entry.rsplit("://").next().unwrap_or(entry).trim_end_matches('/');
+    let without_scheme = entry.rsplit("://").next().unwrap_or(entry);
+    let authority = without_scheme.trim_end_matches('/');
 
-    // The last group of an IPv6 address is not a port, unless the address is in brackets.
-    match entry.rsplit_once(':').filter(|(name, _)| !name.contains(':') || name.ends_with(']')) {
+    match split_port(authority) {
         Some((name, digits)) => digits.parse().ok() == port && matches_exception(host, name),
-        None => entry == "*" || matches_exception(host, entry),
+        None => authority == "*" || matches_exception(host, authority),
     }
+}
+
+/// Splits `host:port` into its two parts. Returns `None` if there is no port.
+fn split_port(authority: &str) -> Option<(&str, &str)> {
+    let (name, digits) = authority.rsplit_once(':')?;
+    // The last group of an IPv6 address such as `::1` is not a port. Only an address in brackets,
+    // such as `[::1]:443`, can have a port.
+    let is_bare_ipv6 = name.contains(':') && !name.ends_with(']');
+    if is_bare_ipv6 { None } else { Some((name, digits)) }
 }
 
 /// Returns whether a host equals an exception, is one of its subdomains, or is in its network.
@@ -92,7 +101,7 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
 
 /// Returns whether `address` is in `network`, which is a single address or uses CIDR notation.
 fn is_in_network(address: IpAddr, network: &str) -> bool {
-    let (network, prefix_length) = match network.split_once('/') {
+    let (network, prefix_digits) = match network.split_once('/') {
         Some((network, digits)) => (network, Some(digits)),
         None => (network, None),
     };
@@ -104,13 +113,17 @@ fn is_in_network(address: IpAddr, network: &str) -> bool {
         return false;
     }
 
-    let host_bits = match prefix_length.map(str::parse::<u32>) {
-        None => 0,
-        Some(Ok(length)) if length <= width => width - length,
-        Some(_) => return false,
+    let prefix_length = match prefix_digits {
+        Some(digits) => digits.parse::<u32>().ok(),
+        None => Some(width),
     };
+    let Some(host_bits) = prefix_length.and_then(|length| width.checked_sub(length)) else {
+        return false;
+    };
+
     // The shift overflows only for an IPv6 prefix of length 0, which matches every address.
-    (address ^ network).checked_shr(host_bits).unwrap_or(0) == 0
+    let differing_prefix_bits = (address ^ network).checked_shr(host_bits).unwrap_or(0);
+    differing_prefix_bits == 0
 }
 
 /// Returns an IP address as an integer, and its width in bits.

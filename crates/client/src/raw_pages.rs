@@ -8,7 +8,7 @@ use kvstore_types::{JsonString, Key, WireEntry};
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use crate::{ClientError, Pages, entry::ndjson_value, pages::NextPage};
+use crate::{ClientError, Pages, entry::ndjson_value, pages::NextPage, response::BufferedResponse};
 
 /// A page as it was received. Its cursor is extracted without parsing the entries, so the next page
 /// can be requested while this one is processed.
@@ -53,6 +53,7 @@ struct RawPageResponse<'a, E> {
     next_cursor: Option<Cow<'a, str>>,
 }
 
+/// The fields that follow the entries of a page.
 #[derive(Deserialize)]
 struct WireTail<'a> {
     has_more: bool,
@@ -76,21 +77,28 @@ impl Pages {
     /// # Errors
     /// See [`ClientError`].
     pub async fn next_raw(&mut self) -> Result<Option<RawPage>, ClientError> {
-        let response = loop {
-            let names = self.wants_redis_names.then(|| ("redis_names", "true".into()));
-            match self.request_page(names.as_slice()).await {
-                // An earlier server has no such names, and rejects the parameter.
-                Err(error) if self.wants_redis_names && error.status() == Some(400) => {
-                    self.wants_redis_names = false
-                }
-                response => break response?,
-            }
-        };
-        let Some(response) = response else { return Ok(None) };
+        let Some(response) = self.request_raw_page().await? else { return Ok(None) };
 
         self.next = parse_next_page(utf8(&response.body)?)?;
         let has_more = !matches!(self.next, NextPage::End);
         Ok(Some(RawPage { body: response.body, has_more }))
+    }
+
+    /// Requests the next page, with the original Redis names if they are wanted and supported.
+    async fn request_raw_page(&mut self) -> Result<Option<BufferedResponse>, ClientError> {
+        loop {
+            let names_parameter = self.wants_redis_names.then(|| ("redis_names", "true".into()));
+            let result = self.request_page(names_parameter.as_slice()).await;
+
+            let is_bad_request = result.as_ref().is_err_and(|error| error.status() == Some(400));
+            let rejects_names = self.wants_redis_names && is_bad_request;
+            if !rejects_names {
+                return result;
+            }
+
+            // An older server stores no Redis names, so repeat the request without asking for them.
+            self.wants_redis_names = false;
+        }
     }
 }
 
@@ -120,7 +128,8 @@ impl RawPage {
         }
 
         let text = utf8(&self.body)?;
-        // Most pages have no names, and need not be parsed.
+        // Most pages have no names, and need not be parsed. If `redis_names` is the field directly
+        // before `has_more`, the text shows whether it is empty.
         if let Some((before_tail, _)) = text.rsplit_once(",\"has_more\":")
             && before_tail.ends_with("\"redis_names\":{}")
         {
@@ -309,6 +318,7 @@ fn parse_next_page(text: &str) -> Result<NextPage, ClientError> {
     if let Some(start) = text.rfind("\"has_more\":")
         && let Some(last_fields) = text.get(start..)
     {
+        // The last fields already end with the page's closing brace, so add only an opening brace.
         let object = format!("{{{last_fields}");
         if let Ok(tail) = serde_json::from_str::<WireTail<'_>>(&object) {
             return NextPage::from_response(tail.has_more, tail.next_cursor.map(Cow::into_owned));

@@ -67,6 +67,7 @@ impl BufferedResponse {
         }
     }
 
+    /// Returns whether kvstore sent this response, as opposed to a proxy or another server.
     pub(crate) fn is_from_kvstore(&self) -> bool {
         if (200..300).contains(&self.status) {
             // The only HTML that the API returns is a stored value.
@@ -91,38 +92,62 @@ impl BufferedResponse {
     }
 
     fn is_accepted(&self, accepted: AcceptedStatus, problem: Option<&Problem>) -> bool {
-        match (accepted, self.status, problem) {
-            (AcceptedStatus::KeyNotFound, 404, Some(problem)) => problem.kind == KEY_NOT_FOUND,
-            (AcceptedStatus::Unhealthy, 503, None) => self.has_media_type("application/json"),
-            (AcceptedStatus::Unready, 503, None) => self.has_media_type("text/plain"),
-            _ => false,
+        match accepted {
+            AcceptedStatus::Success => false,
+            AcceptedStatus::KeyNotFound => {
+                self.status == 404 && problem.is_some_and(|problem| problem.kind == KEY_NOT_FOUND)
+            }
+            AcceptedStatus::Unhealthy => self.is_state_report(problem, "application/json"),
+            AcceptedStatus::Unready => self.is_state_report(problem, "text/plain"),
         }
     }
 
+    /// Returns whether this is a 503 that describes the node's state instead of a failed request.
+    fn is_state_report(&self, problem: Option<&Problem>, media_type: &str) -> bool {
+        self.status == 503 && problem.is_none() && self.has_media_type(media_type)
+    }
+
     fn to_error(&self, problem: Option<Problem>) -> ClientError {
-        match (self.status, problem) {
-            (412, Some(problem)) => {
+        match self.status {
+            429 => self.rate_limited(problem),
+            500.. => self.failed(problem),
+            _ => match problem {
+                Some(problem) => self.rejection(problem),
+                None => self.rejection_without_problem(),
+            },
+        }
+    }
+
+    fn rejection(&self, problem: Problem) -> ClientError {
+        match self.status {
+            412 => {
                 ClientError::ConditionFailed { problem: problem.into(), current: self.revision() }
             }
-            (429, problem) => self.rate_limited(problem),
-            (400..500, Some(problem)) => ClientError::Refused { problem: problem.into() },
+            400..500 => ClientError::Refused { problem: problem.into() },
+            _ => self.unexpected_status(),
+        }
+    }
+
+    fn rejection_without_problem(&self) -> ClientError {
+        match self.status {
             // This response comes from a proxy, because a kvstore server would have sent a problem
             // document that states its size limit.
-            (413, None) => {
+            413 => {
                 let detail =
                     "a proxy in front of the server rejected the request body as too large";
                 ClientError::Refused { problem: self.substitute_problem(detail).into() }
             }
             // A TLS port explains in plain text that it received a plain HTTP request.
-            (400, None) if self.has_media_type("text/plain") => {
+            400 if self.has_media_type("text/plain") => {
                 let detail = String::from_utf8_lossy(&self.body);
                 ClientError::Refused { problem: self.substitute_problem(detail.trim()).into() }
             }
-            (500.., problem) => self.failed(problem),
-            (status, _) => {
-                ClientError::BadAnswer(format!("status {status} without a problem document"))
-            }
+            _ => self.unexpected_status(),
         }
+    }
+
+    fn unexpected_status(&self) -> ClientError {
+        ClientError::BadAnswer(format!("status {} without a problem document", self.status))
     }
 
     fn rate_limited(&self, problem: Option<Problem>) -> ClientError {
@@ -173,6 +198,7 @@ impl BufferedResponse {
         DateTimeParser::new().parse_timestamp(self.header(name)?).ok()
     }
 
+    /// Returns the body as a problem document, if it is one and has the status of the response.
     fn problem(&self) -> Option<Problem> {
         #[derive(Deserialize)]
         struct WireReason {

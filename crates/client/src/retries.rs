@@ -10,6 +10,9 @@ use crate::{
     limits::{CLIENT_BRIEF_RETRIES_MAX, CLIENT_RETRY_WAIT_MS_MAX, CLIENT_RETRY_WAIT_MS_MIN},
 };
 
+/// A number of retries that leaves the timeout as the only limit.
+const UNLIMITED_RETRIES: u32 = u32::MAX;
+
 /// How often a call is retried after a lost connection or a 429, 502, 503 or 504 response.
 ///
 /// Only safe requests are retried: reads, writes with an idempotency key, and writes that were
@@ -95,16 +98,23 @@ impl RetryState {
     pub(crate) fn next_delay(
         &mut self,
         error: &ClientError,
-        has_responded: bool,
+        server_ever_responded: bool,
     ) -> Option<Duration> {
         // A 429 response does not count toward the limit.
         if error.status() != Some(429) {
             self.counted_failures += 1;
         }
 
-        let allowed = self.retries_allowed(error, has_responded);
-        let has_retries_left = allowed > 0 && self.counted_failures <= allowed;
-        if !self.is_safe_to_retry(error) || !error.is_retryable() || !has_retries_left {
+        if !self.is_safe_to_retry(error) || !error.is_retryable() {
+            return None;
+        }
+
+        let allowed = self.retries_allowed(error, server_ever_responded);
+        // A limit of zero also disables the retries after a 429, which the count does not include.
+        if allowed == 0 {
+            return None;
+        }
+        if self.counted_failures > allowed {
             return None;
         }
 
@@ -121,16 +131,27 @@ impl RetryState {
         }
     }
 
-    fn retries_allowed(&self, error: &ClientError, has_responded: bool) -> u32 {
-        let is_keyed = self.safety == RetrySafety::Idempotent;
+    /// Returns the maximum number of retries, not counting those after a 429 response.
+    fn retries_allowed(&self, error: &ClientError, server_ever_responded: bool) -> u32 {
+        let is_keyed_write = self.safety == RetrySafety::Idempotent;
         match self.retries {
             Retries::AtMost(count) => count,
-            Retries::UntilTimeout if has_responded => u32::MAX,
-            Retries::UntilTimeout if matches!(error, ClientError::Interrupted { .. }) => {
-                CLIENT_BRIEF_RETRIES_MAX
+            Retries::KeyedWrites => {
+                if is_keyed_write {
+                    CLIENT_BRIEF_RETRIES_MAX
+                } else {
+                    0
+                }
             }
-            Retries::UntilTimeout | Retries::KeyedWrites if is_keyed => CLIENT_BRIEF_RETRIES_MAX,
-            Retries::UntilTimeout | Retries::KeyedWrites => 0,
+            Retries::UntilTimeout => {
+                if server_ever_responded {
+                    return UNLIMITED_RETRIES;
+                }
+
+                // The address may be wrong, so do not make the caller wait for the timeout.
+                let was_interrupted = matches!(error, ClientError::Interrupted { .. });
+                if was_interrupted || is_keyed_write { CLIENT_BRIEF_RETRIES_MAX } else { 0 }
+            }
         }
     }
 

@@ -56,6 +56,8 @@ impl Client {
                 return Ok(response);
             }
 
+            // `check_status` returns the error that the response describes. The error after it is
+            // only a fallback.
             let status = response.status().as_u16();
             self.read(response, AcceptedStatus::Success)
                 .await?
@@ -84,16 +86,9 @@ impl Client {
                 Err(error) => error,
             };
 
-            let has_responded = self.has_responded.load(Ordering::Relaxed);
-            let Some(pause) = attempts.next_delay(&error, has_responded) else {
-                // If an earlier attempt may have been applied, return its error, so that the
-                // outcome is reported as unknown.
-                return match unknown_outcome_error {
-                    Some(earlier_error) if rules_out_only_last_attempt(&error) => {
-                        Err(earlier_error)
-                    }
-                    _ => Err(error),
-                };
+            let server_ever_responded = self.has_responded.load(Ordering::Relaxed);
+            let Some(pause) = attempts.next_delay(&error, server_ever_responded) else {
+                return Err(error_to_report(error, unknown_outcome_error));
             };
 
             if safety == RetrySafety::Idempotent && error.outcome() == WriteOutcome::Unknown {
@@ -137,12 +132,14 @@ impl Client {
     /// Once kvstore has responded, a proxy's error page means an outage instead of a wrong URL, so
     /// it counts as a lost connection. The statuses 502 to 504 are retried in any case.
     fn check_sender(&self, response: BufferedResponse) -> Result<BufferedResponse, ClientError> {
-        let status = response.status;
         if response.is_from_kvstore() {
             self.is_url_confirmed.store(true, Ordering::Relaxed);
-        } else if matches!(status, 200..300 | 404 | 408 | 500 | 501 | 505..)
-            && self.is_url_confirmed.load(Ordering::Relaxed)
-        {
+            return Ok(response);
+        }
+
+        let status = response.status;
+        let may_be_outage_page = matches!(status, 200..300 | 404 | 408 | 500 | 501 | 505..);
+        if may_be_outage_page && self.is_url_confirmed.load(Ordering::Relaxed) {
             let reason = format!("a proxy in front of the server responded with HTTP {status}");
             return Err(ClientError::Interrupted { url: self.url().to_owned(), reason });
         }
@@ -169,7 +166,8 @@ impl Client {
         } else {
             root_cause(error).to_string()
         };
-        if !error.is_connect() && !error.is_builder() {
+        let may_have_been_sent = !error.is_connect() && !error.is_builder();
+        if may_have_been_sent {
             return ClientError::Interrupted { url, reason };
         }
 
@@ -181,8 +179,21 @@ impl Client {
     }
 }
 
-/// Returns whether an error only shows that the last attempt was not applied, because it occurs
-/// before the idempotency key is looked up.
+/// Chooses the error to return after the last attempt. `unknown_outcome_error` is the error of an
+/// earlier attempt that may have been applied. It takes precedence if the last error would wrongly
+/// tell the caller that the write was never applied.
+fn error_to_report(
+    last_error: ClientError,
+    unknown_outcome_error: Option<ClientError>,
+) -> ClientError {
+    match unknown_outcome_error {
+        Some(earlier_error) if rules_out_only_last_attempt(&last_error) => earlier_error,
+        _ => last_error,
+    }
+}
+
+/// Returns whether an error shows that the last attempt was not applied, but says nothing about
+/// earlier attempts. Such an error occurs before the server looks up the idempotency key.
 fn rules_out_only_last_attempt(error: &ClientError) -> bool {
     let precedes_lookup = error.is_retryable()
         || matches!(error, ClientError::Untrusted { .. })

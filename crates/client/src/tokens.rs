@@ -115,17 +115,18 @@ impl Client {
 
         let NewToken { name, rights, prefixes, ttl, requests_per_second } = token.clone();
         let first = Grant { rights, prefixes };
+        let has_first_grant = !first.rights.is_empty() || !first.prefixes.is_empty();
         let mut all_grants = Vec::with_capacity(grants.len() + 1);
-        if first != Grant::default() {
+        if has_first_grant {
             all_grants.push(&first);
         }
         all_grants.extend(grants);
 
         let body = serde_json::json!({
-                    "name": name,
-                    "grants": all_grants,
-                    "ttl": ttl,
-                    "requests_per_second": requests_per_second,
+            "name": name,
+            "grants": all_grants,
+            "ttl": ttl,
+            "requests_per_second": requests_per_second,
         });
         let url = self.address.tokens("");
         self.send(RetrySafety::NonIdempotent, AcceptedStatus::Success, || {

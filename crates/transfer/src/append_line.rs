@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AppendLine<E> {
-    /// See [`crate::large_line`].
+    /// Accepts the field `large`, with which an export marks an oversized line. The field is added
+    /// after serialization, by [`crate::large_line`].
     #[serde(default, rename = "large", skip_serializing)]
     pub(crate) _large: bool,
     pub(crate) key: String,

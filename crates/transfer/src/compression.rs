@@ -113,6 +113,7 @@ impl<R: BufRead> Read for GzipReader<R> {
 struct ZstdReader<R> {
     inner: R,
     context: DCtx<'static>,
+    /// Whether a frame has started but not ended. If the input ends then, it is truncated.
     in_frame: bool,
 }
 
@@ -143,6 +144,8 @@ impl<R: BufRead> Read for ZstdReader<R> {
             // A result of 0 means that a frame ended and all of its output has been returned.
             self.in_frame = remaining_hint != 0;
 
+            // Returning 0 would signal the end of the file, so continue if the input so far has
+            // produced no output.
             if written > 0 || out.is_empty() {
                 return Ok(written);
             }

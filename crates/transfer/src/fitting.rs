@@ -29,10 +29,18 @@ pub enum ItemsRequest<'a> {
 #[must_use]
 pub fn is_body_too_large(error: &ClientError) -> bool {
     let ClientError::Refused { problem } = error else { return false };
+    // A request can fit the body limit and still write more than one transaction may.
     let exceeds_transaction =
         problem.errors.iter().any(|error| error.detail.contains("(max_body_bytes)"));
+    // A 413 with validation errors is about individual items, which halving would not fix.
     let is_rejected_whole = problem.status == 413 && problem.errors.is_empty();
     is_rejected_whole || exceeds_transaction
+}
+
+/// Returns whether a request must be sent in halves or as an attachment. An idempotency mismatch
+/// means that an earlier attempt has already sent it in such a form.
+fn needs_smaller_request(error: &ClientError) -> bool {
+    is_body_too_large(error) || is_idempotency_mismatch(error)
 }
 
 /// Returns whether another request has already used the idempotency key.
@@ -49,6 +57,7 @@ pub async fn send_items(
     items: &EncodedItems,
     request: ItemsRequest<'_>,
 ) -> Result<Option<Revision>, ClientError> {
+    // These futures send nothing until they are awaited.
     let as_json = request.send(client, items);
     if items.len() != 1 {
         return as_json.await;
@@ -99,17 +108,18 @@ impl AppendTarget<'_> {
         options: &AppendOptions,
     ) -> Result<AppendResponse, ClientError> {
         let elements: Vec<&RawValue> = serde_json::from_str(array.get()).map_err(invalid)?;
+        // These futures send nothing until they are awaited.
         let as_json = self.send(array, options);
-        let count = elements.len() + options.groups.len();
-        if count <= 1 {
+        let is_divisible = elements.len() + options.groups.len() > 1;
+        if !is_divisible {
             let attached = self.send_attached(array, elements.first().copied(), options);
             return send_either(array.get().len(), as_json, attached).await;
         }
 
         if array.get().len() <= REQUEST_JSON_BYTES_MAX {
-            match as_json.await {
-                Err(error) if is_body_too_large(&error) || is_idempotency_mismatch(&error) => {}
-                result => return result,
+            let result = as_json.await;
+            if !result.as_ref().is_err_and(needs_smaller_request) {
+                return result;
             }
         }
 
@@ -133,12 +143,12 @@ impl AppendTarget<'_> {
             None => Some(Vec::new()),
         };
 
-        let rest = if options.attached.is_some() {
+        let json_elements = if options.attached.is_some() {
             serde_json::from_str("[]").map_err(invalid)?
         } else {
             array
         };
-        self.send(rest, &options).await
+        self.send(json_elements, &options).await
     }
 
     async fn send(
@@ -148,11 +158,16 @@ impl AppendTarget<'_> {
     ) -> Result<AppendResponse, ClientError> {
         let mut result = self.client.append_elements(self.key, self.kind, array, options).await;
 
+        // A small hash turns into a JSON object when its last field TTL expires, and the server
+        // then rejects appends. Convert the object back to a hash and try once more.
         let may_be_object = self.kind == CollectionKind::Hash
             && options.stage.is_none()
             && result.as_ref().is_err_and(|error| error.status() == Some(409));
-        if may_be_object && small_hash::make_paged(self.client, self.key, options).await? {
-            result = self.client.append_elements(self.key, self.kind, array, options).await;
+        if may_be_object {
+            let is_converted = small_hash::make_paged(self.client, self.key, options).await?;
+            if is_converted {
+                result = self.client.append_elements(self.key, self.kind, array, options).await;
+            }
         }
 
         let response = result?;
@@ -173,20 +188,25 @@ fn split_request(
     options: &AppendOptions,
 ) -> Result<(HalfRequest, HalfRequest), ClientError> {
     let count = elements.len() + options.groups.len();
-    let (first_elements, second_elements) = elements.split_at(elements.len().min(count / 2));
+    let first_count = count / 2;
+    let (first_elements, second_elements) = elements.split_at(elements.len().min(first_count));
+    let first_group_count = first_count - first_elements.len();
 
     let mut first = options.clone();
-    let second_groups = first.groups.split_off(count / 2 - first_elements.len());
+    let second_groups = first.groups.split_off(first_group_count);
     // Before the last entry, `last_id` would make the server reject the IDs that follow.
     if !second_elements.is_empty() {
         first.last_id = None;
     }
 
+    // The first half has already replaced the old value and stored the Redis name.
     let mut second = options.clone();
     second.groups = second_groups;
     second.replace = false;
     second.redis_name = None;
     if let Some(key) = &options.idempotency {
+        // The first half keeps the key and may be halved again. The count makes the derived key
+        // different at each level.
         let derived_key = format!("{}+{count}", key.as_str());
         second.idempotency = Some(IdempotencyKey::new(&derived_key).map_err(invalid)?);
     }
@@ -210,15 +230,16 @@ async fn send_either<T>(
         };
     }
 
-    match as_json.await {
-        Err(first) if is_body_too_large(&first) || is_idempotency_mismatch(&first) => {
-            attached.await.map_err(|second| if is_unsupported(&second) { first } else { second })
-        }
-        result => result,
-    }
+    let json_error = match as_json.await {
+        Err(error) if needs_smaller_request(&error) => error,
+        result => return result,
+    };
+
+    // If the server does not support attachments, the first error is the useful one.
+    attached.await.map_err(|error| if is_unsupported(&error) { json_error } else { error })
 }
 
-/// An earlier server does not know attachments.
+/// Returns whether the server rejected an attachment because it predates attachments.
 fn is_unsupported(error: &ClientError) -> bool {
     error.status() == Some(415)
 }
@@ -227,16 +248,21 @@ fn is_unsupported(error: &ClientError) -> bool {
 fn attach_value(items: &EncodedItems) -> Option<EncodedItems> {
     let fields = RawFields::parse(str::from_utf8(items.get(0)?).ok()?)?;
     let literal = fields.get("value")?;
-    let content_type = match string_field(&fields, "content_type") {
-        None if !literal.starts_with('"') => Some(MediaType::JSON.into()),
-        content_type => content_type,
-    };
+    let mut content_type = string_field(&fields, "content_type");
+    // A value that is not a string is implicitly JSON. Raw bytes do not show that, so the item must
+    // state the type.
+    if content_type.is_none() && !literal.starts_with('"') {
+        content_type = Some(MediaType::JSON.into());
+    }
 
     let media_type = content_type.as_deref().map(MediaType::new).transpose().ok()?;
-    let value = match string_field(&fields, "encoding") {
-        Some(_) => STANDARD.decode(string_field(&fields, "value")?).ok()?,
-        None if media_type.as_ref().is_some_and(MediaType::is_json) => literal.into(),
-        None => string_field(&fields, "value")?.into(),
+    let is_base64 = string_field(&fields, "encoding").is_some();
+    let value = if is_base64 {
+        STANDARD.decode(string_field(&fields, "value")?).ok()?
+    } else if media_type.as_ref().is_some_and(MediaType::is_json) {
+        literal.into()
+    } else {
+        string_field(&fields, "value")?.into()
     };
 
     // Removing all items keeps the other properties of the batch, such as being an undo.
@@ -262,6 +288,7 @@ fn string_field(fields: &RawFields<'_>, name: &str) -> Option<String> {
     serde_json::from_str(fields.get(name)?).ok()
 }
 
+/// Returns the bytes of an element that is a string or an array of strings, and otherwise `None`.
 fn unescaped_strings(element: &RawValue) -> Option<Vec<Vec<u8>>> {
     let strings: Vec<String> = match serde_json::from_str(element.get()) {
         Ok(string) => vec![string],

@@ -20,7 +20,7 @@ impl<'a> RawFields<'a> {
         serde_json::from_str(json).ok()
     }
 
-    /// Returns the raw JSON value of a field.
+    /// Returns the raw JSON value of a field. If the name is repeated, the last value applies.
     pub(crate) fn get(&self, name: &str) -> Option<&'a str> {
         self.0.iter().rfind(|(other, _)| other == name).map(|(_, json)| json.get())
     }
@@ -67,6 +67,7 @@ pub(crate) fn replace_field(json: &[u8], name: &str, value: &str) -> Option<Vec<
 
 /// Adds a string field to the object at the end of `json`.
 pub(crate) fn add_field(json: &mut Vec<u8>, name: &str, text: &str) {
+    // Remove the closing brace, which is written again after the new field.
     json.pop();
     json.extend_from_slice(format!(",\"{name}\":{}}}", string(text)).as_bytes());
 }
@@ -79,18 +80,28 @@ pub fn explain_syntax_error(
     error: &serde_json::Error,
     format_position: impl FnOnce(&str) -> String,
 ) -> Option<String> {
+    // `serde_json` counts lines and columns from 1.
     let line_index = error.line().checked_sub(1)?;
     let column_index = error.column().checked_sub(1)?;
     let line = json.split('\n').nth(line_index)?;
     let line_start: usize = json.split_inclusive('\n').take(line_index).map(str::len).sum();
 
-    let (before, rest) = json.split_at_checked(line_start + column_index)?;
+    let (before, from_error) = json.split_at_checked(line_start + column_index)?;
     if error.is_syntax()
-        && let Some(stray) = StrayText::in_json(before, rest)
+        && let Some(stray) = StrayText::in_json(before, from_error)
     {
         return Some(stray.message(&format_position(before.get(line_start..)?)));
     }
 
+    explain_non_finite_number(line, column_index, format_position)
+}
+
+/// Describes the word at `column_index` of `line` if it is `NaN` or an infinity.
+fn explain_non_finite_number(
+    line: &str,
+    column_index: usize,
+    format_position: impl FnOnce(&str) -> String,
+) -> Option<String> {
     // The parser may have stopped in the middle of a word.
     let before_word = line
         .get(..column_index)?

@@ -88,6 +88,7 @@ impl OutageTracker {
         let mut state = self.inner.state.lock();
         let since = *state.since.get_or_insert_with(Instant::now);
         let remaining = self.inner.retry_for.checked_sub(since.elapsed())?;
+        // Give up if the server asks for a pause that would use up the remaining time.
         if remaining <= error.retry_after().unwrap_or_default() {
             return None;
         }
@@ -98,10 +99,15 @@ impl OutageTracker {
 
     fn report_once(&self, state: &mut OutageState, error: &ClientError) {
         let is_rate_limited = error.status() == Some(429);
-        if is_rate_limited && !state.is_limit_reported {
-            state.is_limit_reported = true;
-            self.inner.printer.show(&format!("{error}; continuing at a lower rate"));
-        } else if !is_rate_limited && !state.is_reported {
+        if is_rate_limited {
+            if !state.is_limit_reported {
+                state.is_limit_reported = true;
+                self.inner.printer.show(&format!("{error}; continuing at a lower rate"));
+            }
+            return;
+        }
+
+        if !state.is_reported {
             state.is_reported = true;
             let seconds = self.inner.retry_for.as_secs();
             self.inner.printer.show(&format!("{error}; retrying for up to {seconds} s"));

@@ -56,6 +56,8 @@ fn replacing_options(entry: &Entry, rejected: &AppendOptions) -> Option<AppendOp
         options.expiry = Expiry::Set(Some(Ttl::until(Timestamp::from_micros(micros))));
     }
     if let Some(key) = &rejected.idempotency {
+        // This write differs from the rejected append, so it needs its own idempotency key. The
+        // revision makes that key unique if the hash has to be converted more than once.
         let derived_key = format!("{}+r{}", key.as_str(), entry.revision);
         options.idempotency = Some(IdempotencyKey::new(&derived_key).ok()?);
     }

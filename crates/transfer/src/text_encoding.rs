@@ -50,15 +50,20 @@ impl<R: BufRead> Utf8Reader<R> {
         self.decoded = Vec::with_capacity(CHUNK_BYTES);
 
         while self.decoded.len() < CHUNK_BYTES {
-            let Some(first) = self.next_unit(decode_unit)? else { break };
-            let second =
-                if HIGH_SURROGATES.contains(&first) { self.next_unit(decode_unit)? } else { None };
-            for character in char::decode_utf16([Some(first), second].into_iter().flatten()) {
-                let character = character.map_err(|_| invalid_utf_16())?;
-                self.decoded.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
-            }
+            let Some(character) = self.next_character(decode_unit)? else { break };
+            self.decoded.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         }
         Ok(())
+    }
+
+    /// Reads one code unit, or two for a surrogate pair. Returns `None` at the end of the input.
+    fn next_character(&mut self, decode_unit: UnitDecoder) -> io::Result<Option<char>> {
+        let Some(first) = self.next_unit(decode_unit)? else { return Ok(None) };
+        let second =
+            if HIGH_SURROGATES.contains(&first) { self.next_unit(decode_unit)? } else { None };
+
+        let units = [first].into_iter().chain(second);
+        char::decode_utf16(units).next().transpose().map_err(|_| invalid_utf_16())
     }
 
     fn next_unit(&mut self, decode_unit: UnitDecoder) -> io::Result<Option<u16>> {

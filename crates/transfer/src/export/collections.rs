@@ -45,9 +45,10 @@ pub(super) struct CollectionReader<'a> {
     has_lines: bool,
     /// The attempt in progress, if it has read its first page.
     attempt: Option<ReadAttempt>,
+    /// Set if unreadable data is skipped.
     salvage: Option<&'a Salvage>,
     /// The number of elements that the current attempt has read or skipped.
-    position: u64,
+    elements_passed: u64,
 }
 
 #[derive(serde::Deserialize)]
@@ -63,7 +64,7 @@ struct ReadAttempt {
     cursor: String,
 }
 
-/// The place of a page in its attempt.
+/// Whether a page is the first one of its attempt, which replaces the key's previous value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PagePosition {
     First,
@@ -88,37 +89,50 @@ impl<'a> CollectionReader<'a> {
             has_lines: false,
             attempt: None,
             salvage,
-            position: 0,
+            elements_passed: 0,
         }
     }
 
     /// Returns the lines for the next page.
     pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
         loop {
-            let result = match self.attempt.take() {
-                Some(attempt) => self.later_page(attempt).await,
-                None => self.first_page().await,
-            };
-            if let Some(salvage) = self.salvage
-                && let Err(error) = &result
-                && error.downcast_ref().is_some_and(is_unreadable)
-            {
-                return Ok(self.skip_rest(salvage));
-            }
-
-            if let Some(lines) = result? {
-                self.has_lines = true;
+            if let Some(lines) = self.advance_attempt().await? {
                 return Ok(lines);
             }
 
-            let lines = self.abandon_attempt()?;
+            // The key has changed. If there is no deletion to write, try again at once.
+            let deletion = self.abandon_attempt()?;
             if self.has_given_up() {
-                return Ok(CollectionLines { lines, status: CollectionStatus::Omitted });
+                return Ok(CollectionLines { lines: deletion, status: CollectionStatus::Omitted });
             }
-            if !lines.is_empty() {
-                return Ok(CollectionLines { lines, status: CollectionStatus::Unfinished });
+            if !deletion.is_empty() {
+                return Ok(CollectionLines {
+                    lines: deletion,
+                    status: CollectionStatus::Unfinished,
+                });
             }
         }
+    }
+
+    /// Reads the next page of the current attempt, or starts an attempt. Returns `None` if the key
+    /// has changed, so that the attempt must be abandoned.
+    async fn advance_attempt(&mut self) -> anyhow::Result<Option<CollectionLines>> {
+        let result = match self.attempt.take() {
+            Some(attempt) => self.later_page(attempt).await,
+            None => self.first_page().await,
+        };
+        if let Some(salvage) = self.salvage
+            && let Err(error) = &result
+            && error.downcast_ref().is_some_and(is_unreadable)
+        {
+            return Ok(Some(self.skip_rest(salvage)));
+        }
+
+        let lines = result?;
+        if lines.is_some() {
+            self.has_lines = true;
+        }
+        Ok(lines)
     }
 
     /// Returns whether the collection has changed during every attempt.
@@ -129,7 +143,7 @@ impl<'a> CollectionReader<'a> {
     /// Reports the remaining elements as unreadable, and ends the collection without them.
     fn skip_rest(&self, salvage: &Salvage) -> CollectionLines {
         let key = &self.key;
-        let skipped = match self.position {
+        let skipped = match self.elements_passed {
             0 => format!("the collection {key:?}"),
             read => format!("the rest of the collection {key:?} after {read} elements"),
         };
@@ -144,7 +158,7 @@ impl<'a> CollectionReader<'a> {
     /// deletes the key.
     fn abandon_attempt(&mut self) -> anyhow::Result<Vec<u8>> {
         self.failed_attempts += 1;
-        self.position = 0;
+        self.elements_passed = 0;
         if !self.has_lines {
             return Ok(Vec::new());
         }
@@ -158,7 +172,8 @@ impl<'a> CollectionReader<'a> {
 
     /// Starts an attempt. Returns `None` if the key changed between the requests.
     async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
-        // A listing has the original name, and does not assemble the value of a hash.
+        // A listing of only the key provides the expiry time and the original Redis name, without
+        // making the server assemble the value of a large hash.
         let listing = self
             .outage
             .retry(|| async {
@@ -167,6 +182,7 @@ impl<'a> CollectionReader<'a> {
             .await?
             .context(INVALID_ENTRY)?;
         let Some(entry) = listing.entries()?.iter().next() else {
+            // The key has been deleted since the export deferred it.
             return Ok(Some(CollectionLines {
                 lines: Vec::new(),
                 status: CollectionStatus::Omitted,
@@ -181,18 +197,23 @@ impl<'a> CollectionReader<'a> {
             Ok(Some(page)) => self.page_lines(page, expires_at, PagePosition::First).map(Some),
             Ok(None) => Ok(None),
             // The key now holds a string or a JSON document.
-            Err(error) if error.status() == Some(409) => {
-                // Unlike a GET, a listing reveals whether the value has got field TTLs since then.
-                let listing = self
-                    .outage
-                    .retry(|| async { self.list_key(Projection::Full).next_page().await })
-                    .await?;
-                match listing.into_iter().flatten().next() {
-                    Some(entry) => self.ordinary_line(entry),
-                    None => Ok(None),
-                }
-            }
+            Err(error) if error.status() == Some(409) => self.read_ordinary_value().await,
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads the value that has replaced the collection. Returns `None` if the key has changed
+    /// again.
+    async fn read_ordinary_value(&self) -> anyhow::Result<Option<CollectionLines>> {
+        // The value may have become a hash with field TTLs in the meantime. A listing reveals those
+        // TTLs, whereas a GET would return the hash as a JSON object without them.
+        let listing = self
+            .outage
+            .retry(|| async { self.list_key(Projection::Full).next_page().await })
+            .await?;
+        match listing.into_iter().flatten().next() {
+            Some(entry) => self.ordinary_line(entry),
+            None => Ok(None),
         }
     }
 
@@ -229,7 +250,7 @@ impl<'a> CollectionReader<'a> {
     ) -> Result<Option<ElementsResponse>, ClientError> {
         let key = &self.key;
         match self.salvage {
-            Some(salvage) => salvage.elements(key, cursor, &mut self.position).await,
+            Some(salvage) => salvage.elements(key, cursor, &mut self.elements_passed).await,
             None => {
                 self.outage
                     .retry(|| self.client.read_elements_with_field_ttls(key, cursor, ELEMENTS_MAX))
@@ -264,7 +285,8 @@ impl<'a> CollectionReader<'a> {
             let original = std::mem::take(&mut lines);
             write_compact(&original, &mut lines)?;
         }
-        end_line(&mut lines, 0);
+        let line_start = 0;
+        end_line(&mut lines, line_start);
 
         Ok(Some(CollectionLines { lines, status: CollectionStatus::Exported }))
     }
@@ -276,10 +298,11 @@ impl<'a> CollectionReader<'a> {
         expires_at: Option<String>,
         position: PagePosition,
     ) -> anyhow::Result<CollectionLines> {
-        self.position += page.elements.len() as u64;
+        self.elements_passed += page.elements.len() as u64;
         let lines = self.encode_page(&page, expires_at.as_deref(), position)?;
 
         let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
+        // The pages of a stream's consumer groups follow the pages of its entries.
         let Some(cursor) = next_cursor.or(groups_cursor) else {
             self.attempt = None;
             return Ok(CollectionLines { lines, status: CollectionStatus::Exported });
@@ -296,38 +319,51 @@ impl<'a> CollectionReader<'a> {
         expires_at: Option<&str>,
         position: PagePosition,
     ) -> anyhow::Result<Vec<u8>> {
-        let is_last_page = page.next_cursor.is_none() || !page.groups.is_empty();
+        // Pages of consumer groups follow all entries of a stream.
+        let has_later_elements = page.next_cursor.is_some() && page.groups.is_empty();
         let mut lines = Vec::new();
-        let mut rest = page.elements.as_slice();
+        let mut unwritten = page.elements.as_slice();
 
         loop {
-            let (elements, after) = rest.split_at(elements_in_next_line(rest));
-            rest = after;
+            let (elements, later_elements) = unwritten.split_at(elements_in_next_line(unwritten));
+            unwritten = later_elements;
 
-            let replace = position == PagePosition::First && lines.is_empty();
+            let is_first_line = position == PagePosition::First && lines.is_empty();
             // Before the last entry, `last_id` would make the server reject the IDs that follow.
-            let last_id = if is_last_page && rest.is_empty() { page.last_id.clone() } else { None };
-            let line = AppendLine {
-                _large: false,
-                key: self.key.as_str().to_owned(),
-                redis_name: self.redis_name.clone(),
-                append: AppendField {
-                    kind: page.kind,
-                    replace,
-                    last_id,
-                    elements,
-                    groups: page.groups.clone(),
-                },
-                expires_at: expires_at.map(str::to_owned),
+            let is_complete = unwritten.is_empty() && !has_later_elements;
+            let append = AppendField {
+                kind: page.kind,
+                replace: is_first_line,
+                last_id: if is_complete { page.last_id.clone() } else { None },
+                elements,
+                groups: page.groups.clone(),
             };
+            self.write_append_line(append, expires_at, &mut lines)?;
 
-            let start = lines.len();
-            serde_json::to_writer(&mut lines, &line)?;
-            end_line(&mut lines, start);
-            if rest.is_empty() {
+            if unwritten.is_empty() {
                 return Ok(lines);
             }
         }
+    }
+
+    fn write_append_line(
+        &self,
+        append: AppendField<&[Box<RawValue>]>,
+        expires_at: Option<&str>,
+        lines: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let line = AppendLine {
+            _large: false,
+            key: self.key.as_str().to_owned(),
+            redis_name: self.redis_name.clone(),
+            append,
+            expires_at: expires_at.map(str::to_owned),
+        };
+
+        let start = lines.len();
+        serde_json::to_writer(&mut *lines, &line)?;
+        end_line(lines, start);
+        Ok(())
     }
 }
 

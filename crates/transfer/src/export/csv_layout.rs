@@ -68,7 +68,8 @@ impl CsvLayout {
             let content_type = EscapedCell::from_text(&content_type.unwrap_or_default());
 
             // The columns of the document fields stay empty.
-            cells.resize(1 + self.fields().len(), String::new());
+            let key_and_field_columns = 1 + self.fields().len();
+            cells.resize(key_and_field_columns, String::new());
             cells.push(guard.value_cell(&content, self.decimal));
             cells.push(encoding.to_owned());
             cells.push(guard.record_escapes("content_type", content_type));
@@ -87,16 +88,21 @@ impl CsvLayout {
     /// Returns one cell per document field, plus any hints for the `guard` column. Returns `None`
     /// if the document could not be reconstructed from the cells.
     fn field_cells(&self, content: &LineContent) -> Option<FieldCells> {
-        let (Some(columns), LineContent::Document(document)) = (&self.columns, content) else {
+        let columns = self.columns.as_ref()?;
+        let LineContent::Document(document) = content else { return None };
+        let RawFields(fields) = RawFields::parse(document)?;
+        // A row with only empty field cells is imported from its `value` cell instead.
+        if fields.is_empty() {
             return None;
-        };
-        let RawFields(fields) = RawFields::parse(document).filter(|fields| !fields.0.is_empty())?;
+        }
 
         let mut cells = vec![None; columns.names().len()];
         let mut hinted_fields = Vec::new();
         for (name, member) in &fields {
-            let cell = field::to_cell(member.get(), self.decimal)
-                .filter(|cell| !is_too_long(&cell.text))?;
+            let cell = field::to_cell(member.get(), self.decimal)?;
+            if is_too_long(&cell.text) {
+                return None;
+            }
             if cell.needs_hint {
                 hinted_fields.push((name.as_str(), member.get()));
             }
@@ -151,53 +157,81 @@ struct GuardColumn {
 }
 
 impl GuardColumn {
+    /// Returns the cell for a key, and records the hints that it needs.
     fn key_cell(&mut self, key: &str) -> String {
-        if is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.']) {
+        // A spreadsheet reads a key such as `42` as a number, but saves the same digits again, so
+        // the key needs no apostrophe.
+        if is_plain_integer(key) {
             return key.to_owned();
         }
 
-        let escaped = if key.trim() == key {
-            EscapedCell::from_text(key)
-        } else {
+        // The whitespace in a key such as ` a ` is part of the key, so the cell is always marked as
+        // literal text.
+        let has_surrounding_whitespace = key.trim() != key;
+        let escaped = if has_surrounding_whitespace {
             EscapedCell::with_leading_escape(key)
+        } else {
+            EscapedCell::from_text(key)
         };
         let cell = self.record_escapes("key", escaped);
 
+        // A spreadsheet may save `a\rb` as `ab`, and a key has no base64 form. With the original
+        // length, an import rejects the row instead of writing to a different key.
         if key.contains('\r') {
             self.hints.push(format!("key-length:{}", utf16_length(key)));
         }
         cell
     }
 
+    /// Returns the cell for a whole value, and records the hints that it needs.
     fn value_cell(&mut self, content: &LineContent, decimal: DecimalSeparator) -> String {
-        let (text, cell) = match content {
-            LineContent::Document(document) if is_number(document.trim_ascii()) => {
-                let number = document.trim_ascii();
-                if !survives_spreadsheet(number) {
-                    self.hints.push(format!("value:{number}"));
+        match content {
+            LineContent::Document(document) => {
+                let trimmed = document.trim_ascii();
+                if is_number(trimmed) {
+                    self.json_number_cell(trimmed, decimal)
+                } else {
+                    self.escaped_value_cell(document, EscapedCell::from_json(document))
                 }
-                return decimal.format_number(number);
             }
-            LineContent::Text(text) if is_quantity(text) => {
-                let cell = decimal.format_number(text);
-                if !survives_spreadsheet(text) || cell != *text {
-                    self.hints.push(format!("value:{text}"));
-                }
-                return cell;
-            }
-            LineContent::Document(document) => (document, EscapedCell::from_json(document)),
+            LineContent::Text(text) if is_quantity(text) => self.quantity_cell(text, decimal),
             LineContent::Text(text) | LineContent::Base64(text) => {
-                (text, EscapedCell::from_text(text))
+                self.escaped_value_cell(text, EscapedCell::from_text(text))
             }
-        };
+        }
+    }
 
-        let cell = self.record_escapes("value", cell);
-        if is_too_long(&cell) {
-            self.hints.push(format!("value-length:{}", utf16_length(text)));
+    /// Returns the cell for a JSON number. A decimal comma needs no hint, because an import parses
+    /// the cell as a number.
+    fn json_number_cell(&mut self, number: &str, decimal: DecimalSeparator) -> String {
+        if !survives_spreadsheet(number) {
+            self.hints.push(format!("value:{number}"));
+        }
+        decimal.format_number(number)
+    }
+
+    /// Returns the cell for a string that looks like a number. An import stores such a cell as it
+    /// is, so without a hint, a decimal comma would turn the string `12.5` into `12,5`.
+    fn quantity_cell(&mut self, text: &str, decimal: DecimalSeparator) -> String {
+        let cell = decimal.format_number(text);
+        let has_other_separator = cell != text;
+        if !survives_spreadsheet(text) || has_other_separator {
+            self.hints.push(format!("value:{text}"));
         }
         cell
     }
 
+    /// Returns the cell for a value that is not a number. If a spreadsheet may truncate the cell, a
+    /// hint with the original length lets an import detect that.
+    fn escaped_value_cell(&mut self, original: &str, escaped: EscapedCell) -> String {
+        let cell = self.record_escapes("value", escaped);
+        if is_too_long(&cell) {
+            self.hints.push(format!("value-length:{}", utf16_length(original)));
+        }
+        cell
+    }
+
+    /// Adds the hints for the escapes of the cell in the column `name`, and returns its text.
     fn record_escapes(&mut self, name: &str, cell: EscapedCell) -> String {
         if self.lists_escapes && cell.has_leading_escape {
             self.hints.push(name.to_owned());
@@ -230,6 +264,14 @@ fn spreadsheet_safe(content: LineContent) -> LineContent {
     }
 }
 
+/// Returns whether a key consists only of digits that every spreadsheet saves unchanged. A minus
+/// sign is excluded because it can start a formula, and a point because it can become a comma.
+fn is_plain_integer(key: &str) -> bool {
+    is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.'])
+}
+
+/// Returns whether a cell exceeds the length that a spreadsheet can hold.
 fn is_too_long(cell: &str) -> bool {
+    // Text never has more UTF-16 units than UTF-8 bytes, so a short cell need not be counted.
     cell.len() > SPREADSHEET_CELL_UNITS_MAX && utf16_length(cell) > SPREADSHEET_CELL_UNITS_MAX
 }

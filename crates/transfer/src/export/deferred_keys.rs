@@ -25,6 +25,9 @@ use rustix::fs::OFlags;
 
 /// The maximum size of a key in UTF-8 together with its terminator.
 const RECORD_BYTES_MAX: usize = KEY_CHARS_MAX * 4 + 1;
+const KEY_TERMINATOR: u8 = 0;
+/// The first byte of a block of lines. No key starts with this byte.
+const BLOCK_MARKER: u8 = 0;
 /// The size of the NUL and the length that precede a block of lines.
 const BLOCK_HEADER_BYTES: usize = 5;
 const UNREADABLE: &str =
@@ -53,15 +56,17 @@ impl DeferredKeys {
     /// Writes `keys` at `offset` and returns the offset after them. The keys are synced, so a
     /// checkpoint may refer to them.
     pub(super) fn write(&mut self, offset: u64, keys: &[Key]) -> anyhow::Result<u64> {
-        let records: Vec<u8> =
-            keys.iter().flat_map(|key| key.as_bytes().iter().copied().chain([0])).collect();
+        let records: Vec<u8> = keys
+            .iter()
+            .flat_map(|key| key.as_bytes().iter().copied().chain([KEY_TERMINATOR]))
+            .collect();
         self.write_records(offset, &records)
     }
 
     /// Like [`Self::write`], for one block of lines.
     pub(super) fn write_lines(&mut self, offset: u64, lines: &[u8]) -> anyhow::Result<u64> {
         let length = u32::try_from(lines.len())?.to_be_bytes();
-        self.write_records(offset, &[&[0], &length[..], lines].concat())
+        self.write_records(offset, &[&[BLOCK_MARKER], &length[..], lines].concat())
     }
 
     fn write_records(&mut self, offset: u64, records: &[u8]) -> anyhow::Result<u64> {
@@ -79,11 +84,11 @@ impl DeferredKeys {
     /// Returns the item at `offset` and the offset after it.
     pub(super) fn read(&mut self, offset: u64) -> anyhow::Result<(DeferredItem, u64)> {
         let mut buffer = [0; RECORD_BYTES_MAX];
-        let length =
+        let bytes_read =
             self.file().and_then(|file| file.read_at(&mut buffer, offset)).context(UNREADABLE)?;
 
-        let bytes = buffer.get(..length).context(UNREADABLE)?;
-        if let Some(&[0, length @ ..]) = bytes.first_chunk::<BLOCK_HEADER_BYTES>() {
+        let bytes = buffer.get(..bytes_read).context(UNREADABLE)?;
+        if let Some(&[BLOCK_MARKER, length @ ..]) = bytes.first_chunk::<BLOCK_HEADER_BYTES>() {
             return self.read_lines(offset + BLOCK_HEADER_BYTES as u64, u32::from_be_bytes(length));
         }
 
@@ -103,6 +108,7 @@ impl DeferredKeys {
         Ok((DeferredItem::Lines(lines), end))
     }
 
+    /// Returns the file, which is opened or created on first use.
     fn file(&mut self) -> io::Result<&File> {
         let file = match (self.file.take(), &self.path) {
             (Some(file), _) => file,

@@ -21,26 +21,30 @@ pub(super) enum ExportEntryFormat {
 }
 
 impl ExportEntryFormat {
-    /// Converts the last NDJSON line in `lines` to this format. That line begins at `start`.
+    /// Converts the last NDJSON line in `lines` to this format. That line begins at `start` and has
+    /// no line break yet. `scratch` is a buffer that is reused between calls.
     pub(super) fn finish_line(
         &self,
         lines: &mut Vec<u8>,
         start: usize,
         scratch: &mut Vec<u8>,
     ) -> anyhow::Result<()> {
-        if matches!(self, Self::CompactValues | Self::Csv(_) | Self::Resp(_)) {
-            scratch.clear();
-            scratch.extend_from_slice(last_line(lines, start)?);
-            lines.truncate(start);
-        }
-
         match self {
-            Self::Csv(table) => return table.write_row(scratch, lines),
-            Self::Resp(writer) => return writer.lock().write_line(scratch, lines),
-            Self::CompactValues => write_compact(scratch, lines)?,
-            Self::Values | Self::WithMetadata => {}
+            Self::Values | Self::WithMetadata => end_line(lines, start),
+            Self::CompactValues => {
+                take_last_line(lines, start, scratch)?;
+                write_compact(scratch, lines)?;
+                end_line(lines, start);
+            }
+            Self::Csv(table) => {
+                take_last_line(lines, start, scratch)?;
+                table.write_row(scratch, lines)?;
+            }
+            Self::Resp(writer) => {
+                take_last_line(lines, start, scratch)?;
+                writer.lock().write_line(scratch, lines)?;
+            }
         }
-        end_line(lines, start);
         Ok(())
     }
 
@@ -53,6 +57,14 @@ impl ExportEntryFormat {
         }
         Ok(commands)
     }
+}
+
+/// Moves the last line, which begins at `start`, from `lines` to `taken`.
+fn take_last_line(lines: &mut Vec<u8>, start: usize, taken: &mut Vec<u8>) -> anyhow::Result<()> {
+    taken.clear();
+    taken.extend_from_slice(last_line(lines, start)?);
+    lines.truncate(start);
+    Ok(())
 }
 
 /// Returns the last line of the buffer, which begins at `start`.

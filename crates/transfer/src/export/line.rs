@@ -43,6 +43,7 @@ pub(super) enum ListedForm {
     SmallHashWithTtls { append_line: Vec<u8> },
 }
 
+/// The value of a collection that is small enough to keep its elements in its entry.
 #[derive(Deserialize)]
 struct InlineHead<'a> {
     #[serde(borrow)]
@@ -67,13 +68,16 @@ impl ExportLine {
 
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
-        let content = match (is_document, encoding) {
-            (true, None) => {
-                LineContent::Document(with_spaces(line, value).context(INVALID_ENTRY)?.to_owned())
+        let content = if is_document {
+            LineContent::Document(match encoding {
+                None => with_spaces(line, value).context(INVALID_ENTRY)?.to_owned(),
+                Some(_) => decode_document(value)?,
+            })
+        } else {
+            match encoding {
+                None => LineContent::Text(parse_string(value)?),
+                Some(_) => LineContent::Base64(parse_string(value)?),
             }
-            (true, Some(_)) => LineContent::Document(decode_document(value)?),
-            (false, None) => LineContent::Text(parse_string(value)?),
-            (false, Some(_)) => LineContent::Base64(parse_string(value)?),
         };
 
         let content_type =
@@ -85,32 +89,30 @@ impl ExportLine {
 /// Appends an NDJSON line to `out`. A document that was base64-encoded because it contains line
 /// breaks is written as single-line JSON instead.
 pub(super) fn write_compact(line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-    if memchr::memmem::find(line, b"\"encoding\":").is_some()
-        && let ExportLine {
-            key,
-            redis_name,
-            content: LineContent::Document(document),
-            content_type,
-            expires_at,
-        } = ExportLine::parse(line)?
-    {
-        let required_fields =
-            [("key", json::string(&key)), ("value", json::on_one_line(&document))];
-        let optional_fields = [
-            ("content_type", content_type),
-            ("expires_at", expires_at),
-            ("redis_name", redis_name),
-        ];
-
-        let present_fields = optional_fields
-            .into_iter()
-            .filter_map(|(name, text)| Some((name, json::string(&text?))));
-        let fields = required_fields.into_iter().chain(present_fields);
-        out.extend_from_slice(json::object(fields).as_bytes());
-    } else {
-        out.extend_from_slice(line);
+    match compacted(line)? {
+        Some(compact_line) => out.extend_from_slice(compact_line.as_bytes()),
+        None => out.extend_from_slice(line),
     }
     Ok(())
+}
+
+/// Returns the line with its document as single-line JSON, or `None` if it needs no change.
+fn compacted(line: &[u8]) -> anyhow::Result<Option<String>> {
+    let may_be_base64 = memchr::memmem::find(line, b"\"encoding\":").is_some();
+    if !may_be_base64 {
+        return Ok(None);
+    }
+
+    let ExportLine { key, redis_name, content, content_type, expires_at } =
+        ExportLine::parse(line)?;
+    let LineContent::Document(document) = content else { return Ok(None) };
+
+    let required_fields = [("key", json::string(&key)), ("value", json::on_one_line(&document))];
+    let optional_fields =
+        [("content_type", content_type), ("expires_at", expires_at), ("redis_name", redis_name)];
+    let present_fields =
+        optional_fields.into_iter().filter_map(|(name, text)| Some((name, json::string(&text?))));
+    Ok(Some(json::object(required_fields.into_iter().chain(present_fields))))
 }
 
 impl ListedForm {
@@ -134,7 +136,8 @@ impl ListedForm {
         if summary.is_paged {
             return Ok(Self::PagedCollection);
         }
-        // A small hash without field TTLs is listed as a JSON object.
+        // Other small collections can be imported as values. A hash that gets here has field TTLs,
+        // because a small hash without them is listed as a JSON object.
         if summary.kind != CollectionKind::Hash {
             return Ok(Self::Value);
         }
@@ -156,8 +159,8 @@ impl ListedForm {
 /// borrowed from `line`, because its address determines its position.
 fn with_spaces<'a>(line: &'a [u8], document: &RawValue) -> Option<&'a str> {
     let offset = document.get().as_ptr().addr().checked_sub(line.as_ptr().addr())?;
-    let (before, rest) = line.split_at_checked(offset)?;
-    let after = rest.get(document.get().len()..)?;
+    let (before, from_document) = line.split_at_checked(offset)?;
+    let after = from_document.get(document.get().len()..)?;
 
     let start = before.trim_ascii_end().len();
     let end = line.len() - after.trim_ascii_start().len();

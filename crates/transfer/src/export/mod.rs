@@ -141,13 +141,13 @@ impl ExportOptions {
         let (outage, client) = OutageTracker::new(client, self.retry_for, progress.message_sink());
         let salvage = self.skip_unreadable.then(|| {
             let messages = progress.message_sink();
-            let has_collections = self.format != ExportFormat::Csv;
+            let format_has_collections = self.format != ExportFormat::Csv;
             Salvage::new(
                 client.clone(),
                 outage.clone(),
                 messages,
                 Arc::clone(&checkpoint),
-                has_collections,
+                format_has_collections,
             )
         });
 
@@ -190,16 +190,16 @@ impl ExportOptions {
     ) -> anyhow::Result<PassOutcome> {
         // The header precedes all rows, so the columns need a pass of their own.
         if self.columns && checkpoint.lock().columns.is_none() {
-            let (columns, PassOutcome::Complete) =
-                fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?
-            else {
-                return Ok(PassOutcome::Interrupted);
-            };
+            let (columns, outcome) =
+                fetcher.for_each_page(ExportColumns::default(), ExportColumns::add_page).await?;
+            if outcome == PassOutcome::Interrupted {
+                return Ok(outcome);
+            }
             checkpoint.lock().columns = Some(columns.names().to_vec());
         }
 
         let output_format = self.output_format(checkpoint.lock().columns.clone());
-        let has_collections = checkpoint.lock().deferred_next > 0;
+        let has_written_collections = checkpoint.lock().deferred_next > 0;
         let mut sink = ExportSink::new(
             fetcher.client.clone(),
             target,
@@ -212,12 +212,14 @@ impl ExportOptions {
         // Ordinary entries must precede the collections. If a resumed export has already written a
         // collection, do not list the range again, because it may contain new keys.
         let mut outcome = PassOutcome::Complete;
-        if !has_collections {
+        if !has_written_collections {
             (sink, outcome) = fetcher.for_each_page(sink, ExportSink::write).await?;
         }
 
+        // A large hash that was unreadable as one value may still have readable fields, so it is
+        // exported with the collections.
         if let Some(salvage) = &fetcher.salvage {
-            for key in salvage.take_damaged_hashes() {
+            for key in salvage.take_unreadable_hashes() {
                 sink.defer_again(&key)?;
             }
         }
@@ -238,13 +240,23 @@ impl ExportOptions {
             ExportFormat::Csv => ExportEntryFormat::Csv(CsvLayout {
                 delimiter,
                 decimal: self.dialect.decimal(delimiter),
+                // A semicolon is the delimiter for Excel with decimal commas, and Excel needs the
+                // byte order mark to recognize UTF-8.
                 has_bom: self.bom || delimiter == b';',
                 columns: columns.map(ExportColumns::from_names),
             }),
             ExportFormat::Resp => ExportEntryFormat::Resp(Mutex::default()),
-            ExportFormat::Ndjson if self.with_metadata => ExportEntryFormat::WithMetadata,
-            ExportFormat::Ndjson if self.compact => ExportEntryFormat::CompactValues,
-            ExportFormat::Ndjson => ExportEntryFormat::Values,
+            ExportFormat::Ndjson => self.ndjson_format(),
+        }
+    }
+
+    const fn ndjson_format(&self) -> ExportEntryFormat {
+        if self.with_metadata {
+            ExportEntryFormat::WithMetadata
+        } else if self.compact {
+            ExportEntryFormat::CompactValues
+        } else {
+            ExportEntryFormat::Values
         }
     }
 
@@ -420,8 +432,9 @@ fn handle_interruption(
         return format!("the export stopped after {entries}; run it again");
     };
 
-    let checkpoint = partial_file.suspend(checkpoint);
-    if checkpoint.entries == 0 {
+    // If saving fails, the saved checkpoint is an earlier one.
+    let saved = partial_file.suspend(checkpoint);
+    if saved.entries == 0 {
         partial_file.remove();
         return "the export stopped before writing any entries; run it again".into();
     }
@@ -429,7 +442,7 @@ fn handle_interruption(
     format!(
         "the export stopped after writing {} to {}; to continue, run the same command with \
          --resume (and without --force)",
-        kvstore_text::entries(checkpoint.entries),
+        kvstore_text::entries(saved.entries),
         partial_file.path().display()
     )
 }

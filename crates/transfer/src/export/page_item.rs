@@ -36,7 +36,8 @@ impl PageItem for PageValue<'_> {
     }
 }
 
-/// Asks the server whether the large JSON objects of one page are paged hashes.
+/// Asks the server whether the large JSON objects of one page are paged hashes. A paged hash is
+/// listed like any JSON object, but the server stores its fields outside its entry.
 pub(super) struct PagedHashDetector {
     /// Whether the format needs the answer, and no request for this page has failed.
     asks_server: bool,
@@ -46,12 +47,16 @@ pub(super) struct PagedHashDetector {
 
 impl PagedHashDetector {
     pub(super) const fn new(format: &ExportEntryFormat) -> Self {
-        // A restore cannot create pages. It keeps the metadata of a hash unless the hash has too
-        // many fields for a later write to convert it.
+        // With metadata, there is a trade-off. A restore keeps the metadata but cannot create a
+        // paged hash, and appends do the opposite. A restore is preferred while the hash is small
+        // enough for a later write to make it paged again. Without metadata, any large object is
+        // checked.
         let has_metadata = matches!(format, ExportEntryFormat::WithMetadata);
+        let ordinary_fields_max = if has_metadata { HASH_CONVERTED_FIELDS_MAX } else { 0 };
+
         Self {
             asks_server: !matches!(format, ExportEntryFormat::Csv(_) | ExportEntryFormat::Resp(_)),
-            ordinary_fields_max: if has_metadata { HASH_CONVERTED_FIELDS_MAX } else { 0 },
+            ordinary_fields_max,
         }
     }
 
@@ -67,12 +72,15 @@ impl PagedHashDetector {
             return Ok(false);
         }
 
+        // Only a collection has elements, so requesting a single one reveals how the key is stored.
         let key = item.parse_key()?;
-        match Handle::current().block_on(client.read_elements(&key, None, 1)) {
+        let first_element = client.read_elements(&key, None, 1);
+        match Handle::current().block_on(first_element) {
             Ok(page) => Ok(page.is_some()),
             // The key holds a JSON document.
             Err(error) if error.status() == Some(409) => Ok(false),
-            // The line is complete either way, so an outage is left to the next listing.
+            // The line contains the whole value even if it is not marked as paged, so the export
+            // can continue. If the server is down, the request for the next page waits for it.
             Err(_) => {
                 self.asks_server = false;
                 Ok(false)

@@ -103,15 +103,18 @@ impl<'a> PageFetcher<'a> {
     ) -> anyhow::Result<(S, PassOutcome)> {
         let mut pages = self.client.pages(&self.query).with_redis_names().with_field_ttls();
         let signals = Self::signals(&mut self.signals, self.frontend)?;
+        // The sink moves to the writer thread and back for each page. Before the first page, a task
+        // that only returns the sink stands in for the previous write.
         let mut writing = spawn_blocking(move || Ok(sink));
         let mut limit = FIRST_PAGE_ENTRIES;
-        let mut position = self.query.clone();
+        // When unreadable data is skipped, this query tracks the position instead of `pages`.
+        let mut remaining_range = self.query.clone();
 
         loop {
             // Fetch the next page while the previous one is being written.
             let request = async {
                 match &self.salvage {
-                    Some(salvage) => Ok(salvage.next_page(&mut position, limit).await?),
+                    Some(salvage) => Ok(salvage.next_page(&mut remaining_range, limit).await?),
                     None => next_page(&mut pages, &self.outage).await,
                 }
             };
@@ -135,58 +138,83 @@ impl<'a> PageFetcher<'a> {
         &mut self,
         mut sink: ExportSink,
     ) -> anyhow::Result<(ExportSink, PassOutcome)> {
-        let signals = Self::signals(&mut self.signals, self.frontend)?;
+        // Register the signals now, in case a resumed export has skipped all earlier passes.
+        Self::signals(&mut self.signals, self.frontend)?;
+        // The collections that changed during every attempt to read them.
         let mut busy_keys = Vec::new();
 
         while let Some(deferred) = sink.next_deferred()? {
-            let key = match deferred {
-                DeferredItem::Key(key) => key,
-                DeferredItem::Lines(lines) => {
-                    // Writing must not be interrupted, so look for a signal before it starts.
-                    let pause = async {
-                        tokio::task::yield_now().await;
-                        Ok(())
-                    };
-                    if let RequestOutcome::Interrupted = self.tracker.run(signals, pause).await? {
-                        return Ok((sink, PassOutcome::Interrupted));
-                    }
-
-                    let writing = spawn_blocking(move || sink.write_deferred_lines(lines));
-                    sink = writing.await.context(WRITER_FAILED)??;
-                    continue;
+            let outcome;
+            (sink, outcome) = match deferred {
+                DeferredItem::Lines(lines) => self.write_deferred_lines(sink, lines).await?,
+                DeferredItem::Key(key) => {
+                    ensure_other_keys_remain(&busy_keys, &key)?;
+                    self.write_collection(sink, key, &mut busy_keys).await?
                 }
             };
+            if outcome == PassOutcome::Interrupted {
+                return Ok((sink, outcome));
+            }
+        }
 
-            // A busy key is queued again behind all others, so only busy keys remain when the first
-            // one comes up again.
-            if busy_keys.first() == Some(&key) {
-                return Err(busy_keys_error(&busy_keys));
+        Ok((sink, PassOutcome::Complete))
+    }
+
+    /// Writes lines that need no further requests, unless a signal has arrived.
+    async fn write_deferred_lines(
+        &mut self,
+        sink: ExportSink,
+        lines: Vec<u8>,
+    ) -> anyhow::Result<(ExportSink, PassOutcome)> {
+        // Writing must not be interrupted, so look for a signal before it starts. Signals are only
+        // noticed during a request, so a brief pause stands in for one.
+        let signals = Self::signals(&mut self.signals, self.frontend)?;
+        let pause = async {
+            tokio::task::yield_now().await;
+            Ok(())
+        };
+        if let RequestOutcome::Interrupted = self.tracker.run(signals, pause).await? {
+            return Ok((sink, PassOutcome::Interrupted));
+        }
+
+        let writing = spawn_blocking(move || sink.write_deferred_lines(lines));
+        let sink = writing.await.context(WRITER_FAILED)??;
+        Ok((sink, PassOutcome::Complete))
+    }
+
+    /// Reads and writes one collection, page by page. If the collection keeps changing, defers its
+    /// key again and adds the key to `busy_keys`.
+    async fn write_collection(
+        &mut self,
+        mut sink: ExportSink,
+        key: Key,
+        busy_keys: &mut Vec<Key>,
+    ) -> anyhow::Result<(ExportSink, PassOutcome)> {
+        let signals = Self::signals(&mut self.signals, self.frontend)?;
+        let mut reader = CollectionReader::new(
+            &self.client,
+            &self.outage,
+            key.clone(),
+            sink.format(),
+            self.salvage.as_ref(),
+        );
+
+        let mut status = CollectionStatus::Unfinished;
+        while status == CollectionStatus::Unfinished {
+            let fetched = self.tracker.run(signals, reader.next()).await?;
+            let RequestOutcome::Finished(lines) = fetched else {
+                return Ok((sink, PassOutcome::Interrupted));
+            };
+            status = lines.status;
+
+            // Defer the key before the write below moves the checkpoint past it.
+            if reader.has_given_up() {
+                sink.defer_again(&key)?;
+                busy_keys.push(key.clone());
             }
 
-            let mut reader = CollectionReader::new(
-                &self.client,
-                &self.outage,
-                key.clone(),
-                sink.format(),
-                self.salvage.as_ref(),
-            );
-            let mut status = CollectionStatus::Unfinished;
-            while status == CollectionStatus::Unfinished {
-                let RequestOutcome::Finished(lines) =
-                    self.tracker.run(signals, reader.next()).await?
-                else {
-                    return Ok((sink, PassOutcome::Interrupted));
-                };
-                status = lines.status;
-
-                if reader.has_given_up() {
-                    sink.defer_again(&key)?;
-                    busy_keys.push(key.clone());
-                }
-
-                let writing = spawn_blocking(move || sink.write_collection(lines));
-                sink = writing.await.context(WRITER_FAILED)??;
-            }
+            let writing = spawn_blocking(move || sink.write_collection(lines));
+            sink = writing.await.context(WRITER_FAILED)??;
         }
 
         Ok((sink, PassOutcome::Complete))
@@ -251,6 +279,7 @@ impl ProgressTracker {
             return Ok(());
         }
 
+        // The previous save has finished, so this only collects its error.
         self.wait_for_save().await?;
         self.saved_at = Instant::now();
         self.save_task = Some(spawn_blocking(move || partial_file.save_checkpoint(&checkpoint)));
@@ -279,6 +308,15 @@ impl ProgressTracker {
 fn next_page_limit(limit: usize, page: &RawPage) -> usize {
     let scaled = limit.saturating_mul(EXPORT_PAGE_BYTES) / page.bytes().max(1);
     scaled.clamp(1, PAGE_ENTRIES_MAX)
+}
+
+/// Fails if only busy keys are left to export. A busy key is queued again after all other keys, so
+/// that is the case when `next_key` is the first busy key.
+fn ensure_other_keys_remain(busy_keys: &[Key], next_key: &Key) -> anyhow::Result<()> {
+    if busy_keys.first() == Some(next_key) {
+        return Err(busy_keys_error(busy_keys));
+    }
+    Ok(())
 }
 
 fn busy_keys_error(keys: &[Key]) -> anyhow::Error {

@@ -72,7 +72,9 @@ impl PartialFile {
 
         let partial_file = Self { target_path, path, state_file, state: Mutex::new(state), handle };
         if let Err(error) = partial_file.save_checkpoint(&checkpoint) {
-            if checkpoint == ExportCheckpoint::default() {
+            // Keep the files only if they contain the progress of an earlier run.
+            let has_progress = checkpoint != ExportCheckpoint::default();
+            if !has_progress {
                 partial_file.remove();
             }
             return Err(error);
@@ -152,15 +154,18 @@ impl PartialFile {
         })?;
         self.remove_state();
 
-        let parent = self
-            .target_path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
-        File::open(parent).and_then(|parent| parent.sync_all()).with_context(|| {
-            format!("cannot sync the directory that contains {}", self.target_path.display())
-        })
+        File::open(parent_directory(&self.target_path))
+            .and_then(|parent| parent.sync_all())
+            .with_context(|| {
+                format!("cannot sync the directory that contains {}", self.target_path.display())
+            })
     }
+}
+
+/// Returns the directory that contains a file. For a bare file name, `Path::parent` returns an
+/// empty path, which cannot be opened.
+fn parent_directory(file: &Path) -> &Path {
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// Checks that `mode` allows the files that exist, and returns the state to start from.
@@ -174,7 +179,8 @@ fn initial_state(
     ensure!(!target_path.is_dir(), "{} is a directory; specify a file", target_path.display());
     let target_exists = fs::symlink_metadata(target_path).is_ok();
 
-    // Other programs use the `.part` suffix too.
+    // Other programs use the `.part` suffix too, so do not overwrite such a file unless it has a
+    // state file. When resuming, `load_state` reports the missing state file instead.
     let has_partial_data = fs::symlink_metadata(partial_path).is_ok_and(|found| found.len() > 0);
     let is_unrelated_file = has_partial_data && !state_file.path().exists();
     ensure!(

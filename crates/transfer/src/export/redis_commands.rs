@@ -20,6 +20,9 @@ const NAME_SHORTENED: &str =
 const EMPTY_HASH: &str =
     "held an empty JSON object and was left out, because Redis has no empty hashes";
 
+/// The `ENTRIESREAD` argument for a consumer group whose number of read entries is unknown.
+const ENTRIES_READ_UNKNOWN: i128 = -1;
+
 /// An element in its JSON form, which is one string or an array of strings.
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -96,6 +99,7 @@ impl RedisCommandWriter {
             LineContent::Base64(text) => STANDARD.decode(text).context(INVALID_ENTRY)?,
         };
 
+        // Redis clients see a JSON object as a hash.
         if is_document
             && let Ok(json) = str::from_utf8(&value)
             && let Some(RawFields(fields)) = RawFields::parse(json)
@@ -119,10 +123,13 @@ impl RedisCommandWriter {
 
     /// Selects the database of a key and returns the key's Redis name.
     fn select(&mut self, key: &str, redis_name: Option<&str>, out: &mut Vec<u8>) -> Vec<u8> {
-        let (database, name) = match redis_names::split_database(key) {
-            (_, "") => (0, key),
-            split => split,
-        };
+        let (mut database, mut name) = redis_names::split_database(key);
+        // A key that is only a database prefix, such as `db1:`, has no name in that database. It
+        // keeps its whole key as its name, in database 0.
+        if name.is_empty() {
+            database = 0;
+            name = key;
+        }
 
         if self.database != Some(database) {
             self.database = Some(database);
@@ -171,14 +178,24 @@ fn write_collection(name: &[u8], append: AppendField<Vec<ExportedElement>>, out:
         write_group_record(name, &last_id, record, out);
     }
 
-    match elements.last() {
+    if ends_with_entry(&elements, &last_id) {
         // The last `XADD` has already set the ID.
-        Some(ExportedElement::Several(entry)) if entry.first() == Some(&last_id) => return,
-        // Adding an entry and trimming it at once creates an empty stream.
-        None if replace => write_command(&[b"XADD", name, b"MAXLEN", b"0", b"0-1", b"x", b""], out),
-        _ => {}
+        return;
+    }
+
+    // `XSETID` requires the stream to exist. Adding a placeholder entry and trimming it at once
+    // creates an empty stream.
+    let is_empty_stream = replace && elements.is_empty();
+    if is_empty_stream {
+        write_command(&[b"XADD", name, b"MAXLEN", b"0", b"0-1", b"x", b""], out);
     }
     write_command(&[b"XSETID", name, last_id.as_bytes()], out);
+}
+
+/// Returns whether the last entry of a stream has this ID, which is the entry's first string.
+fn ends_with_entry(entries: &[ExportedElement], id: &str) -> bool {
+    let Some(ExportedElement::Several(entry)) = entries.last() else { return false };
+    entry.first().is_some_and(|entry_id| entry_id == id)
 }
 
 fn write_elements(
@@ -229,15 +246,13 @@ fn element_strings(kind: CollectionKind, elements: &[ExportedElement]) -> Vec<Ve
     for element in elements {
         match element {
             ExportedElement::One(text) => texts.push(text),
-            // ZADD takes the score before the member.
-            ExportedElement::Several(pair) if kind == CollectionKind::SortedSet => {
-                texts.extend(pair.iter().rev());
-            }
-            // HSET does not take the deadline that may follow the field and its value.
-            ExportedElement::Several(field) if kind == CollectionKind::Hash => {
-                texts.extend(field.iter().take(2));
-            }
-            ExportedElement::Several(several) => texts.extend(several),
+            ExportedElement::Several(strings) => match kind {
+                // ZADD takes the score before the member.
+                CollectionKind::SortedSet => texts.extend(strings.iter().rev()),
+                // HSET does not take the deadline that may follow the field and its value.
+                CollectionKind::Hash => texts.extend(strings.iter().take(2)),
+                _ => texts.extend(strings),
+            },
         }
     }
 
@@ -250,7 +265,7 @@ struct GroupCommand<'a> {
     /// The escaped names of the group and the consumer, which may contain spaces.
     names: Vec<&'a str>,
     /// The remaining arguments, separated by spaces.
-    rest: String,
+    trailing_arguments: String,
 }
 
 impl<'a> GroupCommand<'a> {
@@ -260,22 +275,30 @@ impl<'a> GroupCommand<'a> {
             GroupRecord::Stream { entries_added: added, max_deleted_entry_id: deleted } => Self {
                 command: "XSETID",
                 names: vec![],
-                rest: format!("{last_id} ENTRIESADDED {added} MAXDELETEDID {deleted}"),
+                trailing_arguments: format!(
+                    "{last_id} ENTRIESADDED {added} MAXDELETEDID {deleted}"
+                ),
             },
             GroupRecord::Group { name, last_delivered_id: id, entries_read } => Self {
                 command: "XGROUP CREATE",
                 names: vec![name],
-                rest: format!("{id} ENTRIESREAD {}", entries_read.map_or(-1, i128::from)),
+                trailing_arguments: format!(
+                    "{id} ENTRIESREAD {}",
+                    entries_read.map_or(ENTRIES_READ_UNKNOWN, i128::from)
+                ),
             },
             GroupRecord::Consumer { group, name, .. } => Self {
                 command: "XGROUP CREATECONSUMER",
                 names: vec![group, name],
-                rest: String::new(),
+                trailing_arguments: String::new(),
             },
+            // With `FORCE` and a minimum idle time of 0, `XCLAIM` creates the pending entry.
             GroupRecord::Pending { group, consumer, id, delivery_time: time, deliveries } => Self {
                 command: "XCLAIM",
                 names: vec![group, consumer],
-                rest: format!("0 {id} TIME {time} RETRYCOUNT {deliveries} FORCE JUSTID"),
+                trailing_arguments: format!(
+                    "0 {id} TIME {time} RETRYCOUNT {deliveries} FORCE JUSTID"
+                ),
             },
             _ => return None,
         })
@@ -283,7 +306,8 @@ impl<'a> GroupCommand<'a> {
 }
 
 fn write_group_record(key: &[u8], last_id: &str, record: &GroupRecord, out: &mut Vec<u8>) {
-    let Some(GroupCommand { command, names, rest }) = GroupCommand::from_record(record, last_id)
+    let Some(GroupCommand { command, names, trailing_arguments }) =
+        GroupCommand::from_record(record, last_id)
     else {
         return;
     };
@@ -292,7 +316,7 @@ fn write_group_record(key: &[u8], last_id: &str, record: &GroupRecord, out: &mut
     let mut arguments: Vec<_> = command.split_whitespace().map(str::as_bytes).collect();
     arguments.push(key);
     arguments.extend(names.iter().map(Vec::as_slice));
-    arguments.extend(rest.split_whitespace().map(str::as_bytes));
+    arguments.extend(trailing_arguments.split_whitespace().map(str::as_bytes));
     write_command(&arguments, out);
 }
 

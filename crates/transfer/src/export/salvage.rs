@@ -1,7 +1,12 @@
 //! `export --skip-unreadable`, which reads around the corrupt parts of a store.
 //!
-//! The server fails a page that touches corrupt data. Smaller pages lead up to that data, and a
-//! search then finds the first place after it at which the server can read again.
+//! The server fails a page that touches corrupt data. The export requests smaller pages until it
+//! reaches that data, and then searches for the first key or element that is readable again. The
+//! unreadable range in between is called a gap.
+//!
+//! The keys in a gap are unknown, so the search guesses start keys for a listing. Each guess is a
+//! fixed beginning, called the stem, followed by one character. A guess is a *readable start* if a
+//! listing from it succeeds.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -15,6 +20,8 @@ use crate::{frontend::MessageSink, retry::OutageTracker};
 /// The longest step of the search for a readable character. If that step fails too, the search
 /// continues at the highest character.
 const CHARACTER_STEP_MAX: u32 = 64;
+/// No key contains this character, so every character to try is above it.
+const BELOW_ALL_CHARACTERS: char = '\0';
 /// The first character of the cursors of a hash with field TTLs.
 const SCAN_CURSOR_START: char = 's';
 
@@ -23,16 +30,18 @@ pub(super) fn is_unreadable(error: &ClientError) -> bool {
     error.status() == Some(500)
 }
 
+/// Reads pages of keys and elements, and skips and reports the data that is unreadable.
 pub(super) struct Salvage {
     client: Client,
     outage: OutageTracker,
     messages: Arc<dyn MessageSink>,
     checkpoint: Arc<Mutex<ExportCheckpoint>>,
-    /// An export with columns finds the same gaps in both of its passes.
+    /// The messages that have been shown. An export with columns finds the same gaps in both of its
+    /// passes, but reports each gap once.
     reported: Mutex<HashSet<String>>,
     /// Large hashes that cannot be read as one value, so they must be exported as collections.
     /// This is `None` for a format without collections.
-    damaged_hashes: Option<Mutex<Vec<Key>>>,
+    unreadable_hashes: Option<Mutex<Vec<Key>>>,
 }
 
 /// The result of a request that may touch corrupt data.
@@ -41,7 +50,14 @@ enum ReadOutcome<T> {
     Unreadable,
 }
 
-/// The place after a stem at which a listing starts to succeed.
+/// Whether a range may have more keys after the unreadable data that was skipped.
+#[derive(PartialEq, Eq)]
+enum RangeStatus {
+    Continues,
+    Ended,
+}
+
+/// The boundary between the characters that fail after a stem and those that are readable starts.
 struct GapEnd {
     /// The highest character that is not a readable start.
     last_failed: char,
@@ -62,17 +78,17 @@ impl Salvage {
         outage: OutageTracker,
         messages: Arc<dyn MessageSink>,
         checkpoint: Arc<Mutex<ExportCheckpoint>>,
-        has_collections: bool,
+        format_has_collections: bool,
     ) -> Self {
         if checkpoint.lock().has_skipped {
             messages.show("this export has already skipped the data that its earlier runs listed");
         }
-        let damaged_hashes = has_collections.then(Mutex::default);
-        Self { client, outage, messages, checkpoint, reported: Mutex::default(), damaged_hashes }
+        let unreadable_hashes = format_has_collections.then(Mutex::default);
+        Self { client, outage, messages, checkpoint, reported: Mutex::default(), unreadable_hashes }
     }
 
-    pub(super) fn take_damaged_hashes(&self) -> Vec<Key> {
-        match &self.damaged_hashes {
+    pub(super) fn take_unreadable_hashes(&self) -> Vec<Key> {
+        match &self.unreadable_hashes {
             Some(keys) => std::mem::take(&mut *keys.lock()),
             None => Vec::new(),
         }
@@ -80,7 +96,8 @@ impl Salvage {
 
     pub(super) fn report(&self, skipped: &str) {
         self.checkpoint.lock().has_skipped = true;
-        if self.reported.lock().insert(skipped.to_owned()) {
+        let is_new = self.reported.lock().insert(skipped.to_owned());
+        if is_new {
             self.messages.show(&format!("unreadable, so skipped: {skipped}"));
         }
     }
@@ -92,43 +109,51 @@ impl Salvage {
         limit: usize,
     ) -> Result<Option<RawPage>, ClientError> {
         loop {
-            let position = &*query;
-            match shrink(limit, |limit| self.first_entries(position, limit)).await? {
-                ReadOutcome::Readable(None) => return Ok(None),
-                ReadOutcome::Readable(Some(page)) => {
-                    let last_entry = page.entries()?.iter().last();
-                    query.after = last_entry.map(|entry| entry.key()).transpose()?;
-                    return Ok(Some(page));
+            let remaining_range = &*query;
+            let outcome = shrink(limit, |limit| self.first_entries(remaining_range, limit)).await?;
+            if let ReadOutcome::Readable(page) = outcome {
+                if let Some(page) = &page {
+                    query.after = last_key(page)?;
                 }
-                ReadOutcome::Unreadable => {}
+                return Ok(page);
             }
 
-            // Even one entry is unreadable. If its key can be listed, only the value is damaged.
-            match classify(self.first_key(query).await)? {
-                ReadOutcome::Readable(None) => return Ok(None),
-                ReadOutcome::Readable(Some(key)) => {
-                    self.skip_value(&key).await;
-                    query.after = Some(key);
-                }
-                ReadOutcome::Unreadable => {
-                    let next = self.first_key_after_damage(query).await?;
-                    self.report(&describe_gap(query, next.as_ref()));
-
-                    query.after = None;
-                    if next.is_none() {
-                        return Ok(None);
-                    }
-                    query.start = next;
-                }
+            if self.skip_first_entry(query).await? == RangeStatus::Ended {
+                return Ok(None);
             }
         }
+    }
+
+    /// Moves `query` past its first entry, which is unreadable. If the entry's key can be listed,
+    /// only its value is corrupt. Otherwise, a whole gap is skipped.
+    async fn skip_first_entry(&self, query: &mut PageQuery) -> Result<RangeStatus, ClientError> {
+        match classify(self.first_key(query).await)? {
+            ReadOutcome::Readable(None) => Ok(RangeStatus::Ended),
+            ReadOutcome::Readable(Some(key)) => {
+                self.skip_value(&key).await;
+                query.after = Some(key);
+                Ok(RangeStatus::Continues)
+            }
+            ReadOutcome::Unreadable => self.skip_gap(query).await,
+        }
+    }
+
+    /// Reports the gap at the start of `query`, and moves `query` to the first key after it.
+    async fn skip_gap(&self, query: &mut PageQuery) -> Result<RangeStatus, ClientError> {
+        let next_key = self.first_key_after_gap(query).await?;
+        self.report(&describe_gap(query, next_key.as_ref()));
+
+        query.after = None;
+        let Some(next_key) = next_key else { return Ok(RangeStatus::Ended) };
+        query.start = Some(next_key);
+        Ok(RangeStatus::Continues)
     }
 
     /// Reports an unreadable value. A large hash is also remembered, so that its readable fields
     /// are exported as a collection.
     async fn skip_value(&self, key: &Key) {
-        if let Some(hashes) = &self.damaged_hashes
-            && let Ok(Some(_)) = self.element_at(key, u64::MAX).await
+        if let Some(hashes) = &self.unreadable_hashes
+            && let Ok(Some(_)) = self.page_after_last_element(key).await
         {
             self.report(&format!("some fields of the hash {key:?}"));
             hashes.lock().push(key.clone());
@@ -167,37 +192,40 @@ impl Salvage {
         page.entries()?.iter().next().map(|entry| entry.key()).transpose()
     }
 
-    /// Searches for the lowest start at which a listing succeeds, one character at a time. It first
-    /// shortens the position until a greater start succeeds, and then extends the greatest start
-    /// that has failed.
-    async fn first_key_after_damage(&self, query: &PageQuery) -> Result<Option<Key>, ClientError> {
+    /// Searches for the lowest readable start, one character at a time, and returns the first key
+    /// from there. For example, if a gap reaches from `user:17` to `user:23`, the search shortens
+    /// the stem to `user:`, finds that `user:2` fails and `user:3` succeeds, and then extends the
+    /// stem to `user:2` to find `user:24`.
+    async fn first_key_after_gap(&self, query: &PageQuery) -> Result<Option<Key>, ClientError> {
         let mut stem = range_position(query).to_owned();
-        let mut failed = '\0';
-        let mut closest: Option<GapEnd> = None;
+        let mut failed = BELOW_ALL_CHARACTERS;
 
-        loop {
-            match self.search_character(query, &stem, failed).await? {
-                Some(end) if end.last_failed == failed => return Ok(end.first_key),
-                Some(end) => {
-                    // The gap may end among the keys that continue with the failed character.
-                    stem.push(end.last_failed);
-                    failed = '\0';
-                    closest = Some(end);
-                }
-                None => {
-                    if let Some(end) = closest {
-                        return Ok(end.first_key);
-                    }
-                    let Some(last) = stem.pop() else { return Ok(None) };
-                    failed = last;
-                }
+        // Shorten the stem until some character after it is a readable start.
+        let mut gap_end = loop {
+            if let Some(gap_end) = self.search_character(query, &stem, failed).await? {
+                break gap_end;
             }
+            let Some(last_character) = stem.pop() else { return Ok(None) };
+            failed = last_character;
+        };
+
+        // If a search has passed characters that fail, the gap may end among the keys that continue
+        // with the last of them. Extend the stem with that character and search again.
+        while gap_end.last_failed != failed {
+            stem.push(gap_end.last_failed);
+            failed = BELOW_ALL_CHARACTERS;
+            let Some(closer_end) = self.search_character(query, &stem, failed).await? else {
+                break;
+            };
+            gap_end = closer_end;
         }
+
+        Ok(gap_end.first_key)
     }
 
-    /// Finds the lowest character above `failed` that makes `stem` a readable start. Returns the
-    /// first key from there, and the preceding character. Near characters are tried first, so that
-    /// the search does not jump into the next gap.
+    /// Finds the lowest character above `failed` that makes `stem` a readable start, or returns
+    /// `None` if there is none. Near characters are tried first, so that the search does not jump
+    /// into the next gap.
     async fn search_character(
         &self,
         query: &PageQuery,
@@ -210,6 +238,7 @@ impl Salvage {
         loop {
             let readable = found.as_ref().map(|found| found.character);
             let Some(character) = next_character(failed, readable, step) else { break };
+            // A stem of the maximum key length cannot be extended.
             let Ok(start) = Key::new(&format!("{stem}{character}")) else { break };
 
             match self.first_key_from(query, start).await? {
@@ -253,27 +282,29 @@ impl Salvage {
             return Ok(page);
         }
 
-        // A hash with field TTLs has not been read in the order of its positions. Repeating a field
-        // is harmless, so continue from the first position.
+        // A hash with field TTLs is read in scan order, so `position` does not identify the fields
+        // that have been read. Repeating a field is harmless, so continue from the first position.
         if cursor.is_some_and(|cursor| cursor.starts_with(SCAN_CURSOR_START)) {
             self.report(&format!("some fields of the hash {key:?}"));
             *position = 0;
         }
 
-        // This needs only the collection's head.
-        let Some(end) = self.element_at(key, u64::MAX).await? else { return Ok(None) };
+        let Some(end) = self.page_after_last_element(key).await? else { return Ok(None) };
         let length = end.length;
-        if *position >= length {
-            return self.read_elements(key, cursor, 1).await;
+        let has_elements_to_skip = *position < length;
+        if !has_elements_to_skip {
+            return self.repeat_failed_read(key, cursor).await;
         }
 
         let (next_readable, page) = self.search_element(key, *position, end).await?;
         // An empty collection in the output would replace an intact copy at the destination.
-        if *position == 0 && next_readable == length {
-            return self.read_elements(key, cursor, 1).await;
+        let is_entirely_unreadable = *position == 0 && next_readable == length;
+        if is_entirely_unreadable {
+            return self.repeat_failed_read(key, cursor).await;
         }
 
         if next_readable > *position {
+            // Positions start at 0, but the message counts elements from 1.
             let from = *position + 1;
             self.report(&format!(
                 "the elements {from} to {next_readable} of the collection {key:?}"
@@ -281,6 +312,16 @@ impl Salvage {
         }
         *position = next_readable;
         Ok(page)
+    }
+
+    /// Repeats the smallest read that has failed, to pass the server's error on to the caller. The
+    /// caller then skips and reports the rest of the collection.
+    async fn repeat_failed_read(
+        &self,
+        key: &Key,
+        cursor: Option<&str>,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        self.read_elements(key, cursor, 1).await
     }
 
     /// Returns the first readable position from `start`, and the page at that position. If there is
@@ -295,10 +336,12 @@ impl Salvage {
         let mut high = end.length;
         let mut page = Some(end);
 
-        // Near positions are tried first, so that the search does not jump over readable elements.
+        // This is a binary search, except that near positions are tried first, so that the search
+        // does not jump over readable elements. The distance from `low` grows as 0, 1, 3, 7, ...
         let mut step = 1_u64;
         while low < high {
-            let probe = low + (step - 1).min((high - low) / 2);
+            let distance_to_middle = (high - low) / 2;
+            let probe = low + (step - 1).min(distance_to_middle);
             match classify(self.element_at(key, probe).await)? {
                 ReadOutcome::Readable(found) => {
                     high = probe;
@@ -312,6 +355,15 @@ impl Salvage {
         }
 
         Ok((high, page))
+    }
+
+    /// Returns the empty page at the end of a collection. It has the collection's type and length,
+    /// and the server can produce it without reading any element.
+    async fn page_after_last_element(
+        &self,
+        key: &Key,
+    ) -> Result<Option<ElementsResponse>, ClientError> {
+        self.element_at(key, u64::MAX).await
     }
 
     async fn element_at(
@@ -333,11 +385,16 @@ impl Salvage {
     }
 }
 
+fn last_key(page: &RawPage) -> Result<Option<Key>, ClientError> {
+    page.entries()?.iter().last().map(|entry| entry.key()).transpose()
+}
+
 /// Returns the greatest lower bound of `query`, which is empty if it has none.
 fn range_position(query: &PageQuery) -> &str {
-    let after = query.after.as_ref().map(Key::as_str);
-    let start = query.start.as_ref().map(Key::as_str);
-    after.max(start).max(query.prefix.as_deref()).unwrap_or_default()
+    let after = query.after.as_ref().map_or("", Key::as_str);
+    let start = query.start.as_ref().map_or("", Key::as_str);
+    let prefix = query.prefix.as_deref().unwrap_or("");
+    after.max(start).max(prefix)
 }
 
 /// Returns the next character to try, or `None` if no candidate is left. The search advances from
@@ -351,8 +408,9 @@ fn next_character(failed: char, readable: Option<char>, step: u32) -> Option<cha
     };
 
     // This skips the surrogate code points, which are not characters.
-    let next = (u32::from(failed) + distance..).find_map(char::from_u32)?;
-    (next > failed && Some(next) != readable).then_some(next)
+    let candidate = (u32::from(failed) + distance..).find_map(char::from_u32)?;
+    let is_untried = candidate > failed && Some(candidate) != readable;
+    is_untried.then_some(candidate)
 }
 
 /// Describes the keys between the position of `query` and the next readable key.

@@ -66,6 +66,18 @@ struct CollectionProgress {
     deferred_next: u64,
 }
 
+/// How the line of a listed item gets into the output.
+enum LineHandling {
+    /// The line is written in the output format.
+    Keep,
+    /// The line is written with a field that makes an import store it as a paged hash.
+    MarkAsPaged,
+    /// The line is dropped, and the key is exported later as a large collection.
+    Defer,
+    /// This line, which appends a small hash with field TTLs, is written instead.
+    ReplaceWith(Vec<u8>),
+}
+
 /// The destination of the output.
 pub(super) enum ExportTarget {
     File(File),
@@ -185,16 +197,14 @@ impl ExportSink {
         let mut last_buffered = None;
 
         for item in items {
-            let start = self.lines.len();
-            item.write_line(&mut self.lines);
-            self.add_redis_name(&item, redis_names)?;
-            self.finish_or_defer(&item, start, &mut hashes, &mut scratch)?;
+            self.buffer_item(&item, redis_names, &mut hashes, &mut scratch)?;
 
-            if self.lines.len() + self.unsaved_lines.len() < chunk_bytes {
-                last_buffered = Some(item);
-            } else {
+            let is_chunk_full = self.lines.len() + self.unsaved_lines.len() >= chunk_bytes;
+            if is_chunk_full {
                 self.write_chunk(Some(&item.parse_key()?))?;
                 last_buffered = None;
+            } else {
+                last_buffered = Some(item);
             }
         }
 
@@ -204,7 +214,40 @@ impl ExportSink {
         Ok(())
     }
 
-    /// Adds the original Redis name to the last line if the item's key is a shortened name.
+    /// Adds an item to the buffered output, or defers it.
+    ///
+    /// To avoid a copy, the item's NDJSON line is drafted at the end of `self.lines`. The draft is
+    /// then either finished there or removed again.
+    fn buffer_item(
+        &mut self,
+        item: &impl PageItem,
+        redis_names: &HashMap<String, String>,
+        hashes: &mut PagedHashDetector,
+        scratch: &mut Vec<u8>,
+    ) -> anyhow::Result<()> {
+        let draft_start = self.lines.len();
+        item.write_line(&mut self.lines);
+        self.add_redis_name(item, redis_names)?;
+
+        let draft = last_line(&self.lines, draft_start)?;
+        match self.choose_handling(item, draft, hashes)? {
+            LineHandling::Keep => self.finish_draft(draft_start, scratch),
+            LineHandling::MarkAsPaged => {
+                mark_as_paged(&mut self.lines);
+                self.finish_draft(draft_start, scratch)
+            }
+            LineHandling::Defer => {
+                self.lines.truncate(draft_start);
+                Ok(self.defer(item.parse_key()?)?)
+            }
+            LineHandling::ReplaceWith(append_line) => {
+                self.lines.truncate(draft_start);
+                self.add_hash_with_ttls(item, append_line)
+            }
+        }
+    }
+
+    /// Adds the original Redis name to the drafted line if the item's key is a shortened name.
     fn add_redis_name(
         &mut self,
         item: &impl PageItem,
@@ -224,37 +267,35 @@ impl ExportSink {
         Ok(())
     }
 
-    /// Converts the item's line, which begins at `start`, to the output format. If the item must be
-    /// exported as a large collection, removes the line and defers the key instead.
-    fn finish_or_defer(
-        &mut self,
+    /// Decides what happens to `line`, the NDJSON line of `item`.
+    fn choose_handling(
+        &self,
         item: &impl PageItem,
-        start: usize,
+        line: &[u8],
         hashes: &mut PagedHashDetector,
-        scratch: &mut Vec<u8>,
-    ) -> anyhow::Result<()> {
-        let line = last_line(&self.lines, start)?;
-        let is_paged_collection = match ListedForm::of(line)? {
-            ListedForm::Value => false,
-            ListedForm::PagedCollection => true,
-            ListedForm::SmallHashWithTtls { append_line } => {
-                self.lines.truncate(start);
-                return self.add_hash_with_ttls(item, append_line);
-            }
-        };
+    ) -> anyhow::Result<LineHandling> {
+        let form = ListedForm::of(line)?;
+        if let ListedForm::SmallHashWithTtls { append_line } = form {
+            return Ok(LineHandling::ReplaceWith(append_line));
+        }
 
         let is_paged_hash = hashes.is_paged(&self.client, item, line)?;
-        let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
-        if is_paged_collection || (is_paged_hash && has_metadata) {
-            self.lines.truncate(start);
-            self.defer(item.parse_key()?)?;
-            return Ok(());
+        if matches!(form, ListedForm::PagedCollection) {
+            return Ok(LineHandling::Defer);
+        }
+        if !is_paged_hash {
+            return Ok(LineHandling::Keep);
         }
 
-        if is_paged_hash {
-            mark_as_paged(&mut self.lines);
-        }
-        self.format.finish_line(&mut self.lines, start, scratch)?;
+        // An import stores a paged hash with appends, and the server cannot restore an entry with
+        // its metadata after an append. With metadata, the hash must therefore follow all entries.
+        let has_metadata = matches!(*self.format, ExportEntryFormat::WithMetadata);
+        Ok(if has_metadata { LineHandling::Defer } else { LineHandling::MarkAsPaged })
+    }
+
+    /// Converts the drafted line to the output format and counts its entry.
+    fn finish_draft(&mut self, draft_start: usize, scratch: &mut Vec<u8>) -> anyhow::Result<()> {
+        self.format.finish_line(&mut self.lines, draft_start, scratch)?;
         self.count += 1;
         Ok(())
     }
@@ -272,7 +313,8 @@ impl ExportSink {
                 "the key {:?} holds a hash with field TTLs, which CSV cannot hold; {CSV_ADVICE}",
                 item.parse_key()?
             ))),
-            // The server cannot restore an entry with its metadata after an append.
+            // The server cannot restore an entry with its metadata after an append, so the line is
+            // deferred until all entries have been written.
             ExportEntryFormat::WithMetadata => self.unsaved_lines.extend(line),
             _ => {
                 self.lines.extend(self.format.convert_collection(line)?);
@@ -364,6 +406,8 @@ impl ExportSink {
         self.collection.file_bytes += self.write_lines()?;
 
         let mut checkpoint = self.checkpoint.lock();
+        // `bytes` only feeds the progress display, so it advances with every page. A resumed export
+        // relies on `file_bytes` and `deferred_next`, which must wait for the last page.
         checkpoint.bytes += self.lines.len() as u64;
         if lines.status == CollectionStatus::Exported {
             checkpoint.entries += 1;
@@ -380,20 +424,24 @@ impl ExportSink {
 
     /// Writes the buffered lines to the target and returns the number of bytes written.
     fn write_lines(&mut self) -> anyhow::Result<u64> {
-        let written = match self.compression {
-            _ if self.lines.is_empty() => Ok(0),
-            Compression::None if self.is_terminal => {
-                let escaped = escape_json(&String::from_utf8_lossy(&self.lines));
-                self.target.write_all(escaped.as_bytes()).map(|()| self.lines.len())
-            }
-            Compression::None => self.target.write_all(&self.lines).map(|()| self.lines.len()),
-            compression => self.target.write_compressed(compression, &self.lines),
+        if self.lines.is_empty() {
+            return Ok(0);
+        }
+
+        let written = if self.compression != Compression::None {
+            self.target.write_compressed(self.compression, &self.lines)
+        } else if self.is_terminal {
+            let escaped = escape_json(&String::from_utf8_lossy(&self.lines));
+            self.target.write_all(escaped.as_bytes()).map(|()| self.lines.len())
+        } else {
+            self.target.write_all(&self.lines).map(|()| self.lines.len())
         };
         Ok(written.context(WRITE_FAILED)? as u64)
     }
 
     /// Writes any buffered lines and syncs the output.
     pub(super) fn finish(mut self) -> anyhow::Result<()> {
+        // Every page ends with a chunk, so only the CSV header of an empty export can be left.
         if !self.lines.is_empty() {
             self.write_chunk(None)?;
         }

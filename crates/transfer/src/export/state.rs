@@ -33,6 +33,7 @@ pub(super) struct ExportPlan {
     pub(super) with_metadata: bool,
     /// `none`, `gzip` or `zstd`.
     pub(super) compression: String,
+    /// Whether the format is CSV.
     #[serde(default)]
     pub(super) is_table: bool,
     /// The formatting options, in command-line syntax.

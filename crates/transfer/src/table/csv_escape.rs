@@ -50,24 +50,24 @@ impl EscapedCell {
         Self::new(text, true)
     }
 
-    fn new(text: &str, has_leading_escape: bool) -> Self {
+    fn new(text: &str, wants_leading_escape: bool) -> Self {
         let mut escaped = String::with_capacity(text.len() + 1);
+        let has_leading_escape = wants_leading_escape && !text.is_empty();
+        if has_leading_escape {
+            escaped.push('\'');
+        }
+
         let mut has_inner_escapes = false;
         for (index, segment) in text.split_inclusive(SEPARATORS).enumerate() {
-            if index == 0 && has_leading_escape {
-                escaped.push('\'');
-            } else if index > 0 && is_formula(segment) {
+            let follows_separator = index > 0;
+            if follows_separator && is_formula(segment) {
                 escaped.push('\'');
                 has_inner_escapes = true;
             }
             escaped.push_str(segment);
         }
 
-        Self {
-            has_leading_escape: has_leading_escape && !text.is_empty(),
-            text: escaped,
-            has_inner_escapes,
-        }
+        Self { text: escaped, has_leading_escape, has_inner_escapes }
     }
 }
 
@@ -80,7 +80,8 @@ pub(crate) fn strip_leading_escape(cell: &str) -> &str {
 pub(crate) fn strip_inner_escapes(cell: &str) -> String {
     let mut text = String::with_capacity(cell.len());
     for (index, segment) in cell.split_inclusive(SEPARATORS).enumerate() {
-        let may_be_escaped = index > 0 && is_formula(segment);
+        let follows_separator = index > 0;
+        let may_be_escaped = follows_separator && is_formula(segment);
         text.push_str(if may_be_escaped { strip_leading_escape(segment) } else { segment });
     }
     text
@@ -104,6 +105,8 @@ pub(crate) fn is_convertible(text: &str) -> bool {
 
 /// Returns whether a run of letters can occur in a number, a date or a time.
 fn is_number_or_date_word(word: &str) -> bool {
+    // The markers occur in `1e5`, `2026-01-01T10:00` and `9 pm`. Splitting text at digits and
+    // punctuation also yields empty words.
     let is_marker =
         ["", "e", "t", "am", "pm"].iter().any(|marker| marker.eq_ignore_ascii_case(word));
     is_marker || is_month(word)
@@ -117,6 +120,8 @@ fn is_month(word: &str) -> bool {
         })
 }
 
+/// Returns whether a cell could start a formula. Text that starts with an apostrophe is escaped
+/// too, because an import would otherwise remove that apostrophe.
 fn needs_leading_escape(text: &str) -> bool {
     text.starts_with(['\'', '\t', '\r', '\n'])
         || text.trim_start_matches([' ', '"']).starts_with(FORMULA_PREFIXES)
@@ -126,8 +131,9 @@ fn needs_leading_escape(text: &str) -> bool {
 /// A negative JSON number is not a formula.
 fn is_formula(segment: &str) -> bool {
     let text = segment.trim_start_matches('\'').trim_start_matches([' ', '"']);
-    text.starts_with(FORMULA_PREFIXES)
-        && !is_negative_number(text.trim_end_matches(SEPARATORS).trim_end_matches([']', '}']))
+    // In JSON such as `[1,-2]`, the segment after the comma is `-2]`.
+    let without_closers = text.trim_end_matches(SEPARATORS).trim_end_matches([']', '}']);
+    text.starts_with(FORMULA_PREFIXES) && !is_negative_number(without_closers)
 }
 
 fn is_negative_number(text: &str) -> bool {

@@ -16,26 +16,49 @@ const IMPORT_AS_STRING_HINT: &str = "start the cell with an apostrophe to import
 /// The cell of a document field.
 pub(crate) struct FieldCell {
     pub(crate) text: String,
+    /// Whether the row's `guard` column must contain the field's original JSON.
     pub(crate) needs_hint: bool,
 }
 
 /// Converts a field's JSON value to a cell. Returns `None` if a spreadsheet would not preserve the
 /// value.
 pub(crate) fn to_cell(value: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
-    let (text, needs_hint) = match value {
-        "null" | "\"\"" => (String::new(), true),
-        _ if is_number(value) => (decimal.format_number(value), !survives_spreadsheet(value)),
-        _ if value.starts_with('"') => match serde_json::from_str::<String>(value).ok()? {
-            text if text.contains(['\r', '\0']) => return None,
-            text if is_quantity(&text) => (decimal.format_number(&text), true),
-            text if text.trim_start().starts_with(['{', '[']) => {
-                (EscapedCell::with_leading_escape(&text).text, false)
-            }
-            text => (EscapedCell::from_text(&text).text, false),
-        },
-        _ => (EscapedCell::from_json(&json::on_one_line(value)).text, false),
+    // Without a hint, an empty cell means that the document lacks the field.
+    if matches!(value, "null" | "\"\"") {
+        return Some(FieldCell { text: String::new(), needs_hint: true });
+    }
+    if is_number(value) {
+        let needs_hint = !survives_spreadsheet(value);
+        return Some(FieldCell { text: decimal.format_number(value), needs_hint });
+    }
+    if value.starts_with('"') {
+        let string: String = serde_json::from_str(value).ok()?;
+        return string_to_cell(&string, decimal);
+    }
+
+    let text = EscapedCell::from_json(&json::on_one_line(value)).text;
+    Some(FieldCell { text, needs_hint: false })
+}
+
+fn string_to_cell(string: &str, decimal: DecimalSeparator) -> Option<FieldCell> {
+    // Spreadsheets drop these characters.
+    if string.contains(['\r', '\0']) {
+        return None;
+    }
+    // A quantity is written as a number, so that users can calculate with it. The hint makes an
+    // import turn it into a string again.
+    if is_quantity(string) {
+        return Some(FieldCell { text: decimal.format_number(string), needs_hint: true });
+    }
+
+    // Without an apostrophe, an import would parse a string such as `[1]` as JSON.
+    let looks_like_json = string.trim_start().starts_with(['{', '[']);
+    let escaped = if looks_like_json {
+        EscapedCell::with_leading_escape(string)
+    } else {
+        EscapedCell::from_text(string)
     };
-    Some(FieldCell { text, needs_hint })
+    Some(FieldCell { text: escaped.text, needs_hint: false })
 }
 
 /// Converts a cell to a JSON value. Returns `None` if the document does not have this field.
@@ -57,6 +80,7 @@ pub(crate) fn from_cell(
     }
 
     let text = unescape(cell);
+    // A field that was exported as a string stays a string even if a user has edited its cell.
     let is_string = cell.starts_with('\'') || hint.is_some_and(|hint| hint.starts_with('"'));
     if is_string { Ok(Some(json::string(&text))) } else { infer_value(&text, numbers).map(Some) }
 }
@@ -84,6 +108,7 @@ fn infer_value(text: &str, numbers: &NumberReader) -> Result<String, String> {
         return Ok(number);
     }
 
+    // A cell such as `12%` or `1/2` may have been a number. An ISO date is accepted as a string.
     if is_convertible(text) && !begins_with_date(text) {
         return Err(format!(
             "{text:?} may be a number that a spreadsheet has converted; enter the original \

@@ -33,6 +33,7 @@ impl DecimalSeparator {
 
 /// Returns whether a string is a valid JSON number.
 pub(crate) fn is_number(text: &str) -> bool {
+    // The parser allows trailing whitespace, so check that the number is the whole text.
     text.starts_with(|character: char| character == '-' || character.is_ascii_digit())
         && serde_json::from_str::<&RawValue>(text)
             .is_ok_and(|number| number.get().len() == text.len())
@@ -41,20 +42,24 @@ pub(crate) fn is_number(text: &str) -> bool {
 /// Returns whether a string looks like a quantity that users may calculate with, rather than a
 /// numeric identifier.
 pub(crate) fn is_quantity(text: &str) -> bool {
-    is_number(text)
-        && !text.contains(['e', 'E'])
-        && (text.contains('.') || digits(text) <= EXACT_DIGITS_MAX)
+    if !is_number(text) || text.contains(['e', 'E']) {
+        return false;
+    }
+
+    // An integer that is too long for spreadsheet arithmetic is taken to be an identifier.
+    text.contains('.') || digits(text) <= EXACT_DIGITS_MAX
 }
 
 /// Returns whether every spreadsheet saves this JSON number with the same digits.
 pub(crate) fn survives_spreadsheet(number: &str) -> bool {
-    let ends_in_zero = number.contains('.') && number.ends_with('0');
-    digits(number) <= PLAIN_DIGITS_MAX
-        && number != "-0"
-        && !number.contains(['e', 'E'])
-        && !ends_in_zero
-        && !number.trim_start_matches('-').starts_with("0.0000")
-        && !is_ambiguous(number)
+    let may_be_rounded = digits(number) > PLAIN_DIGITS_MAX;
+    let has_trailing_zero = number.contains('.') && number.ends_with('0');
+    let may_be_simplified = number == "-0" || has_trailing_zero;
+    // A spreadsheet may save `1e3` as `1000` or `0.00001` as `1E-05`.
+    let is_tiny = number.trim_start_matches('-').starts_with("0.0000");
+    let may_change_notation = number.contains(['e', 'E']) || is_tiny;
+
+    !(may_be_rounded || may_be_simplified || may_change_notation || is_ambiguous(number))
 }
 
 /// Returns whether a cell is a spreadsheet's reformatting of this JSON number, rather than a
@@ -70,43 +75,50 @@ pub(crate) fn is_reformatted(cell: &str, number: &str) -> bool {
 
     let Some(saved) = parse_clamped(&cell) else { return false };
     let Some(exact) = parse_clamped(number) else { return false };
-    let error = (saved - exact).abs();
+    saved == exact || is_rounding_of(&cell, saved, exact)
+}
 
+/// Returns whether a spreadsheet could have produced `cell`, whose value is `saved`, by rounding
+/// the different number `exact`.
+fn is_rounding_of(cell: &str, saved: f64, exact: f64) -> bool {
+    let error = (saved - exact).abs();
     let (mantissa, exponent) = match cell.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<f64>().ok()),
-        None => (cell.as_str(), None),
+        None => (cell, None),
     };
     let decimals = mantissa.split_once('.').map_or(0, |(_, decimals)| decimals.len());
-    let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
-    let is_rounded = exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
-    let last_digit_place_value = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
 
-    error == 0.0
-        || (is_inexact && error <= EXACT_ERROR_MAX * exact.abs())
-        || (is_rounded && error < last_digit_place_value)
+    // Arithmetic keeps about 15 digits. A shorter integer is exact, so any change to it is an edit.
+    let is_inexact = decimals > 0 || exponent.is_some() || digits(mantissa) > EXACT_DIGITS_MAX;
+    if is_inexact && error <= EXACT_ERROR_MAX * exact.abs() {
+        return true;
+    }
+
+    // A spreadsheet may also save only the digits that it displays, such as `1.23457E+11` for
+    // `123456789012`. The cell is then off by less than one unit of its last digit.
+    let may_be_shortened =
+        exponent.is_some() || (decimals > 0 && digits(mantissa) >= PLAIN_DIGITS_MAX);
+    let last_digit_place_value = 10_f64.powf(exponent.unwrap_or(0.0) - decimals as f64);
+    may_be_shortened && error < last_digit_place_value
 }
 
 /// Returns whether a cell is a long integer that a spreadsheet has rounded to scientific notation,
 /// such as `1.23457E+11`.
 pub(crate) fn is_rounded_integer(cell: &str) -> bool {
     let Some((mantissa, exponent)) = cell.split_once("E+") else { return false };
-    mantissa.split_once(['.', ',']).is_some_and(|(first, rest)| {
-        first.len() == 1 && [first, rest, exponent].into_iter().all(is_digits)
+    mantissa.split_once(['.', ',']).is_some_and(|(integer_part, decimals)| {
+        integer_part.len() == 1 && [integer_part, decimals, exponent].into_iter().all(is_digits)
     })
 }
 
 /// Returns whether the separator could mark either thousands or decimals, as in `1,234` or `1.234`.
 pub(super) fn is_ambiguous(cell: &str) -> bool {
-    let Some((integer_part, rest)) = cell.strip_prefix('-').unwrap_or(cell).split_once(['.', ','])
-    else {
-        return false;
-    };
+    let unsigned = cell.strip_prefix('-').unwrap_or(cell);
+    let Some((before, after)) = unsigned.split_once(['.', ',']) else { return false };
 
-    is_digits(integer_part)
-        && integer_part.len() <= 3
-        && !integer_part.starts_with('0')
-        && is_digits(rest)
-        && rest.len() == 3
+    let may_be_leading_group = is_digits(before) && before.len() <= 3 && !before.starts_with('0');
+    let may_be_thousands_group = is_digits(after) && after.len() == 3;
+    may_be_leading_group && may_be_thousands_group
 }
 
 pub(crate) fn is_digits(text: &str) -> bool {

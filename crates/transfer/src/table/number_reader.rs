@@ -70,11 +70,7 @@ impl NumberReader {
     pub(crate) fn parse(&self, cell: &str) -> Result<Option<String>, String> {
         let cell = cell.trim();
         let cell = cell.strip_prefix('+').unwrap_or(cell);
-        let number = cell.replace(',', ".");
-        let number = match number.split_once('.') {
-            Some((sign @ ("" | "-"), decimals)) => format!("{sign}0.{decimals}"),
-            _ => number,
-        };
+        let number = with_leading_zero(cell.replace(',', "."));
         if !is_number(&number) {
             return Ok(None);
         }
@@ -108,7 +104,8 @@ impl NumberReader {
 
         // Warn if an ambiguous number is read with an unusual separator. Otherwise, one stray `1.5`
         // in a German file would silently turn `1.250` (meaning 1250) into 1.25.
-        if separator != self.default && is_ambiguous(cell) && !self.has_warned.get() {
+        let may_be_misread = separator != self.default && is_ambiguous(cell);
+        if may_be_misread && !self.has_warned.get() {
             self.has_warned.set(true);
             self.warning.set(Some(format!(
                 "{cell} is ambiguous and was read with a decimal {name}, because {reason}; if the \
@@ -142,6 +139,14 @@ impl NumberReader {
         let reason = format!("the number {shown} has a decimal {name}");
         self.decision.get_or_init(|| Decision { separator, reason });
         Ok(())
+    }
+}
+
+/// Turns `.5` into `0.5` and `-.5` into `-0.5`, because JSON requires a digit before the point.
+fn with_leading_zero(number: String) -> String {
+    match number.split_once('.') {
+        Some((sign @ ("" | "-"), decimals)) => format!("{sign}0.{decimals}"),
+        _ => number,
     }
 }
 
