@@ -94,11 +94,15 @@ impl BenchPlan {
         let first_tick = tokio::time::Instant::now() + PROGRESS_INTERVAL;
         let mut ticks = tokio::time::interval_at(first_tick, PROGRESS_INTERVAL);
         let mut last_tick = Instant::now();
+        let mut has_stopped = false;
 
         loop {
             tokio::select! {
                 // A canceled token is always ready, so the loop would spin without the condition.
-                () = stop.cancelled(), if !stop.is_cancelled() => pacer.stop(),
+                () = stop.cancelled(), if !has_stopped => {
+                    pacer.stop();
+                    has_stopped = true;
+                }
                 joined = workers.join_next() => match joined {
                     Some(result) => result.context("a connection task failed")?,
                     None => return Ok(()),
