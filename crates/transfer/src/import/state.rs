@@ -248,6 +248,9 @@ impl ImportState {
 }
 
 fn next_bytes_match(input: &mut ImportInput, range: &InputRange) -> io::Result<bool> {
-    let (hash, is_complete) = input.hash(range.to - range.from)?;
+    // Only a corrupt state file has a range that ends before its start.
+    let Some(length) = range.to.checked_sub(range.from) else { return Ok(false) };
+
+    let (hash, is_complete) = input.hash(length)?;
     Ok(is_complete && hash.to_hex().as_str() == range.blake3)
 }
