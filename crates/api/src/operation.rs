@@ -63,7 +63,7 @@ macro_rules! with_operations {
             Restore      restore       Write     [POST "/kv-store/v1/restore/"]                              []
             ReadMany     read_many     Read      [POST "/kv-store/v1/read/"]                                 []
             ReadElements read_elements Read      [GET "/kv-store/v1/elements/{key}/", HEAD "/kv-store/v1/elements/{key}/", GET "/kv-store/v1/elements/", HEAD "/kv-store/v1/elements/"] [KeyNotFound, WrongType]
-            AppendElements append_elements Write [POST "/kv-store/v1/elements/{key}/", POST "/kv-store/v1/elements/"] [WrongType]
+            AppendElements append_elements Write [POST "/kv-store/v1/elements/{key}/", POST "/kv-store/v1/elements/"] [WrongType, NotSupported]
             RedisCommand redis_command Write [POST "/kv-store/v1/redis/"]                     [CommandFailed]
             RedisPipeline redis_pipeline Write [POST "/kv-store/v1/redis/pipeline/"]            []
             RedisTransaction redis_transaction Write [POST "/kv-store/v1/redis/multi-exec/"]          [CommandFailed]

@@ -131,7 +131,7 @@ fn version_lists_the_supported_formats() {
     let document = json(&expect_exit(&run(kvstore(&["version", "-o", "json"]), b""), 0));
     assert_eq!(
         (&document["version"], &document["formats"]["data_directory"]),
-        (&env!("CARGO_PKG_VERSION").into(), &4.into()),
+        (&env!("CARGO_PKG_VERSION").into(), &6.into()),
         "{document}"
     );
 }

@@ -143,9 +143,11 @@ fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
         succeed(&mut wire, &format!("HPEXPIREAT h {FAR_MS} {}", first_fields(3)));
 
         let many: serde_json::Map<_, _> = (0..2_000).map(|n| (n.to_string(), "v".into())).collect();
-        for patch in
-            [json!({"merge": {"number": 1}}), json!({"merge": "text"}), json!({"merge": many})]
-        {
+        for patch in [
+            json!({"merge": {"number": 1}}),
+            json!({"merge": {"nested": {"a": "b"}}}),
+            json!({"merge": many}),
+        ] {
             let response = request(&server, "PATCH kv/h/", "", &patch);
             assert!(response.contains(" 409 ") && response.contains("TTLs"), "{response}");
         }
