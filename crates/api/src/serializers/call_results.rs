@@ -150,6 +150,10 @@ async fn collect(body: Body) -> Result<Bytes, ApiProblem> {
 
 /// Encodes a large value one segment at a time, and lets other tasks run in between.
 fn base64_body(value: Bytes) -> Body {
+    // Base64 pads any input whose length is not a multiple of three, and padding is only valid at
+    // the end of the whole value.
+    const { assert!(SEGMENT_BYTES.is_multiple_of(3)) };
+
     Body::from_stream(stream::unfold(value, |mut rest| async move {
         if rest.is_empty() {
             return None;

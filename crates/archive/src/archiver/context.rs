@@ -85,9 +85,14 @@ impl ArchiverContext {
 
     /// Returns whether this store's data includes a record.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
+        // The archiver uploads from the local log, so this store has every record of the same
+        // incarnation up to the last archived one, even if the log has been purged since.
         let is_archived = self.status.lock().archived.is_some_and(|last| {
             last.incarnation == record.incarnation && record.number <= last.number
         });
+
+        // A resume point covers a state that this store has had, such as the one it was restored
+        // from, without needing the log. The read covers any record that the log still continues.
         is_archived
             || self.source.resume_points().contains(&record)
             || check_log_continues_from(&*self.source, record).is_ok()

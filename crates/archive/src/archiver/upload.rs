@@ -26,6 +26,8 @@ use crate::{
 
 /// The timeout for aborting a failed multipart upload.
 const ABORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// A failed upload waits only as long as the backoff itself requires.
+const NO_MINIMUM_DELAY: Duration = Duration::ZERO;
 
 /// Computes the hash of a file. This blocks the calling thread.
 pub(super) fn hash_file(
@@ -52,37 +54,50 @@ pub(super) async fn upload_file(
 ) -> Result<(), ArchiveError> {
     let mut backoff = ArchiverBackoff::default();
     loop {
-        let mut multipart = None;
-        let attempt = async {
-            backoff.wait(context).await;
-            let reader = FileReader::open(dir, &file.name)?;
-            upload(context, reader, file, throttle, &mut multipart).await
-        };
-        let result = stop
-            .run_until_cancelled(attempt)
-            .await
-            .unwrap_or_else(|| Err(ArchiveError::local("the upload was canceled")));
-
-        if result.is_err()
-            && let Some(mut multipart) = multipart
-        {
-            // If the abort fails, a bucket lifecycle rule must remove the uploaded parts.
-            let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
-        }
+        let result = attempt_upload(context, dir, file, throttle, stop, &mut backoff).await;
 
         let attempts = backoff.failures() + 1;
         match result {
             Err(error @ ArchiveError::Storage(_)) if attempts < FILE_ATTEMPTS_MAX => {
                 context.status.lock().snapshot_problem = Some(error.to_string());
-                backoff.fail(context, Duration::ZERO);
+                backoff.fail(context, NO_MINIMUM_DELAY);
             }
             result => return result,
         }
     }
 }
 
-/// Makes one attempt to upload a file. A multipart upload is left in `multipart`, so that the
-/// caller can abort it even if this future is canceled.
+/// Waits for the backoff and makes one attempt, whose multipart upload is aborted if it fails.
+async fn attempt_upload(
+    context: &ArchiverContext,
+    dir: &Path,
+    file: &ManifestFile,
+    throttle: &mut IoThrottle,
+    stop: &CancellationToken,
+    backoff: &mut ArchiverBackoff,
+) -> Result<(), ArchiveError> {
+    let mut multipart = None;
+    let attempt = async {
+        backoff.wait(context).await;
+        let reader = FileReader::open(dir, &file.name)?;
+        upload(context, reader, file, throttle, &mut multipart).await
+    };
+    let result = stop
+        .run_until_cancelled(attempt)
+        .await
+        .unwrap_or_else(|| Err(ArchiveError::local("the upload was canceled")));
+
+    if result.is_err()
+        && let Some(mut multipart) = multipart
+    {
+        // If the abort fails, a bucket lifecycle rule must remove the uploaded parts.
+        let _ = tokio::time::timeout(ABORT_TIMEOUT, multipart.abort()).await;
+    }
+    result
+}
+
+/// Sends the content of a file. A multipart upload is left in `multipart`, so that the caller can
+/// abort it even if this future is canceled.
 async fn upload(
     context: &ArchiverContext,
     mut reader: FileReader<'_>,

@@ -54,6 +54,7 @@ pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<
 /// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
 /// directory, so it can block on a hung mount.
 pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
+    // An invalid setting is reported by `from_settings`, which the server calls earlier at startup.
     let Ok(Some(location)) = settings.archive_location() else { return Ok(()) };
     let Some(dir) = location.directory() else { return Ok(()) };
     if !belongs_to_data_dir_or_backup(dir, &settings.data_dir) {
@@ -85,14 +86,14 @@ pub(crate) async fn bootstrap_blocker(
     archive: Option<&ArchiveHandle>,
     settings: &ServerSettings,
 ) -> anyhow::Result<Option<String>> {
-    let new_archive = archive.filter(|archive| {
-        let recorded_location = kvstore_embedded::archive_location(&settings.data_dir);
-        recorded_location.as_deref() != Some(archive.location())
-    });
     if settings.cluster_node_urls()?.is_none() {
         return Ok(None);
     }
-    let Some(archive) = new_archive else { return Ok(None) };
+    let Some(archive) = archive else { return Ok(None) };
+    let recorded_location = kvstore_embedded::archive_location(&settings.data_dir);
+    if recorded_location.as_deref() == Some(archive.location()) {
+        return Ok(None);
+    }
 
     // A new cluster starts a new store, so any archive at the location belongs to another store.
     let own_store_names = [];

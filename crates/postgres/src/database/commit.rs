@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX};
-use tokio::time::{error::Elapsed, timeout};
+use tokio::time::timeout;
 use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
 
 use super::{
@@ -107,32 +107,35 @@ impl PostgresState {
         let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
         parameters.push(&count);
 
+        // There is no explicit transaction, but the mark closes the connection if this future is
+        // dropped, so that the pool never reuses it while the statement may still be running.
         pooled.mark_in_transaction();
         pooled.mark_committing();
         let warnings_before = pooled.warnings();
         let query = pooled.query_one(&pooled.statements.upsert_autocommit, &parameters);
 
-        match timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await {
-            // The statement failed and had no effect. That is not certain after a warning, which
-            // may mean that a Citus worker committed anyway.
-            Ok(Err(error))
-                if is_definite_failure(&error) && pooled.warnings() == warnings_before =>
-            {
-                pooled.inspect_error(&error);
-                pooled.mark_finished();
+        let Ok(response) = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await else {
+            return Err(commit_timed_out(pooled));
+        };
+        let Err(error) = response else { return commit_outcome(pooled, warnings_before, Ok(())) };
 
-                // The statement divides by zero on purpose to roll itself back if it wrote fewer
-                // than `count` rows.
-                if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
-                    self.record_contention();
-                    return Err(conflict());
-                }
-                Err(QueryError::Database(error).into())
-            }
-            result => {
-                commit_outcome(pooled, warnings_before, result.map(|written| written.map(drop)))
-            }
+        // A failed statement had no effect. That is not certain after a warning, which may mean
+        // that a Citus worker committed anyway.
+        let had_no_effect = is_definite_failure(&error) && pooled.warnings() == warnings_before;
+        if !had_no_effect {
+            return commit_outcome(pooled, warnings_before, Err(error));
         }
+
+        pooled.inspect_error(&error);
+        pooled.mark_finished();
+
+        // The statement divides by zero on purpose to roll itself back if it wrote fewer than
+        // `count` rows.
+        if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
+            self.record_contention();
+            return Err(conflict());
+        }
+        Err(QueryError::Database(error).into())
     }
 
     /// Returns whether the write is late, an entry that the plan treats as live has expired, or the
@@ -146,10 +149,15 @@ impl PostgresState {
     ) -> Result<bool, StoreError> {
         let Some(clock) = clock else { return Ok(false) };
 
-        let now = self.time.read(clock, CLOCK_MICROS)?.at;
-        let is_other_server = rows::number(clock, CLOCK_SERVER)? != snapshot.server;
-        let is_late = rows::column::<i64>(clock, CLOCK_MICROS)? > snapshot.latest_arrival;
-        let has_entry_expired = plan.deadline.is_some_and(|deadline| now >= deadline);
+        // Expiry uses the store clock, which never falls behind the saved time, whereas
+        // `latest_arrival` refers to the database's own clock.
+        let store_time = self.time.read(clock, CLOCK_MICROS)?.at;
+        let server = rows::number(clock, CLOCK_SERVER)?;
+        let database_micros = rows::column::<i64>(clock, CLOCK_MICROS)?;
+
+        let is_other_server = server != snapshot.server;
+        let is_late = database_micros > snapshot.latest_arrival;
+        let has_entry_expired = plan.deadline.is_some_and(|deadline| store_time >= deadline);
         Ok(is_other_server || is_late || has_entry_expired)
     }
 }
@@ -179,8 +187,10 @@ pub(super) async fn commit_transaction(mut pooled: PooledConnection) -> Result<(
     pooled.mark_committing();
 
     let commit = pooled.client.batch_execute("COMMIT");
-    let result = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), commit).await;
-    commit_outcome(pooled, warnings_before, result)
+    let Ok(response) = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), commit).await else {
+        return Err(commit_timed_out(pooled));
+    };
+    commit_outcome(pooled, warnings_before, response)
 }
 
 /// The statements that precede COMMIT, in the order in which they are sent.
@@ -279,13 +289,8 @@ async fn log_changes(
 fn commit_outcome(
     mut pooled: PooledConnection,
     warnings_before: usize,
-    result: Result<Result<(), Error>, Elapsed>,
+    response: Result<(), Error>,
 ) -> Result<(), AttemptFailure> {
-    let Ok(response) = result else {
-        pooled.record_timeout();
-        return Err(outcome_unknown("the database did not respond to a commit in time".into()));
-    };
-
     if let Err(error) = response {
         // The database itself reported a conflict, so the transaction was rolled back.
         if is_conflict(&error) && !is_outcome_unknown(&error) {
@@ -304,6 +309,11 @@ fn commit_outcome(
 
     pooled.mark_finished();
     Ok(())
+}
+
+fn commit_timed_out(mut pooled: PooledConnection) -> AttemptFailure {
+    pooled.record_timeout();
+    outcome_unknown("the database did not respond to a commit in time".into())
 }
 
 fn outcome_unknown(reason: String) -> AttemptFailure {

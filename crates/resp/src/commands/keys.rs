@@ -1,7 +1,7 @@
 //! Commands for keys of any type: `DEL`, `EXISTS`, `TYPE`, `RENAME`, `COPY` and `MOVE`.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Permission};
+use kvstore_service::{Collection, Permission, TransactionView};
 use kvstore_types::{Key, Projection};
 
 use super::values::type_name;
@@ -58,13 +58,6 @@ enum IfExists {
     Keep,
 }
 
-/// Determines whether the source key remains.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TransferMode {
-    Copy,
-    Move,
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TransferOutcome {
     Transferred,
@@ -73,19 +66,17 @@ enum TransferOutcome {
     DestinationKept,
 }
 
-/// Copies or moves a value with its type and expiration.
-fn transfer(
-    context: &mut CommandContext<'_>,
+/// Copies a value with its type and expiration.
+fn copy_value(
+    view: &mut TransactionView,
     from: &Key,
     to: &Key,
     if_exists: IfExists,
-    mode: TransferMode,
 ) -> Result<TransferOutcome, CommandError> {
-    let view = &mut *context.view;
     let Some(content) = view.get(from, Projection::Full)? else {
         return Ok(TransferOutcome::NoSource);
     };
-    if from == to || (if_exists == IfExists::Keep && view.contains(to, Permission::Write)?) {
+    if must_keep_destination(view, from, to, if_exists)? {
         return Ok(TransferOutcome::DestinationKept);
     }
 
@@ -93,22 +84,46 @@ fn transfer(
     // to delete a hash's expired fields. Copying only the value would leave those entries behind.
     match Collection::kind_bound_to_key(&content) {
         None => view.put(to, content)?,
+        Some(kind) => Collection::open(view, from.clone(), kind)?.copy_to(view, to.clone())?,
+    }
+    Ok(TransferOutcome::Transferred)
+}
+
+/// Moves a value with its type and expiration.
+fn move_value(
+    view: &mut TransactionView,
+    from: &Key,
+    to: &Key,
+    if_exists: IfExists,
+) -> Result<TransferOutcome, CommandError> {
+    let Some(content) = view.get(from, Projection::Full)? else {
+        return Ok(TransferOutcome::NoSource);
+    };
+    if must_keep_destination(view, from, to, if_exists)? {
+        return Ok(TransferOutcome::DestinationKept);
+    }
+
+    // The hidden entries that name a collection's key (see `copy_value`) must follow the value.
+    match Collection::kind_bound_to_key(&content) {
+        None => view.put(to, content)?,
         Some(kind) => {
             let collection = Collection::open(view, from.clone(), kind)?;
-            match mode {
-                TransferMode::Copy => collection.copy_to(view, to.clone())?,
-                TransferMode::Move => {
-                    view.put(to, content)?;
-                    collection.transfer_to(view, to)?;
-                }
-            }
+            view.put(to, content)?;
+            collection.transfer_to(view, to)?;
         }
     }
 
-    if mode == TransferMode::Move {
-        view.delete(from)?;
-    }
+    view.delete(from)?;
     Ok(TransferOutcome::Transferred)
+}
+
+fn must_keep_destination(
+    view: &mut TransactionView,
+    from: &Key,
+    to: &Key,
+    if_exists: IfExists,
+) -> Result<bool, CommandError> {
+    Ok(from == to || (if_exists == IfExists::Keep && view.contains(to, Permission::Write)?))
 }
 
 pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -116,7 +131,7 @@ pub(super) fn rename(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let from = context.key(from)?;
     let to = context.key(to)?;
 
-    match transfer(context, &from, &to, IfExists::Replace, TransferMode::Move)? {
+    match move_value(context.view, &from, &to, IfExists::Replace)? {
         TransferOutcome::NoSource => Err(NO_KEY),
         TransferOutcome::Transferred | TransferOutcome::DestinationKept => Ok(Reply::OK),
     }
@@ -127,7 +142,7 @@ pub(super) fn renamenx(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let from = context.key(from)?;
     let to = context.key(to)?;
 
-    match transfer(context, &from, &to, IfExists::Keep, TransferMode::Move)? {
+    match move_value(context.view, &from, &to, IfExists::Keep)? {
         TransferOutcome::NoSource => Err(NO_KEY),
         TransferOutcome::DestinationKept => Ok(false.into()),
         TransferOutcome::Transferred => Ok(true.into()),
@@ -138,6 +153,8 @@ pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let ([name, database], _) = split(arguments)?;
     let database = DatabaseNumber::parse(database)?;
 
+    // A name that is too long for a key is shortened, so the whole name is stored with the key.
+    // That happens automatically only in the client's database, which is enough for `RENAME`.
     context.keep_name(database, name)?;
     let to = database.key(name)?;
     let from = context.key(name)?;
@@ -145,7 +162,7 @@ pub(super) fn move_key(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
         return Err(SAME_KEY);
     }
 
-    let outcome = transfer(context, &from, &to, IfExists::Keep, TransferMode::Move)?;
+    let outcome = move_value(context.view, &from, &to, IfExists::Keep)?;
     Ok((outcome == TransferOutcome::Transferred).into())
 }
 
@@ -163,6 +180,7 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         }
     }
 
+    // As in `move_key`, the destination may be in another database.
     context.keep_name(database, to)?;
     let from = context.key(from)?;
     let to = database.key(to)?;
@@ -170,7 +188,7 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         return Err(SAME_KEY);
     }
 
-    let outcome = transfer(context, &from, &to, if_exists, TransferMode::Copy)?;
+    let outcome = copy_value(context.view, &from, &to, if_exists)?;
     Ok((outcome == TransferOutcome::Transferred).into())
 }
 

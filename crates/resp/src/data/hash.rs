@@ -89,14 +89,14 @@ impl RedisHash {
     pub(crate) fn get(&self, field: &[u8]) -> Option<HashElement<'_>> {
         let name = escape::to_text(field);
         match &self.plain {
-            Some(plain) => {
-                plain.get(name.as_bytes()).map(|json| HashElement::Value(json, &plain.json))
-            }
+            Some(plain) => plain
+                .get(name.as_bytes())
+                .map(|json| HashElement::Value { json, buffer: &plain.json }),
             None => self
                 .fields
                 .get(name.as_bytes())
-                .filter(|json| !json.is_empty())
-                .map(|json| HashElement::Value(json, json)),
+                .filter(|json| !is_deleted(json))
+                .map(|json| HashElement::Value { json, buffer: json }),
         }
     }
 
@@ -104,18 +104,21 @@ impl RedisHash {
     pub(crate) fn pairs(&self) -> impl Iterator<Item = [HashElement<'_>; 2]> {
         use HashElement::{Name, Value};
         let plain = self.plain.iter().flat_map(|plain| {
-            plain.pairs().map(|(name, json)| [Name(name, &plain.json), Value(json, &plain.json)])
+            let buffer = &plain.json;
+            plain.pairs().map(move |(name, json)| [Name { name, buffer }, Value { json, buffer }])
         });
-        let indexed = self.fields.iter().filter(|(_, json)| !json.is_empty());
-        plain.chain(indexed.map(|(name, json)| [Name(name, name), Value(json, json)]))
+        let indexed = self.fields.iter().filter(|(_, json)| !is_deleted(json));
+        plain.chain(
+            indexed.map(|(name, json)| [Name { name, buffer: name }, Value { json, buffer: json }]),
+        )
     }
 
     /// Returns whether a paged hash would show the same JSON values. That requires strings that
     /// survive the conversion to bytes and back.
     pub(crate) fn has_only_strings(&self) -> bool {
         self.pairs().flatten().all(|element| match element {
-            HashElement::Name(name, _) => survives_round_trip(&String::from_utf8_lossy(name)),
-            HashElement::Value(json, _) => {
+            HashElement::Name { name, .. } => survives_round_trip(&String::from_utf8_lossy(name)),
+            HashElement::Value { json, .. } => {
                 unquote(json).is_some_and(|text| survives_round_trip(&text))
             }
         })
@@ -130,8 +133,8 @@ impl RedisHash {
     /// Stores the result of an increment. A JSON number stays a number.
     pub(crate) fn set_number(&mut self, field: &[u8], number: &str) {
         let is_json_number = match self.get(field) {
-            Some(HashElement::Value(json, _)) => !json.starts_with(b"\""),
-            Some(HashElement::Name(..)) | None => false,
+            Some(HashElement::Value { json, .. }) => !json.starts_with(b"\""),
+            Some(HashElement::Name { .. }) | None => false,
         };
 
         if is_json_number {
@@ -147,11 +150,11 @@ impl RedisHash {
         let Some(json) = self.fields.get_mut(escape::to_text(field).as_bytes()) else {
             return false;
         };
-        if json.is_empty() {
+        if is_deleted(json) {
             return false;
         }
 
-        *json = Bytes::new();
+        *json = deletion_marker();
         self.deleted += 1;
         self.is_changed = true;
         true
@@ -167,8 +170,13 @@ impl RedisHash {
             .iter()
             .map(|(name, value)| name.len() + value.len() + FIELD_PUNCTUATION_BYTES);
         let mut json = Vec::with_capacity(field_bytes.sum::<usize>() + 1);
-        for (name, value) in self.fields.iter().filter(|(_, value)| !value.is_empty()) {
-            json.push(if json.is_empty() { b'{' } else { b',' });
+        json.push(b'{');
+
+        let live_fields = self.fields.iter().filter(|(_, value)| !is_deleted(value));
+        for (index, (name, value)) in live_fields.enumerate() {
+            if index > 0 {
+                json.push(b',');
+            }
             // Writing a string to memory cannot fail.
             let _ = serde_json::to_writer(&mut json, &String::from_utf8_lossy(name));
             json.push(b':');
@@ -208,7 +216,7 @@ impl RedisHash {
         self.build_index();
         let name = Bytes::from(name.into_owned());
         // A field that was deleted and is set again moves to the end, as in Redis.
-        if self.fields.get(&name).is_some_and(Bytes::is_empty) {
+        if self.fields.get(&name).is_some_and(is_deleted) {
             self.fields.shift_remove(&name);
             self.deleted -= 1;
         }
@@ -222,16 +230,16 @@ impl RedisHash {
 /// The name or the value of a field, in its stored form, with the buffer that contains it.
 #[derive(Clone, Copy)]
 pub(crate) enum HashElement<'a> {
-    Name(&'a [u8], &'a Bytes),
-    Value(&'a [u8], &'a Bytes),
+    Name { name: &'a [u8], buffer: &'a Bytes },
+    Value { json: &'a [u8], buffer: &'a Bytes },
 }
 
 impl<'a> HashElement<'a> {
     /// Returns the bytes that a client sees. They are borrowed unless they contain escapes.
     pub(crate) fn bytes(self) -> Cow<'a, [u8]> {
         let text = match self {
-            Self::Name(name, _) => String::from_utf8_lossy(name),
-            Self::Value(json, _) => match unquote(json) {
+            Self::Name { name, .. } => String::from_utf8_lossy(name),
+            Self::Value { json, .. } => match unquote(json) {
                 Some(text) => text,
                 None => return Cow::Borrowed(json),
             },
@@ -245,9 +253,21 @@ impl<'a> HashElement<'a> {
 
     /// Returns the buffer that [`Self::bytes`] borrows from.
     pub(crate) const fn buffer(self) -> &'a Bytes {
-        let (Self::Name(_, buffer) | Self::Value(_, buffer)) = self;
+        let (Self::Name { buffer, .. } | Self::Value { buffer, .. }) = self;
         buffer
     }
+}
+
+/// Returns the value that marks a field as deleted. No JSON text is empty.
+#[inline]
+const fn deletion_marker() -> Bytes {
+    Bytes::new()
+}
+
+/// Returns whether a field's value is the [`deletion_marker`].
+#[inline]
+const fn is_deleted(json: &Bytes) -> bool {
+    json.is_empty()
 }
 
 fn survives_round_trip(text: &str) -> bool {

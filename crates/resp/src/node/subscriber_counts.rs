@@ -98,19 +98,20 @@ impl SubscriberCounts {
     pub(crate) async fn announce(&self, service: &Service) {
         let sender = rand::random();
         let mut changes = self.changes.subscribe();
-        let mut is_complete = true;
+        let mut is_next_complete = true;
 
         for number in 0.. {
+            let is_complete = is_next_complete;
             let included = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
 
             // A node that has missed an announcement asks for a complete one, which is sent at
             // once. Two complete ones never follow each other, so a node that keeps asking causes
             // no busy loop.
-            let was_complete = is_complete;
-            let is_complete_requested = responses.iter().any(|response| !response.is_empty());
-            is_complete = is_complete_requested && !was_complete;
-            if !is_complete {
+            let is_complete_requested =
+                responses.iter().any(|response| requests_complete_announcement(response));
+            is_next_complete = is_complete_requested && !is_complete;
+            if !is_next_complete {
                 self.announced.send_replace(included);
                 let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
             }
@@ -194,4 +195,10 @@ impl RemoteCounts {
         }
         Ok(true)
     }
+}
+
+/// Returns whether a node asks for all counts again. A node that has applied an announcement sends
+/// an empty response.
+const fn requests_complete_announcement(response: &[u8]) -> bool {
+    !response.is_empty()
 }

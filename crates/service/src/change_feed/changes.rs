@@ -94,6 +94,20 @@ impl ChangesPage {
             reservations: Vec::new(),
         }
     }
+
+    /// Appends changes and advances the cursor. The client is current if they reach `last_record`.
+    fn add_changes(&mut self, changes: ReservedRead<FeedPage>, last_record: Option<u64>) {
+        let ReservedRead { value: changes, reservation } = changes;
+
+        // The changes of keys that are not listed yet are left out, because the listing covers
+        // them.
+        self.events.extend(
+            changes.events.into_iter().filter(|event| self.next.known.contain(event.key())),
+        );
+        self.next.feed = changes.next;
+        self.reservations.push(reservation);
+        self.is_current = last_record.is_some_and(|last| changes.next.record >= last);
+    }
 }
 
 /// A client's subscription to the change feed.
@@ -274,50 +288,56 @@ impl Watcher {
         cursor: &ChangesCursor,
         deadline: Instant,
     ) -> Result<ChangesPage, ServiceError> {
-        let mut page = ChangesPage::empty(cursor.clone());
-        let is_listing = cursor.known != KnownKeys::All;
-        if is_listing {
-            self.list_entries(&cursor.known, &mut page).await?;
+        if cursor.known == KnownKeys::All {
+            self.following_page(cursor, deadline).await
+        } else {
+            self.listing_page(cursor).await
         }
+    }
 
+    /// Builds a page of the initial listing, which does not wait for new changes.
+    async fn listing_page(&self, cursor: &ChangesCursor) -> Result<ChangesPage, ServiceError> {
+        let mut page = ChangesPage::empty(cursor.clone());
+        self.list_entries(&cursor.known, &mut page).await?;
         self.service.store.check_change_feed()?;
 
         // Finding the end of the feed costs a database query on PostgreSQL, so skip it if this page
         // cannot bring the client up to date.
         let is_listing_complete = page.next.known == KnownKeys::All;
-        let has_requested_listing = is_listing || self.query.from_beginning;
-        let may_be_current = is_listing_complete && has_requested_listing;
-        let mut end = None;
-        if may_be_current {
-            match self.service.store.changes_end().await.map_err(ServiceError::from) {
-                Ok(position) => end = Some(position),
-                Err(error) => {
-                    // A client that waits for changes also waits for the store to recover.
-                    let may_wait = !is_listing && Instant::now() < deadline;
-                    if !error.is_retryable() || !may_wait {
-                        return Err(error);
-                    }
-                }
+        let last_record =
+            if is_listing_complete { Some(self.service.last_record().await?) } else { None };
+
+        match self.changes_after(cursor, Instant::now()).await {
+            Ok(changes) => page.add_changes(changes, last_record),
+            // Return the listed entries now. The next page will include the changes.
+            Err(error) if error.is_retryable() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(page)
+    }
+
+    /// Builds a page for a client that knows all keys, and waits for changes until `deadline`.
+    async fn following_page(
+        &self,
+        cursor: &ChangesCursor,
+        deadline: Instant,
+    ) -> Result<ChangesPage, ServiceError> {
+        self.service.store.check_change_feed()?;
+
+        // Only a client that has requested a listing is told when it is current.
+        let mut last_record = None;
+        if self.query.from_beginning {
+            match self.service.last_record().await {
+                Ok(record) => last_record = Some(record),
+                // A client that waits for changes also waits for the store to recover.
+                Err(error) if error.is_retryable() && Instant::now() < deadline => {}
+                Err(error) => return Err(error),
             }
         }
 
-        // A listing does not wait for new changes.
-        let deadline = if is_listing { Instant::now() } else { deadline };
-        let ReservedRead { value: changes, reservation } =
-            match self.changes_after(cursor, deadline).await {
-                // Return the listed entries now. The next page will include the changes.
-                Err(error) if is_listing && error.is_retryable() => return Ok(page),
-                changes => changes?,
-            };
-
-        // The changes of keys that are not listed yet are left out, because the listing covers
-        // them.
-        page.events.extend(
-            changes.events.into_iter().filter(|event| page.next.known.contain(event.key())),
-        );
-        page.next.feed = changes.next;
-        page.reservations.push(reservation);
-        page.is_current = end.is_some_and(|end| changes.next.record >= end.record);
+        let changes = self.changes_after(cursor, deadline).await?;
+        let mut page = ChangesPage::empty(cursor.clone());
+        page.add_changes(changes, last_record);
         Ok(page)
     }
 
@@ -384,9 +404,11 @@ impl Watcher {
                 Ok(AssembledPage::Outdated) => {
                     // A read that may wait does not necessarily reach the latest change. Asking for
                     // the end of the feed makes the store catch up before the page is read again.
+                    // This happens at most once, because `documents` keeps the states it has read.
                     let _ = self.service.store.changes_end().await;
                 }
                 Ok(AssembledPage::TooLarge) => {
+                    // The limit shrinks every time, and a page with limit 1 is never too large.
                     query.limit = (query.limit / LIMIT_REDUCTION_FACTOR).max(1);
                 }
                 Err(error) => wait_to_retry(error, wait).await?,

@@ -69,25 +69,17 @@ impl Channel {
 
     /// Returns the messages among a page of changes, each with its channel.
     pub fn messages(events: &[ChangeEvent]) -> impl Iterator<Item = (Self, &Entry)> {
-        // The notes are the silence markers and the long names. A note applies to the entries of
-        // its batch, which all have the same revision.
-        let notes: HashMap<_, _> = stored_entries(events)
-            .filter(|entry| is_note(entry.key.as_str()))
-            .map(|entry| ((entry.header.revision, entry.key.as_str()), &entry.value))
-            .collect();
+        let notes = BatchNotes::of(events);
 
         stored_entries(events).filter_map(move |entry| {
             let revision = entry.header.revision;
             let is_ordinary_key = !is_reserved(entry.key.as_str());
-            if is_ordinary_key && notes.contains_key(&(revision, SILENCE_MARKER)) {
+            if is_ordinary_key && notes.is_silenced(revision) {
                 return None;
             }
 
             let channel = Self::from_key(&entry.key)?;
-            let long_name = channel.name_key().and_then(|key| {
-                let name = notes.get(&(revision, key.as_str()))?;
-                name.as_deref().map(Bytes::copy_from_slice)
-            });
+            let long_name = notes.long_name(revision, &channel);
             Some((Self { long_name, ..channel }, entry))
         })
     }
@@ -140,6 +132,34 @@ impl Channel {
         // Every channel's key comes from `with_stored_name`, so it has both affixes.
         let rest = self.key.as_str().strip_prefix(PREFIX);
         rest.and_then(|rest| rest.strip_suffix(':')).unwrap_or_default()
+    }
+}
+
+/// The silence markers and the long names among a page of changes. A note applies to the entries of
+/// its batch, which all have the same revision.
+struct BatchNotes<'a> {
+    by_revision_and_key: HashMap<(Revision, &'a str), &'a Entry>,
+}
+
+impl<'a> BatchNotes<'a> {
+    fn of(events: &'a [ChangeEvent]) -> Self {
+        let by_revision_and_key = stored_entries(events)
+            .filter(|entry| is_note(entry.key.as_str()))
+            .map(|entry| ((entry.header.revision, entry.key.as_str()), entry))
+            .collect();
+        Self { by_revision_and_key }
+    }
+
+    /// Returns whether a batch has the silence marker.
+    fn is_silenced(&self, batch: Revision) -> bool {
+        self.by_revision_and_key.contains_key(&(batch, SILENCE_MARKER))
+    }
+
+    /// Returns the whole name of a channel, if its name is shortened and the batch carries it.
+    fn long_name(&self, batch: Revision, channel: &Channel) -> Option<Bytes> {
+        let key = channel.name_key()?;
+        let note = self.by_revision_and_key.get(&(batch, key.as_str()))?;
+        note.value.as_deref().map(Bytes::copy_from_slice)
     }
 }
 

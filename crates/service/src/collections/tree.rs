@@ -92,17 +92,20 @@ impl CountedTree {
 
         let mut first_rank = 0;
         while page.level() > 0 {
-            // Order the children from the end at which the read starts, and keep the nearest ones.
+            // Order the children from the end at which the read starts, so that both the prefetch
+            // and the truncation keep the nearest ones.
             let mut children = children_in_range(&page, first_rank, &range)
                 .ok_or_else(|| store.inconsistency())?;
             if from_end {
                 children.reverse();
             }
+
+            // Prefetch before truncating, because a scan reads the remaining children next.
             store.prefetch(children.iter().map(|ranked| ranked.child.page));
             children.truncate(leaves_max);
 
-            // Several leaves are read only if they share this parent. They are visited in rank
-            // order.
+            // Several leaves are read only if they share this parent. `visit` expects rank order
+            // in both directions, so the sort undoes the reversal.
             if page.level() == 1 && children.len() > 1 {
                 children.sort_unstable_by_key(|ranked| ranked.first_rank);
                 return self.visit_siblings(store, &children, &range, visit);
@@ -170,7 +173,8 @@ impl CountedTree {
             // one.
             let Some(index) = page.find_key(key).checked_sub(1) else { return Ok((rank, None)) };
 
-            // The sum cannot wrap around, because it is at most the page's count.
+            // The sum cannot wrap around, because it is at most the page's count. `wrapping_add`
+            // only avoids an overflow check for each child, which release builds also have.
             let skipped = page.children(0).ok_or_else(|| store.inconsistency())?.take(index);
             rank += skipped.map(|child| child.count).fold(0, u64::wrapping_add);
 

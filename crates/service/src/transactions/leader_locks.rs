@@ -43,6 +43,8 @@ pub(crate) struct LeaderLocks {
 impl LeaderLocks {
     /// Waits for the locks. If the leader cannot lend them, the write proceeds without them.
     pub(crate) async fn acquire(store: &Arc<dyn Store>, keys: HashSet<Key>) -> Self {
+        // Without a random number, several requests may share the ID 0 and release each other's
+        // locks early. That only costs fairness, because each batch still has its conditions.
         let id = getrandom::u64().unwrap_or_default();
         let names = keys.iter().map(|key| key.as_str().to_owned()).collect();
 
@@ -71,9 +73,11 @@ impl Drop for LeaderLocks {
 
 async fn send(store: &dyn Store, message: &LockMessage) {
     if let (Some(cluster), Ok(body)) = (store.cluster(), serde_json::to_vec(message)) {
-        // An abandoned request is not repeated after a failover. Errors are ignored too, because
-        // the write reports its own error if the leader is unreachable.
+        // Declaring the request abandoned from the start still sends it once, but prevents retries
+        // after a failover. The write can proceed without the locks, and lent locks time out.
         let is_abandoned = &|| true;
+
+        // Errors are ignored, because the write reports its own error if the leader is unreachable.
         let _ = cluster.forward(ForwardTopic::KeyLocks, Bytes::from(body), is_abandoned).await;
     }
 }

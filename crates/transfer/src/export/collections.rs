@@ -47,7 +47,8 @@ pub(super) struct CollectionReader<'a> {
     attempt: Option<ReadAttempt>,
     /// Set if unreadable data is skipped.
     salvage: Option<&'a Salvage>,
-    /// The number of elements that the current attempt has read or skipped.
+    /// The number of elements that the current attempt has read or skipped. A salvage uses it as
+    /// the position from which it searches for a readable element, and in its reports.
     elements_passed: u64,
 }
 
@@ -62,6 +63,13 @@ struct ReadAttempt {
     revision: Revision,
     expires_at: Option<String>,
     cursor: String,
+}
+
+/// The result of one step of an attempt.
+enum AttemptStep {
+    Lines(CollectionLines),
+    /// The key has changed, so the attempt must be abandoned.
+    KeyChanged,
 }
 
 /// Whether a page is the first one of its attempt, which replaces the key's previous value.
@@ -96,7 +104,7 @@ impl<'a> CollectionReader<'a> {
     /// Returns the lines for the next page.
     pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
         loop {
-            if let Some(lines) = self.advance_attempt().await? {
+            if let AttemptStep::Lines(lines) = self.advance_attempt().await? {
                 return Ok(lines);
             }
 
@@ -114,9 +122,8 @@ impl<'a> CollectionReader<'a> {
         }
     }
 
-    /// Reads the next page of the current attempt, or starts an attempt. Returns `None` if the key
-    /// has changed, so that the attempt must be abandoned.
-    async fn advance_attempt(&mut self) -> anyhow::Result<Option<CollectionLines>> {
+    /// Reads the next page of the current attempt, or starts an attempt.
+    async fn advance_attempt(&mut self) -> anyhow::Result<AttemptStep> {
         let result = match self.attempt.take() {
             Some(attempt) => self.later_page(attempt).await,
             None => self.first_page().await,
@@ -125,14 +132,14 @@ impl<'a> CollectionReader<'a> {
             && let Err(error) = &result
             && error.downcast_ref().is_some_and(is_unreadable)
         {
-            return Ok(Some(self.skip_rest(salvage)));
+            return Ok(AttemptStep::Lines(self.skip_rest(salvage)));
         }
 
-        let lines = result?;
-        if lines.is_some() {
+        let step = result?;
+        if matches!(step, AttemptStep::Lines(_)) {
             self.has_lines = true;
         }
-        Ok(lines)
+        Ok(step)
     }
 
     /// Returns whether the collection has changed during every attempt.
@@ -170,8 +177,8 @@ impl<'a> CollectionReader<'a> {
         Ok(line)
     }
 
-    /// Starts an attempt. Returns `None` if the key changed between the requests.
-    async fn first_page(&mut self) -> anyhow::Result<Option<CollectionLines>> {
+    /// Starts an attempt.
+    async fn first_page(&mut self) -> anyhow::Result<AttemptStep> {
         // A listing of only the key provides the expiry time and the original Redis name, without
         // making the server assemble the value of a large hash.
         let listing = self
@@ -183,7 +190,7 @@ impl<'a> CollectionReader<'a> {
             .context(INVALID_ENTRY)?;
         let Some(entry) = listing.entries()?.iter().next() else {
             // The key has been deleted since the export deferred it.
-            return Ok(Some(CollectionLines {
+            return Ok(AttemptStep::Lines(CollectionLines {
                 lines: Vec::new(),
                 status: CollectionStatus::Omitted,
             }));
@@ -194,17 +201,18 @@ impl<'a> CollectionReader<'a> {
         self.redis_name = listing.redis_names()?.into_values().next();
 
         match self.read_page(None).await {
-            Ok(Some(page)) => self.page_lines(page, expires_at, PagePosition::First).map(Some),
-            Ok(None) => Ok(None),
+            Ok(Some(page)) => {
+                self.page_lines(page, expires_at, PagePosition::First).map(AttemptStep::Lines)
+            }
+            Ok(None) => Ok(AttemptStep::KeyChanged),
             // The key now holds a string or a JSON document.
             Err(error) if error.status() == Some(409) => self.read_ordinary_value().await,
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Reads the value that has replaced the collection. Returns `None` if the key has changed
-    /// again.
-    async fn read_ordinary_value(&self) -> anyhow::Result<Option<CollectionLines>> {
+    /// Reads the value that has replaced the collection.
+    async fn read_ordinary_value(&self) -> anyhow::Result<AttemptStep> {
         // The value may have become a hash with field TTLs in the meantime. A listing reveals those
         // TTLs, whereas a GET would return the hash as a JSON object without them.
         let listing = self
@@ -213,7 +221,7 @@ impl<'a> CollectionReader<'a> {
             .await?;
         match listing.into_iter().flatten().next() {
             Some(entry) => self.ordinary_line(entry),
-            None => Ok(None),
+            None => Ok(AttemptStep::KeyChanged),
         }
     }
 
@@ -228,18 +236,15 @@ impl<'a> CollectionReader<'a> {
         self.client.pages(&query).with_field_ttls()
     }
 
-    /// Continues an attempt. Returns `None` if the attempt must be abandoned.
-    async fn later_page(
-        &mut self,
-        attempt: ReadAttempt,
-    ) -> anyhow::Result<Option<CollectionLines>> {
+    /// Continues an attempt.
+    async fn later_page(&mut self, attempt: ReadAttempt) -> anyhow::Result<AttemptStep> {
         match self.read_page(Some(&attempt.cursor)).await {
-            Ok(Some(page)) if page.continues(attempt.kind, attempt.revision) => {
-                self.page_lines(page, attempt.expires_at, PagePosition::Later).map(Some)
-            }
-            Ok(_) => Ok(None),
+            Ok(Some(page)) if page.continues(attempt.kind, attempt.revision) => self
+                .page_lines(page, attempt.expires_at, PagePosition::Later)
+                .map(AttemptStep::Lines),
+            Ok(_) => Ok(AttemptStep::KeyChanged),
             // The key now holds another value, for which the cursor is not valid.
-            Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
+            Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(AttemptStep::KeyChanged),
             Err(error) => Err(error.into()),
         }
     }
@@ -260,8 +265,8 @@ impl<'a> CollectionReader<'a> {
     }
 
     /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
-    /// `None` if `entry` is outdated and still holds the collection.
-    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<Option<CollectionLines>> {
+    /// `KeyChanged` if `entry` is outdated and still holds the collection.
+    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<AttemptStep> {
         if matches!(*self.format, ExportEntryFormat::WithMetadata) {
             // This entry could follow the appends of another collection in the output, and the
             // server cannot restore an entry with its metadata after an append.
@@ -274,7 +279,7 @@ impl<'a> CollectionReader<'a> {
 
         let value = entry.value.as_deref().unwrap_or_default();
         if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
-            return Ok(None);
+            return Ok(AttemptStep::KeyChanged);
         }
 
         let mut lines = serde_json::to_vec(&entry)?;
@@ -288,7 +293,7 @@ impl<'a> CollectionReader<'a> {
         let line_start = 0;
         end_line(&mut lines, line_start);
 
-        Ok(Some(CollectionLines { lines, status: CollectionStatus::Exported }))
+        Ok(AttemptStep::Lines(CollectionLines { lines, status: CollectionStatus::Exported }))
     }
 
     /// Converts a page to lines, and records where the attempt continues.
@@ -302,7 +307,8 @@ impl<'a> CollectionReader<'a> {
         let lines = self.encode_page(&page, expires_at.as_deref(), position)?;
 
         let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
-        // The pages of a stream's consumer groups follow the pages of its entries.
+        // After a stream's last entry, `groups_cursor` leads to the pages of its consumer groups.
+        // Those have no `groups_cursor` themselves, and continue with `next_cursor`.
         let Some(cursor) = next_cursor.or(groups_cursor) else {
             self.attempt = None;
             return Ok(CollectionLines { lines, status: CollectionStatus::Exported });
@@ -319,7 +325,8 @@ impl<'a> CollectionReader<'a> {
         expires_at: Option<&str>,
         position: PagePosition,
     ) -> anyhow::Result<Vec<u8>> {
-        // Pages of consumer groups follow all entries of a stream.
+        // On a page of consumer groups, `next_cursor` leads only to more groups, because they
+        // follow all entries of the stream.
         let has_later_elements = page.next_cursor.is_some() && page.groups.is_empty();
         let mut lines = Vec::new();
         let mut unwritten = page.elements.as_slice();

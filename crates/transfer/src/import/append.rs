@@ -77,7 +77,7 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     };
 
     let mut request =
-        replacing_request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
+        new_request(&key, append.kind, vec![append.elements], expires_at.as_deref(), now)?;
     if redis_name.as_ref().is_some_and(|name| !is_original_name(&key, &escape::to_bytes(name))) {
         return Err("the key is not the shortened form of its redis_name".into());
     }
@@ -92,16 +92,22 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
 
 /// Returns the request for a valid line, if it was exported from a paged hash. That is a hash whose
 /// fields the server stores in pages instead of in a single value.
+///
+/// `None` is never an error. The caller then imports the line as an ordinary entry.
 pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequest> {
-    // Avoid parsing the lines of all other entries a second time.
+    // A line without the marker is not a paged hash, and need not be parsed a second time.
     let end = line.last_chunk::<PAGED_FIELD_SEARCH_BYTES>()?;
     memchr::memmem::rfind(end, b"\"paged\"")?;
+
+    // A marked hash stays an ordinary entry if it is small, if pages could not hold it exactly,
+    // or if it has a relative TTL, which this request does not carry.
     let hash = HashLine::parse(line).filter(|hash| hash.paged && hash.ttl.is_none())?;
 
+    // If the request cannot be built, the ordinary import decides whether the line is acceptable.
     let arrays = split_into_arrays(&hash)?;
     let expires_at = hash.expires_at.as_deref();
-    let mut request =
-        replacing_request(&hash.key, CollectionKind::Hash, arrays, expires_at, now).ok()?;
+    let mut request = new_request(&hash.key, CollectionKind::Hash, arrays, expires_at, now).ok()?;
+    request.options.replace = true;
     request.options.redis_name = hash.redis_name;
     Some(request)
 }
@@ -130,8 +136,8 @@ fn split_into_arrays(hash: &HashLine) -> Option<Vec<Box<RawValue>>> {
     Some(arrays)
 }
 
-/// Returns a request that replaces a key.
-fn replacing_request(
+/// Returns a request whose only option is the expiry.
+fn new_request(
     key: &str,
     kind: CollectionKind,
     arrays: Vec<Box<RawValue>>,
@@ -142,7 +148,6 @@ fn replacing_request(
     let deadline = expires_at.map(parse_time).transpose()?;
 
     let mut options = AppendOptions::default();
-    options.replace = true;
     if let Some(deadline) = deadline {
         options.expiry = Expiry::Set(Some(Ttl::until(deadline)));
     }

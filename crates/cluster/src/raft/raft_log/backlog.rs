@@ -24,12 +24,12 @@ pub(crate) enum BacklogCause {
 }
 
 impl RaftLog {
-    /// Returns the reason why a follower that has applied `applied` entries cannot accept more, if
-    /// there is one.
-    pub(crate) fn backlog(&self, applied: u64) -> Option<BacklogCause> {
+    /// Returns the reason why a follower cannot accept more entries, if there is one. Indexes start
+    /// at 0, so `first_unapplied` equals the number of entries that the follower has applied.
+    pub(crate) fn backlog(&self, first_unapplied: u64) -> Option<BacklogCause> {
         let contents = self.contents();
         let committed_end = contents.committed.min(contents.last).next_index();
-        let has_unapplied = committed_end > applied;
+        let has_unapplied = committed_end > first_unapplied;
 
         if contents.is_full {
             Some(BacklogCause::Full)
@@ -40,7 +40,8 @@ impl RaftLog {
             // therefore limits their total size. Without this limit, a node that is catching up
             // would fill its disk with entries that it cannot delete yet, and openraft would load
             // them all at once to apply them.
-            (has_unapplied && !contents.is_recent(applied)).then_some(BacklogCause::Unapplied)
+            (has_unapplied && !contents.is_recent(first_unapplied))
+                .then_some(BacklogCause::Unapplied)
         }
     }
 
@@ -53,10 +54,13 @@ impl RaftLog {
     /// Waits until the leader of `term` may append. Returns `false` if it never can, because its
     /// term has ended or its log has failed.
     pub(crate) async fn wait_for_capacity(&self, term: u64) -> bool {
+        // This injected fault turns the backpressure off, so that tests can detect its absence.
+        if mutant::is_enabled("gathers-unsynced-entries") {
+            return true;
+        }
+
         let mut progress = self.progress();
-        while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX
-            && !mutant::is_enabled("gathers-unsynced-entries")
-        {
+        while self.contents().unsynced_bytes > UNSYNCED_BYTES_MAX {
             let has_ended = self.term() > term || self.failure().is_some();
             if has_ended {
                 return false;

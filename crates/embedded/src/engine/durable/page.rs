@@ -30,11 +30,11 @@ type DirtyKeys<'a> = Peekable<Box<dyn Iterator<Item = (&'a Key, &'a Arc<CachedKe
 
 type ScanStep = Result<ControlFlow<ScanStop>, EngineError>;
 
-/// Whether the stored record that the scan has reached is still the latest state of its key.
-enum StoredRecord {
-    Current,
-    /// A dirty key has replaced or deleted the record.
-    Superseded,
+/// How the scan of a span ended.
+enum SpanOutcome {
+    /// All stored records and dirty keys have been examined.
+    Finished,
+    Stopped(ScanStop),
 }
 
 /// Why a scan stopped before the end of its range.
@@ -84,7 +84,7 @@ impl<'a> PageBuilder<'a> {
         let mut span = remaining_span(scan, scan.after.as_ref().map(Key::as_bytes));
         let mut mode = view.mode;
 
-        while let Some(stop) = self.scan_span(view, &mut dirty, span, mode)? {
+        while let SpanOutcome::Stopped(stop) = self.scan_span(view, &mut dirty, span, mode)? {
             match stop {
                 ScanStop::CacheLimit => {
                     // A page of this length would delay the other requests of an async worker.
@@ -106,27 +106,32 @@ impl<'a> PageBuilder<'a> {
         Ok(self.reservation.attach(self.page))
     }
 
-    /// Merges the stored records in `span` with the dirty keys. Returns `None` if it has examined
-    /// all of them.
+    /// Merges the stored records in `span` with the dirty keys.
     fn scan_span<T: StorageEngine>(
         &mut self,
         view: &ReadView<'_, T>,
         dirty: &mut DirtyKeys<'_>,
         span: ScanRange,
         mode: ReadMode,
-    ) -> Result<Option<ScanStop>, EngineError> {
+    ) -> Result<SpanOutcome, EngineError> {
         let snapshot = Some(&view.snapshot);
-        let stop = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
+        let scanned = view.storage.scan(Table::Entries, span, snapshot, mode, |key, stored| {
             self.merge_record(view, dirty, key, stored)
         });
 
-        match stop {
+        match scanned {
+            Ok(Some(stop)) => Ok(SpanOutcome::Stopped(stop)),
             // The stored records are exhausted, but dirty keys may follow the last record.
-            Ok(None) => Ok(self.add_dirty_keys(dirty, None)?.break_value()),
+            Ok(None) => match self.add_dirty_keys_before(dirty, None)? {
+                ControlFlow::Continue(()) => Ok(SpanOutcome::Finished),
+                ControlFlow::Break(stop) => Ok(SpanOutcome::Stopped(stop)),
+            },
             // The scan looks at one more record than it returns. If that record is corrupt, only
             // the next page fails, so that every intact record can be listed.
-            Err(EngineError::Corrupt(_)) if self.has_all_entries() => Ok(Some(ScanStop::PageFull)),
-            stop => stop,
+            Err(EngineError::Corrupt(_)) if self.has_all_entries() => {
+                Ok(SpanOutcome::Stopped(ScanStop::PageFull))
+            }
+            Err(error) => Err(error),
         }
     }
 
@@ -139,42 +144,39 @@ impl<'a> PageBuilder<'a> {
         key: &[u8],
         stored: &[u8],
     ) -> ScanStep {
-        match self.add_dirty_keys(dirty, Some(key))? {
-            ControlFlow::Continue(StoredRecord::Current) => self.add_stored(view, key, stored),
-            ControlFlow::Continue(StoredRecord::Superseded) => Ok(ControlFlow::Continue(())),
-            ControlFlow::Break(stop) => Ok(ControlFlow::Break(stop)),
+        if let ControlFlow::Break(stop) = self.add_dirty_keys_before(dirty, Some(key))? {
+            return Ok(ControlFlow::Break(stop));
+        }
+
+        // A dirty state of the same key has replaced or deleted the stored record.
+        match dirty.next_if(|(dirty_key, _)| dirty_key.as_bytes() == key) {
+            Some((dirty_key, state)) => self.add_dirty(dirty_key, state),
+            None => self.add_stored(view, key, stored),
         }
     }
 
-    /// Examines the dirty keys up to and including `stored_key`, or all of them if it is `None`.
+    /// Examines the dirty keys that precede `stored_key`, or all of them if it is `None`.
     #[inline]
-    fn add_dirty_keys(
+    fn add_dirty_keys_before(
         &mut self,
         dirty: &mut DirtyKeys<'_>,
         stored_key: Option<&[u8]>,
-    ) -> Result<ControlFlow<ScanStop, StoredRecord>, EngineError> {
+    ) -> ScanStep {
         let reverse = self.scan.reverse;
-        let mut stored_record = StoredRecord::Current;
-
-        while let Some((key, state)) =
-            dirty.next_if(|(key, _)| is_reached(key, stored_key, reverse))
+        while let Some((key, state)) = dirty.next_if(|(key, _)| precedes(key, stored_key, reverse))
         {
-            if stored_key == Some(key.as_bytes()) {
-                stored_record = StoredRecord::Superseded;
-            }
-            let is_deleted = state.entry.is_none();
-            if is_deleted {
-                continue;
-            }
-
             if let ControlFlow::Break(stop) = self.add_dirty(key, state)? {
                 return Ok(ControlFlow::Break(stop));
             }
         }
-        Ok(ControlFlow::Continue(stored_record))
+        Ok(ControlFlow::Continue(()))
     }
 
     fn add_dirty(&mut self, key: &Key, state: &CachedKeyState) -> ScanStep {
+        let is_deleted = state.entry.is_none();
+        if is_deleted {
+            return Ok(ControlFlow::Continue(()));
+        }
         if self.is_full() {
             return Ok(ControlFlow::Break(ScanStop::PageFull));
         }
@@ -276,10 +278,10 @@ fn dirty_keys<'a>(scan: &'a RangeQuery, overlay: &'a DirtyKeyOverlay) -> DirtyKe
     in_scan_order.peekable()
 }
 
-/// Returns whether a scan that is at `stored_key` has reached `key`. `None` is the end of the scan.
+/// Returns whether `key` comes before `stored_key` in a scan. `None` is the end of the scan.
 #[inline]
-fn is_reached(key: &Key, stored_key: Option<&[u8]>, reverse: bool) -> bool {
-    stored_key.is_none_or(|stored_key| !is_before(stored_key, key.as_bytes(), reverse))
+fn precedes(key: &Key, stored_key: Option<&[u8]>, reverse: bool) -> bool {
+    stored_key.is_none_or(|stored_key| is_before(key.as_bytes(), stored_key, reverse))
 }
 
 /// Returns whether `one` comes before `other` in the direction of the scan.

@@ -55,6 +55,8 @@ struct SegmentRequest {
 
 #[derive(Default)]
 struct PreallocationState {
+    /// The segment that is waiting for the thread or being prepared. It stays set until the result
+    /// is in `ready`, so that the same segment is not requested twice.
     requested: Option<SegmentRequest>,
     ready: Option<io::Result<PreparedSegment>>,
     /// The writer is waiting for the segment, so zero-filling should stop early.
@@ -115,6 +117,9 @@ impl Preallocator {
     }
 
     /// Waits for the next segment, which may be only partly zero-filled.
+    ///
+    /// `name` is ignored if a segment is already requested or ready. That one has the same name,
+    /// because the writer only asks for the successor of its current segment.
     pub(super) fn take(&self, name: SegmentName) -> io::Result<PreparedSegment> {
         let mut state = self.shared.state.lock();
         // Discard an earlier failure and try again, because its cause may be gone.
