@@ -137,6 +137,10 @@ pub(crate) const COLLECTED_TREES_MAX: usize = 4;
 
 /// The time between two searches for hashes with expired fields.
 pub(crate) const RECLAIM_INTERVAL_MS: u64 = 400;
+/// A store counts as busy if it applies this many batches in one such interval.
+pub(crate) const RECLAIM_BUSY_WRITES_MIN: u64 = 32;
+/// A busy store in which no fields expire is searched once in this many intervals.
+pub(crate) const RECLAIM_BUSY_INTERVALS_MAX: u32 = 10;
 /// Each search repeats this much of the previous one, because a reminder is committed a little
 /// later than it is written.
 pub(crate) const RECLAIM_OVERLAP_MS: u64 = 2_000;

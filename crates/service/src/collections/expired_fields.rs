@@ -30,8 +30,8 @@ use super::{
 use crate::{
     Caller, Service, ServiceError, TransactionView, ViewError,
     limits::{
-        RECLAIM_INTERVAL_MS, RECLAIM_OVERLAP_MS, RECLAIMED_FIELDS_MAX, RECLAIMED_HASHES_MAX,
-        REMINDERS_PER_PAGE,
+        RECLAIM_BUSY_INTERVALS_MAX, RECLAIM_BUSY_WRITES_MIN, RECLAIM_INTERVAL_MS,
+        RECLAIM_OVERLAP_MS, RECLAIMED_FIELDS_MAX, RECLAIMED_HASHES_MAX, REMINDERS_PER_PAGE,
     },
 };
 
@@ -63,9 +63,10 @@ impl Service {
         // find the reminders that were committed late, or that the clock has moved back over.
         let mut start_ms = 0;
         let mut last_full_round = Instant::now();
+        let mut has_found_fields = false;
 
         loop {
-            sleep(Duration::from_millis(RECLAIM_INTERVAL_MS)).await;
+            self.wait_for_next_round(has_found_fields).await;
             if !self.store.may_collect_garbage() || !self.store.supports_field_ttls() {
                 job_health::clear(JOB);
                 start_ms = 0;
@@ -80,10 +81,27 @@ impl Service {
                 last_full_round = Instant::now();
             }
 
+            let reclaimed_before = reclaimed_fields();
             let result = self.reclaim_fields(start_ms).await;
+            has_found_fields = reclaimed_fields() > reclaimed_before;
+
             job_health::record(JOB, &result);
             if result.is_ok() {
                 start_ms = now_ms.saturating_sub(RECLAIM_OVERLAP_MS);
+            }
+        }
+    }
+
+    /// A listing makes the embedded store search its recent writes and write them back early. If the
+    /// last round has found nothing, a store that is busy with writes therefore gets a longer pause.
+    async fn wait_for_next_round(&self, has_found_fields: bool) {
+        for _ in 0..RECLAIM_BUSY_INTERVALS_MAX {
+            let revision_before = self.store.applied_revision().0;
+            sleep(Duration::from_millis(RECLAIM_INTERVAL_MS)).await;
+
+            let writes = self.store.applied_revision().0.saturating_sub(revision_before);
+            if has_found_fields || writes < RECLAIM_BUSY_WRITES_MIN {
+                return;
             }
         }
     }
