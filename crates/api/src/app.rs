@@ -1,6 +1,13 @@
 //! The middleware that wraps every handler. It checks hosts, origins and tokens, applies admission
 //! control, records metrics, catches panics, and formats errors.
 //!
+//! A request passes through `HttpApp::handle` (peer upgrades and CORS), the function `handle`
+//! (routing and panics) and `check_and_dispatch` (checks, admission and the handler). Then
+//! `RequestTrace::finish` turns the result into a response.
+//!
+//! The body of `POST /calls/` is a *list* of further requests, which are its *calls*. Each call
+//! enters the middleware separately through `handle_call`, with `Delivery::InList`.
+//!
 //! A cached read spends more time in HTTP handling than in the store, so this code allocates only
 //! on error paths.
 
@@ -119,7 +126,7 @@ impl HttpApp {
     }
 }
 
-/// Handles a *call*, which is one of the requests in the list that `POST /calls/` carries.
+/// Handles one call of a list.
 fn handle_call(
     api: Arc<ApiState>,
     peer: Option<SocketAddr>,
@@ -251,6 +258,7 @@ async fn check_and_dispatch(
         let _ = log_entry.caller.set(Arc::clone(&caller));
     }
 
+    // A routing error is reported only after authentication and admission have succeeded.
     let session = admit(api, &caller, trace.operation)?;
     let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
     let context = api.with_session(session.with_client(peer), &caller, peer, delivery);

@@ -1,5 +1,16 @@
 //! Runs hyper on a connection for the requests that the fast path cannot handle. The connection
-//! returns to the fast path as soon as a simple request arrives.
+//! returns to the fast path as soon as a simple request arrives, which is a short request for a
+//! single key.
+//!
+//! This *handoff* involves hyper, the socket wrapper `GuardedIo`, and the `RequestTracker` whose
+//! flags they share:
+//!
+//! 1. Once a keep-alive request has been read completely, `set_between_requests(true)` records that
+//!    the first byte after the response starts a new request.
+//! 2. If the next bytes are a simple request, `GuardedIo` withholds them from hyper and makes
+//!    `is_handoff_pending` true.
+//! 3. `UntilFastPath` sees that flag and shuts hyper down without closing the socket.
+//! 4. `exit_for` puts back any bytes that hyper has not parsed, and returns `HyperExit::FastPath`.
 
 use std::{
     convert::Infallible,
@@ -39,6 +50,7 @@ use crate::{
 pub(crate) struct HyperFallback<'a> {
     pub(crate) http: &'a Builder,
     pub(crate) app: &'a HttpApp,
+    /// Whether all requests are served, or only health probes because of the connection limit.
     pub(crate) allowed_requests: AllowedRequests,
     /// The response to the first request, if the fast path has already executed that request.
     pub(crate) response: Option<Response>,
@@ -89,6 +101,8 @@ impl HyperFallback<'_> {
             async move {
                 let mut response = match pending_response {
                     Some(response) => {
+                        // The fast path has already executed this request, so it must not run
+                        // again.
                         drop(request);
                         response
                     }
@@ -216,7 +230,8 @@ where
             Some(problem) => HyperExit::LastStep(LastStep::Rejected(io, problem)),
             None => HyperExit::Ended,
         },
-        // The body is incomplete, so the request has not been executed.
+        // The connection limit evicted the connection while the request body was still incomplete,
+        // so the request has not been executed.
         CloseReason::Evicted if tracker.is_handling_request() => {
             HyperExit::LastStep(LastStep::Rejected(io, RejectionReason::TooManyConnections.into()))
         }

@@ -1,4 +1,7 @@
 //! HTTP limits and timeouts for headers, bodies and connections.
+//!
+//! The *memory budget* limits the total memory of in-flight requests. A request is *charged* by
+//! reserving bytes from that budget, and it gets 503 if the budget is exhausted.
 
 /// The maximum number of copies of a request body that exist at once. A body is charged to the
 /// memory budget at this multiple of its size.
@@ -29,14 +32,14 @@ pub(crate) const PROBLEM_ERRORS_MAX: usize = 100;
 
 /// The maximum number of Redis commands in one request.
 pub(crate) const REDIS_COMMANDS_MAX: usize = 10_000;
-/// The maximum total number of their names and arguments.
+/// The maximum total number of command names and arguments in one request.
 pub(crate) const REDIS_ARGUMENTS_MAX: usize = 250_000;
-/// The memory that each of those needs in addition to its bytes.
+/// The memory that each Redis command name or argument needs in addition to its own bytes.
 pub(crate) const REDIS_ARGUMENT_BYTES: usize = 32;
 
-/// The maximum number of calls in one list.
+/// The maximum number of *calls*, which are the requests that one `POST /calls/` carries.
 pub(crate) const CALLS_MAX: usize = 128;
-/// The maximum size of that list. Each call in it also has the usual limit for its own body.
+/// The maximum body size of `POST /calls/`. Each call also has the usual limit for its own body.
 pub(crate) const CALLS_BODY_BYTES_MAX: usize = 4 << 20;
 /// The memory that is reserved for each call before it runs. This covers a typical response.
 pub(crate) const CALL_MEMORY_BYTES: u64 = 2 << 10;
@@ -53,8 +56,11 @@ pub(crate) const CHANGES_WAIT_SECONDS_MAX: u64 = 50;
 pub(crate) const EVENTS_UNREAD_SECONDS_MAX: u64 = 5;
 /// How long an event stream waits for changes before it sends an empty page as a heartbeat.
 pub(crate) const EVENTS_IDLE_SECONDS_MAX: u64 = 10;
-/// The JSON before an attachment can contain the longest Redis name with every byte escaped.
+/// The maximum size of the line of JSON that precedes an *attachment*, which is a value sent as raw
+/// bytes in the same body. The line can contain the longest Redis name with every byte escaped.
 pub(crate) const ATTACHMENT_JSON_BYTES_MAX: usize = 7 * kvstore_types::limits::REDIS_NAME_BYTES_MAX;
-/// After a burst, one rejected request of each kind is logged in this interval.
+/// The log rate for rejected requests. For each pair of status and reason code, the server logs up
+/// to `REJECTION_LOG_BURST` requests at once, and then one request per interval of this length.
 pub(crate) const REJECTION_LOG_INTERVAL_SECONDS: u64 = 10;
+/// The number of rejected requests with the same status and reason code that are logged at once.
 pub(crate) const REJECTION_LOG_BURST: u32 = 10;

@@ -46,8 +46,14 @@ pub(crate) struct Route {
     pub(crate) operation: Operation,
 }
 
-/// Passes the operation table to the macro `$then`. Each handler has the same name as its
-/// operation.
+/// Passes the operation table to the macro `$then`, which generates code from the columns that it
+/// needs. `define` below is an example. The columns are:
+///
+/// 1. The variant of `Operation`.
+/// 2. The handler in `views`. Its name is also the operation's name in metrics and logs.
+/// 3. The `OperationClass`.
+/// 4. The routes, each as a method and a path template.
+/// 5. The `ProblemKind` values that the OpenAPI document lists in addition to the common ones.
 macro_rules! with_operations {
     ($then:ident) => {
         $then! {
@@ -159,8 +165,8 @@ impl Operation {
         matches!(self.class(), OperationClass::Read | OperationClass::Write)
     }
 
-    /// Returns whether the operation may be part of a list of calls, which excludes whatever waits,
-    /// streams or administers the store.
+    /// Returns whether the operation may be one of the requests that `POST /calls/` carries. This
+    /// excludes the operations that wait, stream or administer the store.
     pub(crate) const fn can_be_combined(self) -> bool {
         self.can_be_shed() && !matches!(self, Self::Calls | Self::Restore | Self::ReadUsage)
     }

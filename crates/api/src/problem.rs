@@ -214,10 +214,13 @@ struct ProblemData {
     kind: ProblemKind,
     detail: Cow<'static, str>,
     errors: ValidationErrors,
+    /// The reason code of a *rejection*, which is an error caused by the server's load or state.
     reason: Option<RejectionReason>,
+    /// Sent only in a 5xx response to a write.
     outcome: FailedWriteOutcome,
     headers: Vec<(HeaderName, HeaderValue)>,
     cause: Option<String>,
+    /// Whether the document repeats `detail` as `error` for the clients of the Redis endpoints.
     has_error_field: bool,
 }
 

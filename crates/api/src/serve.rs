@@ -1,6 +1,13 @@
 //! Serves HTTP connections. This module drives hyper directly because `axum::serve` sets no
 //! timeouts, no `TCP_NODELAY`, and no connection limit.
 //!
+//! A connection starts on the *fast path*, which serves short requests for a single key without
+//! hyper. Any other request moves the connection to hyper, and the next short request moves it
+//! back. At each switch, `GuardedIo::unread` puts back the bytes that were read but not consumed.
+//!
+//! If the connection limit is reached and all connections are busy, a new connection gets
+//! `AllowedRequests::Probes`. It skips the fast path and may send only one health probe.
+//!
 //! hyper responds to malformed HTTP itself, with a status and no body. If a request has both
 //! `Transfer-Encoding` and `Content-Length`, hyper ignores the length and closes the connection
 //! after the response (RFC 9112, 6.1), which prevents request smuggling.

@@ -1,5 +1,12 @@
 //! Body wrappers that report progress to the connection, so it knows when it is waiting for the
 //! client and when a response has ended.
+//!
+//! The wrappers report to the connection's `RequestTracker`:
+//!
+//! - The connection is *stalled* while a handler waits for more of the request body.
+//! - The body is *unread* until its end has been polled. After that, the next byte from a
+//!   keep-alive client starts a new request, so the connection is *between requests*.
+//! - The connection is *idle* once the response body has been dropped.
 
 use std::{
     pin::Pin,

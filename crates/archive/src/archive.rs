@@ -1,6 +1,10 @@
 //! Wraps an object store with the operations that the archive needs, and counts every request in a
 //! metric. Reads are retried here if `ArchiveHandle::retrying` enables that. The archiver does not
 //! enable it, because it retries whole steps itself.
+//!
+//! A *store* is one kvstore database, and the *object store* is the bucket or directory that holds
+//! the archive. Each store has its own prefix for its log objects, snapshot manifests and gap
+//! markers. The data files of all snapshots share `files/`, and are named after their hashes.
 
 use std::{
     collections::HashMap,
@@ -45,6 +49,7 @@ pub struct ArchiveHandle {
     location: Arc<str>,
     /// Returns whether a read that failed with this error should be retried.
     is_transient: fn(&object_store::Error) -> bool,
+    /// Whether a read has ever received a response. Until then, a failed read is not retried.
     has_responded: Arc<AtomicBool>,
     is_directory: bool,
 }
@@ -153,7 +158,7 @@ impl ArchiveHandle {
     }
 
     /// Like [`list`](Self::list), but merges consecutive log objects so that a large archive needs
-    /// little memory.
+    /// little memory. A *merged* object exists only in the listing, so it cannot be downloaded.
     pub(crate) async fn list_merged(&self) -> Result<Vec<ArchiveObject>, ArchiveError> {
         self.read_with_retries("list", || self.list_once(push_merging)).await
     }

@@ -1,9 +1,16 @@
 //! Looks for signs that a time selects the wrong record because the server's clock was wrong.
 //!
-//! The archive does not know the true time of a write, so a restore can only warn. A clock that was
-//! corrected leaves a jump between two timestamps, which looks like an idle period. A clock that
-//! stayed wrong disagrees with the upload times, which looks like an outage of the archive. A
-//! clock that was set back makes a snapshot older than the writes in it.
+//! The archive does not know the true time of a write, so a restore can only warn. It compares the
+//! times of three clocks:
+//!
+//! - `position.stamp` is the time of a write on the server's *store clock*.
+//! - `taken()` is the time of a snapshot on the server's *system clock*.
+//! - `written` is the time of an upload on the object store's clock.
+//!
+//! A clock that was corrected leaves a jump between two timestamps, which looks like an idle period
+//! (`find_jump`). A clock that was set back makes a snapshot older than the writes in it
+//! (`find_setback`). A clock that stayed wrong disagrees with the upload times, which looks like an
+//! outage of the archive (`find_upload_mismatch`).
 
 use kvstore_types::{Timestamp, limits::CLOCK_DOUBT_SECONDS};
 

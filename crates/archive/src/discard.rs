@@ -1,5 +1,13 @@
 //! Deletes one history from an archive at an operator's request. Everything that another history
 //! needs is kept.
+//!
+//! A *history* is one timeline of revisions, and histories can share their first records. For
+//! example, suppose that history A has log objects with the records 1 to 50, 51 to 100 and 101 to
+//! 150, and that B branches off after record 80. Discarding A has these effects:
+//!
+//! - The first object is kept, because B needs all of it.
+//! - The second object is `shared`. It is replaced by a copy with only the records 51 to 80.
+//! - The third object is `exclusive`, so it is deleted.
 
 use std::{cmp::Reverse, collections::HashSet, ptr};
 

@@ -4,6 +4,11 @@
 //! writing after its store was copied or restored. The archive then contains two histories, and the
 //! archiver never chooses between them. It reports the writes that its store lacks, and keeps them
 //! until an operator discards them.
+//!
+//! A *history* is one timeline of log records. A record has a number, and the store has a
+//! *revision* after each record. Histories are compared by record, but the result is reported in
+//! revisions. For example, if the last shared record has revision 40 and the other history ends at
+//! revision 55, the missing writes are the revisions 41 to 55.
 
 use std::fmt;
 
@@ -115,6 +120,8 @@ impl<'a> Ancestry<'a> {
     ) -> Option<(u64, &'o ArchiveObject)> {
         let own_history = self.history?;
         let shared = other.objects().filter_map(|object| {
+            // `last_record_in` returns 0 for an object whose writer is not part of the history, and
+            // less than the object's last record if the history branches off inside the object.
             let own_last = own_history.last_record_in(object).number.min(self.record);
             let shared_last = own_last.min(other.last_record_in(object).number);
             (shared_last >= object.first()).then_some((shared_last, object))

@@ -10,6 +10,13 @@
 //! after a restart, there is one history. If B continues from record 80, there are two: one ends
 //! with A and one with B. This happens when a store is cloned, its volume is rolled back, or it is
 //! restored to an earlier point in time.
+//!
+//! In the second case, if B writes up to record 120, the history of B has the `last_records`
+//! `{A: 80, B: 120}`. Those limits decide which records of each object belong to the history.
+//!
+//! Within a history, the objects form contiguous *ranges* of records, with a *hole* between two
+//! ranges. A hole is a *gap* if a gap marker states that the records were never archived, and a
+//! *loss* otherwise.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -138,8 +145,10 @@ fn group_by_incarnation(objects: &[ArchiveObject]) -> BTreeMap<u64, WriterIncarn
 }
 
 impl<'a> WriterIncarnation<'a> {
-    /// Returns the record that this incarnation continues from. Returns `None` if the archive has
-    /// no objects of the parent incarnation.
+    /// Returns the record that this incarnation continues from. The sources, from the most to the
+    /// least reliable, are the name of a log object, the name of a gap marker, and `guess_link`.
+    /// Returns `None` if the incarnation is a root, because the archive has no objects of its
+    /// parent or because a guessed parent is implausible.
     fn parent(&self, incarnations: &BTreeMap<u64, Self>) -> Option<RecordId> {
         // A link is an object together with its predecessor in another incarnation of the archive.
         let links = self.objects.iter().filter_map(|object| {

@@ -2,9 +2,16 @@
 //! single key is parsed and served without allocating header maps or body streams.
 //!
 //! The fast path calls the same validation and service functions as the regular handlers, so both
-//! produce the same responses. Any other request is passed to hyper, starting from its first byte.
-//! If a request has already been executed but only hyper can send its response, that response is
-//! passed along too, so no request runs twice.
+//! produce the same responses. A request takes one of four routes:
+//!
+//! 1. A plain GET or PUT calls the service directly (`get` and `put`), unless CORS or the request
+//!    log is enabled.
+//! 2. Any other simple request runs through the middleware and a regular handler. The fast path
+//!    still writes the response.
+//! 3. A request that is not simple, or that `get` or `put` finds invalid or cannot admit, is passed
+//!    to hyper unexecuted, starting from its first byte.
+//! 4. If an executed request has a response that is too long or that closes the connection, hyper
+//!    receives both the request's bytes and that response, so no request runs twice.
 
 mod request;
 mod response_buffer;
@@ -71,7 +78,9 @@ pub(crate) enum FastPathExit {
 /// The fast path's state for one connection.
 pub(crate) struct FastPath<'a> {
     app: &'a HttpApp,
+    /// Tells the listener whether the connection is idle or is handling a request.
     tracker: &'a RequestTracker,
+    /// Reports whether the server is *draining*, which means closing its connections to shut down.
     closer: &'a ConnectionCloser,
     auth_cache: ConnectionAuthCache,
     responses: ResponseBuffer<'a>,
@@ -189,6 +198,7 @@ impl<'a> FastPath<'a> {
 
             self.tracker.start_request();
             let outcome = stream.unless_abandoned(pin!(self.execute_request(&simple))).await;
+            // `None` means that the client disconnected while the request was running.
             let Some(outcome) = outcome else { return Ok(BatchEnd::Closed) };
             match outcome? {
                 FastPathOutcome::Buffered => {}

@@ -3,6 +3,13 @@
 //!
 //! The parser accepts a strict subset of what hyper accepts, and everything else is passed to hyper
 //! unchanged. It depends only on the input bytes, so tests can compare its results with hyper's.
+//!
+//! Each header has one of three effects:
+//!
+//! - It requires hyper, like `Transfer-Encoding`. The request is then `ParsedRequest::Other`.
+//! - It requires a regular handler, like `If-Match` or any unknown header. The request is still
+//!   simple, and its kind is `General`.
+//! - The fast path interprets it, like `Host`, or ignores it, like `User-Agent`.
 
 use axum_core::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};

@@ -162,6 +162,8 @@ fn reference(name: &str) -> RefOr<Header> {
 /// Returns the headers that a response has because of its route and status.
 fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_problem = status >= 400;
+    // The operations that can be shed under load are those that read or write keys. All of them
+    // except the usage report use the response headers of a key-value operation.
     let is_kv = route.operation.can_be_shed() && route.operation != Operation::ReadUsage;
     let is_write = route.operation.is_write();
 
@@ -178,6 +180,7 @@ fn implied_headers(route: &Route, status: u16) -> Vec<&'static str> {
     let is_replayable_status = !is_problem || is_delete_of_missing_key;
     let can_be_replayed = route.takes_idempotency_key() && !is_range_delete && is_replayable_status;
 
+    // Each row has a condition and the headers that the response has if the condition holds.
     let groups: [(bool, &[&'static str]); 15] = [
         (true, &["Cache-Control", "X-Request-Id"]),
         (is_problem || is_kv, &["Vary"]),

@@ -19,6 +19,8 @@ use crate::{
 
 pub(super) const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
+// `with_operations!` calls this macro with the operation table of `operation.rs`. Only the first
+// and the last column are used here: the operation and its own problem kinds.
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt [$($problem:ident),*])+) => {
         /// Returns the problems that `operation` can return in addition to those of its class.

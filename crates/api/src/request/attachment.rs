@@ -3,6 +3,15 @@
 //!
 //! JSON makes binary data up to six times as large. Without attachments, an import or an undo could
 //! therefore not write back everything that a server with the same limits has accepted.
+//!
+//! The JSON describes the write as usual, and the attachment supplies the data. For a batch or a
+//! restore, the JSON has one item with an empty value, which `attach_value` replaces:
+//!
+//! ```text
+//! {"items":[{"key":"logo","value":""}]}<line feed><the bytes of the value>
+//! ```
+//!
+//! For an append to a collection, the attachment is one element, which `attached_element` parses.
 
 use axum_core::body::Body;
 use bytes::{Buf as _, Bytes};

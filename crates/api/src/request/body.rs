@@ -1,5 +1,18 @@
 //! Receives request bodies and enforces the size limits, the memory budget, and a minimum upload
 //! rate.
+//!
+//! The *memory budget* limits the total memory of in-flight requests. A body's *reservation* is its
+//! share of that budget. It grows with each chunk to `BODY_COPIES` times the bytes received.
+//!
+//! A body must fit both its size setting and the budget. A body with an *attachment* (one line of
+//! JSON followed by a raw value) has looser limits, and its *allowance* is the extra room for that
+//! line. For example, with a budget of 64 MiB:
+//!
+//! ```text
+//!                   longest body (`budget_bytes_max`)   largest reservation (`memory_max`)
+//! ordinary body     32 MiB                              64 MiB
+//! with attachment   64 MiB + allowance                  56 MiB
+//! ```
 
 use std::{
     future::{Future, poll_fn},
@@ -25,7 +38,7 @@ use crate::{
     state::{Delivery, RequestContext},
 };
 
-/// How much of its declared length a body gets before that data has arrived.
+/// The initial capacity of a body's buffer, unless the declared length is smaller.
 const INITIAL_CAPACITY_BYTES: usize = 64 << 10;
 
 /// A body size limit and the name of the setting that controls it.
@@ -52,7 +65,8 @@ impl ReceivedBody<'_> {
         let resize = self.upload.resize(bytes.min(self.memory_max));
         match self.delivery {
             Delivery::Direct => Ok(resize.await?),
-            // A call must not wait for memory that the other calls of its list hold until it ends.
+            // The request is one of those in a `POST /calls/`. It must not wait for memory, because
+            // the other requests of that list may hold their memory until this request has ended.
             Delivery::InList => {
                 let resized = resize.now_or_never().ok_or(RejectionReason::MemoryFull)?;
                 Ok(resized?)

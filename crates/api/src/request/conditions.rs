@@ -1,6 +1,9 @@
 //! Parses and evaluates the preconditions of reads, writes and batch items: `If-Match`,
 //! `If-None-Match`, and the date conditions (RFC 9110, 13).
 //!
+//! An entry's ETag is its revision. Revision 5 has the ETag `"5"` as JSON, and `"5-raw"` as a raw
+//! value.
+//!
 //! A compressing proxy may change the ETag `"5"` to `W/"5"` or `"5-gzip"`. This server never
 //! applies a content coding, so it treats both as revision 5.
 

@@ -2,6 +2,11 @@
 //! `kvstore_types::backup`. A blocking thread reads the files a few chunks ahead of the client, and
 //! the transfer is rate limited.
 //!
+//! The thread runs `send`, and its data flows through `TarWriter`, `ChunkWriter` and a bounded
+//! channel to `BackupBodyState`, which applies the rate limit. Each backup holds one of a limited
+//! number of *permits*. The service *revokes* a transfer to take its permit back or because the
+//! disk is full, which stops the thread.
+//!
 //! If the client disconnects or the server shuts down, the body is dropped and the thread stops at
 //! its next send. A client that stops reading loses its backup permit when another client needs
 //! one. If a file cannot be read, the response is aborted so that the client cannot mistake it for

@@ -72,6 +72,8 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
     let groups = groups.and_then(|raw| read_groups(raw, errors)).unwrap_or_default();
     let expiry = read_expiry(ttl, expires_at, errors);
 
+    // `stage` names a hidden copy of the collection that several appends can build up. `commit`
+    // moves that copy to the key.
     if commit && stage.is_none() {
         errors.push("/commit", "requires stage");
     }

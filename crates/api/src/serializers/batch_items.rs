@@ -1,4 +1,11 @@
 //! Parses and validates the JSON body of a batch request.
+//!
+//! 1. serde parses the body in a single pass if every item has the common form, `BatchItemInput`.
+//!    Otherwise, that result is discarded and `parse_batch_by_field` starts again.
+//! 2. Either parser produces one `DraftItem`, which is not validated yet, for each item.
+//! 3. `CheckedItems::add` validates each draft, and keeps either the item or its errors.
+//! 4. `WriteBatch::new` checks the valid items for duplicate keys. It runs even if other items were
+//!    invalid, so that one response lists both kinds of error.
 
 mod draft_item;
 
@@ -181,8 +188,10 @@ struct BatchInput {
 #[derive(Default)]
 struct CheckedItems {
     valid: Vec<Item>,
-    /// The index in the request of each valid item.
+    /// The index in the request of each valid item. If only item 1 of three is invalid, this is
+    /// `[0, 2]`.
     positions: Vec<usize>,
+    /// The original Redis names from the items' `redis_name` fields.
     names: Vec<LongName>,
     /// The number of items so far, including the invalid ones.
     count: usize,

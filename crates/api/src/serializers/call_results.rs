@@ -1,5 +1,12 @@
-//! Serializes the responses to a list of calls. Small bodies are copied into one buffer. A large
-//! body is passed through as it is produced, and keeps its own memory reservation.
+//! Serializes the responses to the requests (*calls*) of a `POST /calls/` as one JSON document:
+//!
+//! ```text
+//! {"responses":[{"status":200,"headers":{...},"body":...},...]}
+//! ```
+//!
+//! Small bodies are copied into one buffer. A large body is passed through as it is produced, and
+//! keeps its own memory reservation. One large body thus splits the output into three parts: the
+//! buffer before it, the body itself, and a new buffer after it.
 
 use std::{io::Write, mem, sync::Arc};
 

@@ -1,5 +1,12 @@
 //! Serializes entries as JSON. Small responses use a single buffer. Large responses are streamed in
 //! chunks so that a page of many megabytes is not held in memory twice.
+//!
+//! A *chunk* is one frame of the response body. A *segment* is a piece of one value that is encoded
+//! in a single step. `ChunkedArrayBody` fills each chunk with whole small elements and with
+//! segments of large values, so one value can span many chunks.
+//!
+//! A `reservation` is any value that keeps memory reserved in the server's budget until it is
+//! dropped. This module never inspects it, and only keeps it alive while the bytes are being sent.
 
 use std::{
     convert::Infallible,
@@ -23,7 +30,8 @@ use serde_json::ser::Formatter;
 use super::time::write_time;
 use crate::{operation::ELEMENTS, request::key::ENCODED};
 
-/// The start of the value of a *paged* collection, whose elements are stored separately.
+/// A *paged* collection stores its elements separately, and its entry's value is only a *head* that
+/// starts with these bytes. The JSON of such an entry gets an `elements_url`.
 const PAGED_HEAD_START: &[u8] = b"{\"tree\":";
 /// The approximate chunk size. A response up to this size is sent as a single buffer.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -320,8 +328,10 @@ pub(crate) fn array_body(
 /// A body that serializes array elements in chunks. Each entry is dropped as soon as it has been
 /// written, and the memory reservation is released with the last chunk.
 struct ChunkedArrayBody<S> {
+    /// The text before the elements. It is empty after the first chunk.
     before: Vec<u8>,
     elements: std::vec::IntoIter<ArrayElement>,
+    /// The large entry that must be finished before the next element starts.
     current: Option<PartialEntry>,
     /// The text after the array. It is `None` once the whole body has been written.
     after: Option<Vec<u8>>,

@@ -25,6 +25,8 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
     json::check_syntax(text)?;
     let commands = split_commands(text, mode)?;
 
+    // All arguments share the buffer `bytes`, and a command is a list of ranges in that buffer. For
+    // example, `["GET", "a"]` becomes the bytes `GETa` and the ranges `0..3` and `3..4`.
     let mut batch = RedisBatch::default();
     let mut bytes = Vec::with_capacity(body.len());
     let mut remaining_arguments = REDIS_ARGUMENTS_MAX;

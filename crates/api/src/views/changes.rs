@@ -1,5 +1,9 @@
 //! `GET /changes/` serves the change feed in commit order, either in pages with long polling or as
 //! server-sent events.
+//!
+//! Both forms read pages from a `Watcher`, which holds the client's cursor. `Watcher::next` returns
+//! an empty page if the wait ends without changes. It returns `None` only if the server is shutting
+//! down or the client's token is no longer valid, and that ends an event stream.
 
 use std::time::Duration;
 
@@ -233,6 +237,8 @@ async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
 /// before the event is sent. This byte cannot occur in JSON.
 const LINE_END: char = '\0';
 
+/// Serializes a page as `id: CURSOR`, `data: JSON` and an empty line. A page without updates has no
+/// `data` line.
 fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
     let id = format!("id: {}{LINE_END}", page.next);
     let body = if page.has_updates {

@@ -1,4 +1,14 @@
 //! `GET /kv/` lists keys in order, one page at a time.
+//!
+//! The query selects one of three kinds of page:
+//!
+//! - With `delimiter`, the page groups keys into folders (`delimited_response`).
+//! - With `count_only`, the page has only the number of entries (`count_response`).
+//! - Otherwise, the page lists entries. A Redis name that is too long for a key is stored under a
+//!   *shortened* key, and `redis_names` adds the original names of such keys.
+//!
+//! With `preview`, a second read fetches the start of each value. Previews and Redis names can both
+//! cut a page short, and the next page then continues after the last entry that remains.
 
 use axum_core::{body::Body, extract::Request};
 use http::{StatusCode, header};

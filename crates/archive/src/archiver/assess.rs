@@ -2,6 +2,15 @@
 //!
 //! A *history* is one timeline of revisions (see `history.rs`). An archive has several histories if
 //! a store was cloned, rolled back or restored to an earlier point in time.
+//!
+//! `rescan` has four steps:
+//!
+//! 1. List the archive and read the snapshot manifests.
+//! 2. Compare each other history with this store. Its writes are *missing* if this store lacks
+//!    them, unless a point-in-time restore deliberately *abandoned* them.
+//! 3. If requested, run *retention*, which deletes expired objects, unless writes are missing.
+//! 4. Update the status. This includes the *base* snapshots, from which the log can be replayed up
+//!    to the last archived record, and any *loss*, which is an object that has disappeared.
 
 use std::{collections::HashSet, ptr, sync::Arc, time::Duration};
 
@@ -46,6 +55,7 @@ pub(super) async fn rescan(
         let status = context.status.lock();
         (status.archived, status.gaps)
     };
+    // No record is known until the session has listed the archive for the first time.
     let Some(record) = archived else { return Ok(()) };
 
     let objects = context.archive.list_merged().await?;

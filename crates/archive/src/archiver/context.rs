@@ -35,6 +35,7 @@ pub struct ArchiverOptions {
 
 pub(super) struct ArchiverContext {
     pub(super) archive: ArchiveHandle,
+    /// The local store whose log and snapshots are archived.
     pub(super) source: Arc<dyn ArchiveSource>,
     pub(super) options: ArchiverOptions,
     pub(super) status: Mutex<ArchiverStatus>,
@@ -83,7 +84,8 @@ impl ArchiverContext {
             .unwrap_or(Duration::from_secs(ARCHIVE_KEEP_SECONDS_DEFAULT))
     }
 
-    /// Returns whether this store's data includes a record.
+    /// Returns whether this store's data includes a record. A record is identified by its number
+    /// and its *incarnation*, which is the run of the log writer that wrote it.
     pub(super) fn is_local(&self, record: RecordId) -> bool {
         // The archiver uploads from the local log, so this store has every record of the same
         // incarnation up to the last archived one, even if the log has been purged since.
@@ -91,8 +93,9 @@ impl ArchiverContext {
             last.incarnation == record.incarnation && record.number <= last.number
         });
 
-        // A resume point covers a state that this store has had, such as the one it was restored
-        // from, without needing the log. The read covers any record that the log still continues.
+        // A resume point is a record at which this store has been, such as the one it was restored
+        // from, so it needs no log as proof. Any other record is local if the log continues from
+        // it.
         is_archived
             || self.source.resume_points().contains(&record)
             || check_log_continues_from(&*self.source, record).is_ok()

@@ -1,5 +1,10 @@
 //! Summarizes the result of the last scan, so that a few cheap requests can verify that the archive
 //! still matches it.
+//!
+//! A *scan* lists the whole archive and produces `ExpectedObjects`. Between scans, `verify.rs`
+//! checks that the paths in `required` and `diverged` still exist. It also lists the store names
+//! and the ends of at most two logs, to find lost log objects and uploads by another server. A
+//! *store* is one kvstore database, and a *history* is one timeline of its revisions.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -19,6 +24,7 @@ pub(super) struct ExpectedObjects {
     /// For each history with writes that this store lacks, the path of the history's last object.
     /// If that object disappears, an operator has probably discarded the history.
     pub(super) diverged: Vec<String>,
+    /// The names of the known stores, including this one. A new name reveals another writer.
     pub(super) stores: HashSet<Arc<str>>,
     /// The number of the first record in this store's newest verified log object. The next
     /// verification lists the log from here.

@@ -1,5 +1,15 @@
-//! Uploads the log in order, one object at a time, and retries each upload until it succeeds. If
-//! the required log has been purged, writes a gap marker instead.
+//! Uploads the log in order, one object at a time, and retries each upload until it succeeds.
+//!
+//! The *cursor* is the last archived record, and the records after it are the *backlog*. If those
+//! records have been purged or are corrupt, the uploader writes a *gap marker*, an empty object
+//! that names the skipped range. The *base* snapshots, from which the latest state could be
+//! restored, are then no longer usable for that, and a new snapshot is needed.
+//!
+//! Record numbers decide what is uploaded. The byte counts only trigger work and feed metrics:
+//!
+//! - `written_bytes` is the log that the store has appended since it was opened.
+//! - `archived_bytes` is the uploaded part of `written_bytes`. A large difference starts an upload.
+//! - `log_bytes` is the log that was uploaded since the last snapshot, and can trigger a snapshot.
 
 use std::{
     sync::Arc,
@@ -175,6 +185,7 @@ impl LogUploader<'_> {
         };
         let bytes: u64 =
             records.iter().map(|record| (record.headers.len() + record.values.len()) as u64).sum();
+        // A full read suggests that more records are waiting after this object.
         let has_backlog = bytes >= bytes_max;
 
         let before = (self.cursor.record, self.cursor.position);

@@ -5,6 +5,15 @@
 //! a follower. A session starts with a scan of the archive (`resume.rs`). Three tasks then run
 //! concurrently: one uploads the log (`log_upload.rs`), one takes snapshots and runs retention
 //! (`schedule.rs`), and one verifies that the archive is still intact (`verify.rs`).
+//!
+//! Three cancellation tokens stop this work:
+//!
+//! - `finish` asks the archiver to upload the remaining log and then exit. `Archiver::stop` cancels
+//!   it first.
+//! - `abort` stops everything at once, when the time limit of `stop` expires or the handle is
+//!   dropped.
+//! - `cancel` ends one session. It follows `abort`, and is also canceled when the log task finishes
+//!   or the node becomes a follower.
 
 mod assess;
 mod backoff;
@@ -243,6 +252,7 @@ async fn run(context: Arc<ArchiverContext>) {
 enum SessionEnd {
     /// The server is shutting down, and all writes are archived.
     Finished,
+    /// The node became a follower, or the archiver was aborted.
     Interrupted,
 }
 

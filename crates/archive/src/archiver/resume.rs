@@ -3,6 +3,13 @@
 //! node may have uploaded more log, or the data directory may have been rolled back. The content of
 //! the archive therefore takes precedence.
 //!
+//! A *session* is one period of archiving, and its *cursor* is the last archived record. The
+//! candidates for the cursor are the last archived record of each run of the log writer, and the
+//! store's *resume points*: the saved upload progress, the last record at startup, and the record
+//! from which the store was restored. `find_cursor` picks the highest candidate that the archive
+//! contains and that the local log continues from. The *origins* of a store are the stores that it
+//! was restored from, and their objects provide candidates too.
+//!
 //! No log is uploaded until the location has been listed, which takes one request per 1,000 objects
 //! (about 70 requests for a busy week). After a startup or a leader change, the lag can therefore
 //! exceed `--archive-every`. The reported lag (`behind_seconds`) includes the time spent listing.

@@ -4,9 +4,14 @@
 //! there are newer writes, if the log has grown large compared with the data, or if an operator
 //! requests one.
 //!
-//! Retention runs as part of a scan. The archive is scanned after each snapshot and also
-//! periodically. Periodic scans are more frequent while uploads fail, because the object store may
-//! be full and retention may free some space.
+//! A new snapshot is *unconfirmed* until a *scan*, which lists the whole archive, has found it.
+//! Each iteration of `run_snapshot_schedule` runs a periodic scan if one is due. Unless it is
+//! backing off after a failure, it then takes a snapshot that is due, or else confirms the last
+//! one, or else sleeps.
+//!
+//! Retention deletes expired objects, and runs as part of both kinds of scan. Periodic scans are
+//! more frequent while uploads fail, because the object store may be full and retention may free
+//! some space.
 
 use std::{
     sync::Arc,
@@ -79,7 +84,8 @@ struct SnapshotSchedule<'a> {
     cancel: &'a CancellationToken,
     scans: PeriodicScans,
     backoff: ArchiverBackoff,
-    /// The number of gap markers when the status was last read.
+    /// The number of gap markers when the status was last read. A gap marker stands for log records
+    /// that could not be archived, so only a new snapshot makes later writes restorable.
     seen_gaps: u64,
     /// The number of snapshot requests when the status was last read.
     seen_requests: u64,

@@ -2,6 +2,10 @@
 //! files that the archive lacks, waits until the log is archived up to the checkpoint, and finally
 //! writes the manifest.
 //!
+//! A *checkpoint* is a local copy of the storage engine's files at one log record. The *manifest*
+//! lists those files, and the snapshot exists only once its manifest does. A *gap* is a range of
+//! log records that could not be archived.
+//!
 //! Files are named after their content hash, and every file is hashed again for every snapshot. An
 //! SST file that has changed on disk is therefore stored under a new name.
 
@@ -37,7 +41,9 @@ struct UploadedSnapshot {
     claim: Option<String>,
 }
 
-/// The counters of the status before a checkpoint was created.
+/// The counters of the status before a checkpoint was created. The log uploader and operators keep
+/// changing the counters during a snapshot, and the snapshot accounts only for these earlier
+/// values. For example, a request that arrives during the upload still gets a snapshot of its own.
 struct CountersAtStart {
     gaps: u64,
     log_bytes: u64,

@@ -1,4 +1,15 @@
 //! Tracks the progress of an archiver session and derives the health status and metrics from it.
+//!
+//! A write can be restored if the archive has a *base* snapshot and all of the log from that
+//! snapshot up to the write. The reported *lag* is therefore the longer of two durations:
+//!
+//! - The time since `caught_up_at`, if there is a *backlog* of records to upload.
+//! - The time since `no_base_since`, if there is no base snapshot. This is the case before the
+//!   first snapshot, and after a *gap*, which is a range of records that could not be archived.
+//!
+//! A gap is *open* until the uploader has stored a marker object for it, and is then counted in
+//! `gaps`. A long task notes `gaps` when it starts, and calls `has_gap_since` before using its
+//! result.
 
 use std::time::{Duration, Instant};
 

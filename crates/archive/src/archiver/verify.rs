@@ -4,6 +4,14 @@
 //! A verification compares the archive with the last scan, using at most three single-page listings
 //! and a few HEAD requests. If anything differs, a full scan determines what happened. This task
 //! runs concurrently with snapshots, because a snapshot can take a long time.
+//!
+//! There are two schedules. A `Full` verification runs every `busy_interval` while the store
+//! receives writes, and every `VERIFY_INTERVAL_IDLE` otherwise. In between, an `OtherWriters`
+//! verification runs every `VERIFY_INTERVAL`, but only shortly after the session starts or while
+//! the archive has writes that this store lacks.
+//!
+//! The *marker* is an empty object that the first startup writes. Its absence means that the
+//! location was emptied or unmounted.
 
 use std::{
     sync::Arc,
@@ -97,6 +105,7 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
         context.status.lock().verification_problem = Some(error.to_string());
     }
 
+    // The scan above or a new snapshot clears this field. `Archiver::stop` limits the wait.
     while context.status.lock().no_base_since.is_some() {
         context.tick().await;
     }
@@ -265,6 +274,10 @@ async fn compare(
 /// This follows the chain of objects backward, from the last archived record to the last verified
 /// object. If the chain is broken, an object is missing. If a new object is not part of the chain
 /// and this store lacks its last record, another server uploaded it.
+///
+/// For example, suppose that `log_from` is 11, record 30 is the last archived one, and the listing
+/// has objects with the records 11 to 20 and 21 to 30. `needed` then goes from 30 to 20 to 10,
+/// which is before `log_from`. If the first object were lost, `needed` would stay at 20.
 async fn compare_own_log(
     context: &ArchiverContext,
     store: &Arc<str>,

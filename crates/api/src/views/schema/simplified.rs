@@ -1,6 +1,10 @@
 //! Derives the simplified OpenAPI document, which has no unions, because the client generators for
 //! C# and Java handle `oneOf` badly. The standard document keeps its unions, because existing
 //! programs depend on the types that were generated from them.
+//!
+//! A *union* is a schema with `oneOf`, and its *variants* are the alternatives. The constants below
+//! list the schemas that are changed or removed. The editing functions return `None` if the
+//! document lacks a part that they expect, and `Some(())` means success.
 
 use yaml_serde::{Mapping, Value};
 
