@@ -1,4 +1,11 @@
 //! The size limits, rates and intervals of the archive.
+//!
+//! The archiver uploads the store's log as *log objects*, and sometimes a *snapshot*, which
+//! consists of the files of a storage engine checkpoint and a *manifest* that lists them. It
+//! watches the archive in two ways. A *scan* lists the whole archive and reads every manifest, and
+//! may run *retention*, which deletes expired objects. A *verification* uses a few cheap requests
+//! to compare the archive with the last scan. The *upload interval* is the setting
+//! `--archive-every`.
 
 use std::time::Duration;
 
@@ -28,7 +35,8 @@ pub(crate) const FILE_ATTEMPTS_MAX: u32 = 5;
 /// The maximum number of times that a restore is planned again because objects are missing or
 /// corrupt.
 pub(crate) const RESTORE_ATTEMPTS_MAX: usize = 32;
-/// An upper bound on how far the revision can advance between two fsyncs of the log.
+/// An upper bound on how far the revision can advance between two fsyncs of the log. A restore
+/// treats a larger jump as a range of revisions that an earlier restore skipped.
 pub(crate) const REVISIONS_PER_SYNC_MAX: i128 = 1_000_000;
 /// A snapshot is due once the log after the previous snapshot is this many times as large as that
 /// snapshot.
@@ -44,8 +52,8 @@ pub(crate) const SNAPSHOT_INTERVAL_MIN: Duration = Duration::from_secs(3_600);
 /// A store with new writes takes a snapshot once its newest snapshot is this old. The files of an
 /// unfinished snapshot are also deleted at this age.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
-/// Retention trusts the clock only after this long, which gives the operator time to correct a
-/// wrong clock.
+/// Retention trusts the current time only after the archiver has run for this long. A machine may
+/// boot with a clock that is far ahead, which would make every object look expired.
 pub(crate) const CLOCK_TRUST_DELAY: Duration = Duration::from_secs(3_600);
 /// The longest time between two scans of the whole archive.
 pub(crate) const SCAN_INTERVAL_MAX: Duration = Duration::from_secs(6 * 3_600);

@@ -10,6 +10,11 @@
 //! An incarnation is one run of a log writer. `<previous incarnation>` is the incarnation that
 //! wrote the record directly before `<first record>`. The first number in a name has 20 digits,
 //! incarnations have 16 hex digits, and times are microseconds since the Unix epoch.
+//!
+//! For example, a log object with the records 11 to 20 has record 10 as `before` and record 20 as
+//! `last`, and its `first()` is 11. A gap marker for the same range has the same `before` and
+//! `last`. It contains no records, so like a snapshot it only stands for the point `last`, and its
+//! `first()` is 20.
 
 use std::{fmt, sync::Arc};
 

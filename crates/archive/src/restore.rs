@@ -74,11 +74,13 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             obstacles.avoid_snapshots_from(first_replayed, &target, archive.location())?;
         }
 
-        // A later attempt must not restore less than the first one would have.
+        // The archive is listed again for each attempt, so the selected history may have changed. A
+        // later attempt must not restore less than the first one would have.
         let required_record = *first_target.get_or_insert(target.record);
         if !target.history.contains(required_record) {
             break;
         }
+        // Without a plan, every way to the target needs an object that must be avoided.
         let Some(plan) = plan_restore(&target, &obstacles.avoided) else { break };
         let missing = missing_writes(archive, &objects, &histories, target.history).await?;
 

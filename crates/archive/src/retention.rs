@@ -5,6 +5,13 @@
 //! snapshot from before the period and everything after that snapshot. It also keeps at least two
 //! snapshots of each such history. An object only counts as old if both the object store's clock
 //! and kvstore's clock show it to be old, because either clock may have been wrong.
+//!
+//! For example, with a period of 7 days and snapshots that are 10, 8, 5 and 1 days old, the *base*
+//! is the snapshot that is 8 days old. A restore to 7 days ago starts from the base, so only the
+//! oldest snapshot and the log up to the base expire.
+//!
+//! A *history* is one timeline of revisions. Histories that have branched share their earlier
+//! objects, so an object expires only if no history needs it.
 
 use std::{collections::HashSet, ptr, time::Duration};
 
@@ -114,6 +121,7 @@ impl Cutoff {
         Self { object_store_time: minus(own_history.written, age), kvstore_time: minus(now, age) }
     }
 
+    /// Returns whether both times are before the cutoff, which means that they count as old.
     fn is_after(&self, object_store_time: Timestamp, kvstore_time: Timestamp) -> bool {
         object_store_time < self.object_store_time && kvstore_time < self.kvstore_time
     }
@@ -123,7 +131,8 @@ impl Cutoff {
 ///
 /// Histories can share a snapshot. If one history keeps a shared snapshot, the other unexpired
 /// histories must keep their log from that snapshot on, or they would appear to have lost records.
-/// Keeping more can affect further histories, so this repeats until nothing changes.
+/// Keeping more can affect further histories, so this repeats until nothing changes. The loop ends
+/// because each change lowers a value of `kept_from` to an older snapshot.
 fn kept_objects(
     histories: &[ArchivedHistory<'_>],
     mut kept_from: Vec<u64>,

@@ -1,6 +1,18 @@
 //! Selects the history, the target record and the objects for a restore, without any I/O.
 //!
-//! If the choice is ambiguous, selection fails and the user must specify a history.
+//! A *history* is one timeline of revisions. An archive has several if a store was cloned, rolled
+//! back or restored to an earlier point. A *hole* is a range of records that a history lacks. It is
+//! a *gap* if a marker shows that the records were never archived, and otherwise they are *lost*.
+//! The *target* is the last record to restore. It is *reachable* if a snapshot at or before it is
+//! followed by contiguous log up to the target.
+//!
+//! A restore uses this module in three steps:
+//!
+//! 1. `select` finds the target. If the choice between histories is ambiguous, selection fails and
+//!    the user must specify a history.
+//! 2. If `select` returns `Unread`, the name of a log object was not enough to find the target. The
+//!    caller downloads the object, adds its record positions to `positions`, and repeats step 1.
+//! 3. `plan_restore` chooses the snapshot and the log objects that lead to the target.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -236,6 +248,8 @@ fn require_unambiguous<'a>(
         return Ok(());
     }
 
+    // The histories have diverged if each lacks the other's record. Otherwise, `other` is simply a
+    // later record on the same timeline as the target.
     let have_diverged = !other.history.contains(target.record);
     if have_diverged && target.history.conflicts_with(other.history) {
         return Err(SelectionError::AmbiguousNewestHistory(
@@ -244,6 +258,8 @@ fn require_unambiguous<'a>(
         ));
     }
 
+    // The older history competes if its record is closer to the requested point, or if both
+    // histories have reached the same revision with different writes.
     let target_distance = at.distance(target.position);
     let other_distance = at.distance(other.position);
     let is_other_closer = other_distance < target_distance;
@@ -329,6 +345,7 @@ fn require_reachable<'a>(
         return Ok(RestoreEndRecord::end_of(history, object));
     }
 
+    // No snapshot reaches the target, so only the reason remains to be determined.
     let hole_before_target = holes.iter().rfind(|hole| *hole.records.end() <= number);
     if let Some(hole) = hole_before_target {
         Err(hole_error(hole))

@@ -74,7 +74,9 @@ pub struct AppendOptions {
     pub idempotency: Option<IdempotencyKey>,
     /// The original Redis name, if the key is its shortened form, as exports contain it.
     pub redis_name: Option<String>,
-    /// Appends to a hidden copy of the key, which this ID names, instead of the key.
+    /// Appends to a hidden copy of the key, which this ID names, instead of the key. To write a
+    /// large collection atomically, send its parts with the same ID and set `commit` on the last
+    /// part.
     pub stage: Option<String>,
     /// Moves the hidden copy to the key. Unless `replace` is set, the key must not exist.
     pub commit: bool,

@@ -2,7 +2,12 @@
 //! `{"key", "value", "encoding"?, "content_type"?, "ttl"?}` or a complete entry as the server
 //! exports it.
 //!
-//! Values are copied as raw JSON, without being decoded and encoded again.
+//! `ImportLine::parse` validates a line, and `ImportLine::write_to` then writes the item. Values
+//! are copied as raw JSON, without being decoded and encoded again. The exception is an exported
+//! JSON document whose exact bytes the server would not preserve, which is sent as base64.
+//!
+//! An exported line may also have a `redis_name`. The key is then the shortened form of a Redis key
+//! name, and that field holds the original name.
 
 use std::{borrow::Cow, str};
 
@@ -312,7 +317,8 @@ fn parse_encoding(raw: &RawValue) -> Result<Cow<'_, str>, ImportLineError> {
 
 /// Encodes an exported document as base64 if embedding it in a request would change its bytes. That
 /// is the case if it has spaces around it, or if it is a string with optional escapes. An export
-/// adds no spaces, so they belong to the value.
+/// adds no spaces, so they belong to the value. Returns `None` if the value can be sent unchanged,
+/// and otherwise the quoted base64 text followed by an `encoding` field.
 fn exact_document(line: &str, value: &RawValue) -> Option<String> {
     let ValueSplit { before, value: document, after } = split_around_value(line, value)?;
     // An export writes the key, the value and the content type in this order, without spaces.

@@ -1,5 +1,13 @@
 //! Pages whose entries remain raw JSON, for callers that only forward entries and need maximum
 //! throughput.
+//!
+//! `Pages::next_raw` returns a `RawPage`, which offers two views of the same response:
+//!
+//! - `entries` returns `RawEntries`, whose `PageEntry` items are the complete entries.
+//! - `values` returns `RawValues`, whose `PageValue` items omit the version, the revision and the
+//!   creation and update times.
+//!
+//! Both kinds of items have a `write` method that appends the item as one line of JSON.
 
 use std::{borrow::Cow, collections::HashMap};
 

@@ -1,4 +1,9 @@
-//! Sends requests and retries them when that is safe.
+//! Sends requests and retries them when that is safe. `retries.rs` decides whether to retry.
+//!
+//! An error describes only its own attempt, but the caller needs the outcome of the whole call.
+//! Suppose that a write with an idempotency key loses its response, and that the retry cannot
+//! connect. The last error means "not applied", although the first attempt may have been applied.
+//! The call therefore returns the first attempt's error (`error_to_report`).
 
 use std::sync::atomic::Ordering;
 

@@ -1,5 +1,16 @@
 //! Bootstraps a cluster from the data of one node, which is either a standalone node or the
 //! survivor of a cluster that has lost its quorum.
+//!
+//! This module provides the steps, and `open.rs` calls them. `kvstore cluster recover` proceeds in
+//! this order:
+//!
+//! 1. `catch_up` applies the old Raft log to the storage engine.
+//! 2. `convert_to_single_node_cluster` stores a membership that lists only a new node ID, and moves
+//!    the old log aside.
+//! 3. The caller writes the new ID to the data directory's identity file.
+//!
+//! After an interruption between steps 2 and 3, the node still has its old ID, which the stored
+//! membership does not list. Such a node is *half recovered*, and `recover` must be run again.
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 

@@ -145,6 +145,9 @@ impl ClockReadings {
 
         // A majority of the clocks shows at least `lower`, and a majority shows at most `upper`. If
         // all voters respond, both are the median. If no majority responds, both are `None`.
+        // For example, three voters that read 100, 101 and 500 give 101 for both bounds. If the
+        // second voter does not respond, the bounds are 100 and 500, and a cluster clock between
+        // them has no majority against it.
         let last_of_majority = self.majority - 1;
         let lower = earliest.iter().nth_back(last_of_majority).copied();
         let upper = latest.get(last_of_majority).copied();

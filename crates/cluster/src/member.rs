@@ -1,5 +1,9 @@
 //! Defines `LocalMember`, a cluster node. It applies committed entries and forwards its clients'
 //! writes to the leader. While it is the leader, it orders the writes of all nodes.
+//!
+//! This file holds the node's shared state. The modules under `raft`, `health`, `membership` and
+//! `writes` add the behavior in their own `impl LocalMember` blocks, and `store/start.rs` starts
+//! the background tasks.
 
 use std::{
     collections::HashMap,
@@ -50,9 +54,13 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) peers: Arc<Peers>,
     pub(crate) snapshots: SnapshotManager,
     pub(crate) receiver: ReplicationReceiver,
+    /// The other members' responses to this node's polls.
     pub(crate) contacts: MemberContacts,
+    /// Records whether this node was removed or has diverged, in which case it serves no clients.
     pub(crate) exclusion: ExclusionState,
+    /// The last committed entry that each member is known to have had on disk.
     pub(crate) log_ends: Arc<LogEnds>,
+    /// Batches the linearizable reads that wait for the leader's commit index.
     pub(crate) read_rounds: ReadRounds,
     pub(crate) timing: RaftTiming,
     pub(crate) change_retention: ChangeRetention,
@@ -73,12 +81,14 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) writer: watch::Sender<Option<Arc<EngineWriter<E>>>>,
     /// The queue of forwarded requests for each message kind (`service_requests.rs`).
     pub(crate) forward_queues: Mutex<HashMap<u8, mpsc::Sender<ForwardedRequest>>>,
+    /// Delays a batch while transactions on this node use its keys.
     pub(crate) write_gate: OnceLock<Arc<dyn WriteGate>>,
     /// The queue of forwarded batches that need the service tier (`forwarded_batches.rs`).
     pub(crate) merge_queue: Mutex<Option<mpsc::Sender<ForwardedMerge>>>,
     /// Set near the end of a shutdown, so that this node's writes are no longer sent or repeated.
     pub(crate) rejects_writes: AtomicBool,
-    /// Held while this node asks the leader to revoke its requests.
+    /// Held while this node asks the leader to revoke its forwarded requests, which is a promise
+    /// never to commit them. That makes it safe to repeat a request whose reply was lost.
     pub(crate) revoking: tokio::sync::Mutex<()>,
     pub(crate) started: Instant,
     /// The time at which this node learned of its current term.

@@ -1,5 +1,9 @@
 //! Entry points: opening a cluster node, and the offline operations that create a cluster, recover
 //! it, and check its Raft log.
+//!
+//! `bootstrap_cluster` and `recover_cluster` leave a storage engine that has data but no Raft log.
+//! The next start is the *bootstrap start* (`is_bootstrap`), which begins a new log after the
+//! engine's last record. On any other start of an existing node, a missing log is an error.
 
 use std::{path::Path, sync::Arc, time::Duration};
 

@@ -1,5 +1,8 @@
 //! Defines `NodeStatus`, a node's reply to a poll, which reports its identity, progress and health.
 //! New fields must be appended to the end of the encoding (see `messages.rs`).
+//!
+//! The *message version* is the version of the protocol between nodes. Nodes of different versions
+//! poll each other during a rolling upgrade, so some fields and values exist only for older nodes.
 
 #[cfg(test)]
 mod tests;
@@ -74,7 +77,8 @@ pub(crate) enum LeaderEligibility {
     Eligible = 0,
     /// The node can append to its log, but clients cannot reach it or it rejects new data.
     Impaired = 30,
-    /// The node lacks the space even for workers. Version 5 reads this as `CannotWrite`.
+    /// The node's free space is below `RESERVE_FREE_BYTES_MIN`, so it rejects even the writes that
+    /// keep queue workers running. Message version 5 reads this as `CannotWrite`.
     BelowReserve = 40,
     /// The node's disk is full, stalled or corrupt, or the node is shutting down.
     CannotWrite = 60,

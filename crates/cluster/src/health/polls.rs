@@ -1,5 +1,12 @@
 //! Failure detection: each node polls the other members and keeps its connections to them open.
 //! `contacts.rs` stores the responses.
+//!
+//! A *round* polls all other members at once, and each response is kept as a *contact*. From the
+//! contacts of a round, the node updates how far each member's log is known to reach, the cluster
+//! clock, the disk space of the quorum, and whether the cluster is running without this node.
+//!
+//! The *cluster number* identifies a cluster. A node that reports a different number belongs to
+//! another cluster, so its log positions must not be compared with this cluster's.
 
 use std::{sync::Arc, time::Instant};
 
@@ -145,6 +152,7 @@ impl<E: Replica> LocalMember<E> {
             }
         }
 
+        // This node counts as removed only if a majority of the other members no longer lists it.
         (without_this_node > other_members.len() / 2).then_some(ExclusionCause::Removed)
     }
 

@@ -1,5 +1,15 @@
 //! Reports the health of a node and its cluster to operators, load balancers and other nodes.
 //! Nothing in this module waits for a disk or a peer.
+//!
+//! Each audience has its own view:
+//!
+//! - `health` returns this node's `StoreState` and a description of its problems.
+//! - `eligibility` ranks this node as a leader, for elections and leadership transfers.
+//! - `cluster_status` combines this node's health with the last poll responses of the other
+//!   members.
+//! - `node_status` is this node's own response to a poll.
+//!
+//! A node is *excluded* if it was removed from the cluster or its data has diverged.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -136,6 +146,7 @@ impl<E: Replica> LocalMember<E> {
             return DiskHealth { state: StoreState::Corrupt, eligibility: CannotWrite, problem };
         }
 
+        // In these three cases, a write is waiting for space or has failed for lack of space.
         if let WriteAvailability::Full(shortage) = &availability {
             return DiskHealth::full(CannotWrite, shortage.to_string());
         }
@@ -147,6 +158,7 @@ impl<E: Replica> LocalMember<E> {
             return DiskHealth::full(CannotWrite, problem.to_owned());
         }
 
+        // Low space only rejects new data. The node can still append to its log and commit deletes.
         if let WriteAvailability::Low(shortage) = availability {
             let is_below_reserve = self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN;
             let eligibility = if is_below_reserve { BelowReserve } else { Impaired };

@@ -162,6 +162,7 @@ impl<E: Replica> LocalMember<E> {
             .map_err(|_| format!("{url} is not responding"))??;
         self.check_new_node(&members, &node, url, replaces)?;
 
+        // Adding a known member under a new URL updates its address. A voter needs nothing more.
         if has_moved(&members, node.id, url) {
             let new_address = [(node.id, BasicNode::new(url))];
             self.commit_change(ChangeMembers::SetNodes(new_address.into())).await?;

@@ -7,6 +7,14 @@
 //! - *Fork.* A node whose rollback went undetected can help to elect a leader that lacks committed
 //!   entries. Before a node accepts anything from a new leader, it therefore asks whether that
 //!   leader has the node's last committed entry.
+//!
+//! The request handler calls these checks before it passes a message to Raft:
+//!
+//! - For an append request, it calls `check_log_end`, `check_leader` and `check_entries`.
+//! - For a vote request, it calls `check_log_end` and `check_candidate`.
+//!
+//! `check_log_end` and `check_leader` can raise the alarm on this node. The other two checks only
+//! reject the sender's request.
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
@@ -130,7 +138,9 @@ impl<E: Replica> LocalMember<E> {
         reply.await.map_err(|error| error.to_string())
     }
 
-    /// Returns whether the leader's reply proves that its history does not contain `entry`.
+    /// Returns whether the leader's reply proves that its history does not contain `entry`. The
+    /// reply is a byte that is 1 if the leader has the entry, optionally followed by the position
+    /// of the leader's last write at or before that entry.
     fn shows_fork(&self, reply: &[u8], entry: LogId) -> bool {
         // The reply is empty if the node could not confirm its leadership.
         let Some((&has_entry, mut encoded_position)) = reply.split_first() else { return false };

@@ -1,5 +1,11 @@
 //! Tracks why a node is excluded from its cluster.
 //!
+//! | Cause | Serves clients | Cleared by |
+//! |---|---|---|
+//! | `AnotherCluster` | Yes | A round of polls that no longer finds the cause |
+//! | `Removed` | No | A round of polls that no longer finds the cause |
+//! | `Diverged` | No | An operator, who replaces or recovers the node |
+//!
 //! A divergence alarm is persisted in the file `EXCLUDED`, which contains the node ID followed by
 //! the reason. The alarm must survive a restart because only an operator may clear it, and the
 //! nodes that have the evidence may be down by then.

@@ -7,8 +7,8 @@
 //! necessary because an older binary can still start on an empty directory, or on one that has not
 //! received the record.
 //!
-//! The `reserve` permission needs no such record, because an older node that returns only ignores
-//! it.
+//! The `reserve` permission of API tokens needs no such record, because an older node that rejoins
+//! the cluster simply ignores that permission.
 
 use kvstore_embedded::replication::{EngineWriter, Replica};
 use kvstore_storage::{RejectionReason, StoreError};
@@ -30,7 +30,9 @@ const NO_FIELD_TTLS: StoreError = StoreError::NotSupported(
 /// How a member counts if its version is unknown because no connection to it is open.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum AbsentMembers {
+    /// The member is assumed to support the feature.
     Ignore,
+    /// The feature stays disabled until the member's version is known.
     Wait,
 }
 
@@ -44,7 +46,9 @@ impl<E: Replica> LocalMember<E> {
             return Ok(());
         }
 
-        // A node that may only have missed the record must not ask for an upgrade.
+        // The cluster may have enabled the feature although this node has not applied the record
+        // yet. Without a leader or without any data, the error therefore does not advise an
+        // upgrade.
         if matches!(*self.leader.borrow(), KnownLeader::None) {
             return Err(RejectionReason::NoLeader.into());
         }
@@ -60,8 +64,9 @@ impl<E: Replica> LocalMember<E> {
         self.engine.position().revision == Revision(0) && !self.has_enabled(&COLLECTIONS)
     }
 
-    /// A member that is down counts with the version of its last reply, so that a failed node does
-    /// not block the recovery from a full disk.
+    /// Returns whether every member supports the `reserve` permission. A member that is down counts
+    /// with the version of its last reply, so that a failed node does not block the recovery from a
+    /// full disk.
     pub(crate) async fn supports_reserve(&self) -> bool {
         // A new node learns the members from the log.
         let _ = self.wait_for_read_barrier().await;
@@ -91,6 +96,7 @@ impl<E: Replica> LocalMember<E> {
 
     /// Enables the newest feature that all members support, and with it the earlier ones.
     async fn try_enable_features(&self, writer: &EngineWriter<E>, absent: AbsentMembers) {
+        // `FEATURES` is ordered newest first.
         let mut disabled = FEATURES.iter().filter(|feature| !self.has_enabled(feature));
         let Some(feature) = disabled.find(|feature| self.all_members_support(feature, absent))
         else {

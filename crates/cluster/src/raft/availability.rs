@@ -1,4 +1,14 @@
 //! Decides how long a request waits for a leader, and when a node stops being ready.
+//!
+//! A node regularly obtains the commit index from the leader and applies its log up to that index,
+//! even if no client is reading. Each such *read round* proves that the node can serve reads. One
+//! timeout, `RaftTiming::request`, then defines these states:
+//!
+//! - A node is *ready* if its last successful round is within the timeout.
+//! - A node is *out of service* if it is stopping or excluded, or has had no successful round for
+//!   the whole timeout. A node that has just started is neither ready nor out of service.
+//! - A request is *overdue* once it has waited for the timeout. On a node that has lost its
+//!   readiness and sees no majority, it is overdue after only `WAIT_WITHOUT_QUORUM`.
 
 use std::time::Duration;
 
@@ -65,8 +75,9 @@ impl<E: Replica> LocalMember<E> {
         acknowledged.is_some_and(|at| at.elapsed() < self.timing.request() / 2)
     }
 
-    /// A new term extends the timeout up to twice its length, so that a split vote fails no
-    /// request. Because of the pre-vote, a term starts only if a majority is reachable.
+    /// Returns whether the request timeout has passed since `start`. A new term extends the timeout
+    /// up to twice its length, so that a split vote fails no request. Because of the pre-vote, a
+    /// term starts only if a majority is reachable.
     fn has_timed_out(&self, start: Instant) -> bool {
         let elapsed = start.elapsed();
         let timeout = self.timing.request();

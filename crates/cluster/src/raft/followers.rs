@@ -2,6 +2,12 @@
 //!
 //! This module only records progress. `log_retention.rs` decides how much log is retained for
 //! followers.
+//!
+//! 1. Replication reports progress through `record_accepted` and the snapshot transfer methods.
+//! 2. Retention reads `log_demands`. It may purge entries although a follower still needs them, and
+//!    announces each purge with `discard_before`.
+//! 3. Each transfer in progress races against `wait_until_discarded`, so the purge cancels the
+//!    transfers that need those entries.
 
 use std::{
     collections::BTreeMap,

@@ -30,6 +30,7 @@ impl<E: Replica> LocalMember<E> {
     /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
     /// one and whose disk is fast enough.
     pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
+        // Whether the previous check also found a healthier node.
         let mut had_successor = false;
         loop {
             sleep(POLL_INTERVAL * 2).await;

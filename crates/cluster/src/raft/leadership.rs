@@ -1,4 +1,6 @@
-//! Tracks the current leader, and runs the writer while this node is the leader.
+//! Tracks the current leader, and runs the writer while this node is the leader. The *writer* is
+//! the part of the engine that orders writes, evaluates them in commit groups and proposes each
+//! group to Raft. Every term of leadership gets a new writer.
 //!
 //! A new leader first commits a blank entry. Once that entry is applied locally, so are all older
 //! entries, and the next commit group is evaluated against the latest state. Without this step,

@@ -13,6 +13,11 @@
 //! log that is larger than the data. Followers, snapshot recipients and the archive may use at most
 //! half of the disk space above the free-space threshold. Close to the threshold, only the entries
 //! needed for a restart are retained.
+//!
+//! `ChangeRetention` is the configured size and age of the recent log that is kept for the change
+//! feed. The *threshold* is the free disk space below which the node rejects new data. Each closed
+//! file is judged by `later_bytes`, the size of all newer files: with a limit of 100 MiB, a file is
+//! kept until 100 MiB of log follow it.
 
 use std::{
     sync::Arc,

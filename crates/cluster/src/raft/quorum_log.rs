@@ -3,6 +3,13 @@
 //!
 //! Only the leader commits through this log. It commits one record at a time, in the term that was
 //! passed to [`QuorumLog::set_leader_term`].
+//!
+//! A request that another node has forwarded carries a `ForwardId`, which consists of a term, a
+//! sender and a sequence number. The leader logs a *receipt* with that ID in the request's record,
+//! so the sender can learn the outcome from its own log. A sender that has lost a reply can ask the
+//! leader to *revoke* its requests up to a sequence number. Requests that are revoked or name
+//! another term are never committed afterwards, so the sender can safely repeat those that have no
+//! receipt.
 
 use std::{
     collections::HashMap,
@@ -47,7 +54,7 @@ pub(crate) struct QuorumLog {
     pub(crate) proposals: Arc<ProposalTracker>,
     pub(crate) replica_space: Mutex<Option<ReplicaSpace>>,
     raft: OnceLock<(Raft, Handle)>,
-    /// The term in which this node is the leader, if it is the leader.
+    /// The term of this node's current or most recent writer, or 0 before the first one.
     term: AtomicU64,
     /// The last revoked sequence number of each term and sender.
     revoked: Mutex<HashMap<(u64, u64), u64>>,

@@ -5,6 +5,10 @@
 //! leadership. Waiting reads are batched: one read index request is in flight at a time, and reads
 //! that arrive during it share the next request. Reads never rely on a leader lease, because the
 //! clock of a suspended machine stops and its lease would not expire.
+//!
+//! Keys expire by the timestamp of the last applied entry, not by a node's own clock. On an idle
+//! cluster, that timestamp stands still. If a key is due to expire, the leader therefore commits an
+//! entry with the current time and includes that entry in the read index.
 
 use std::sync::{Arc, atomic::Ordering};
 

@@ -4,6 +4,16 @@
 //! writes. If the leader disappears, the forwarding node therefore either applies that receipt, or
 //! first applies an entry of a later term, which proves that the request will never be applied. A
 //! commit therefore needs its receipts even if its writes cancel out.
+//! The forwarding node calls `register` before it sends a request, and then waits on the returned
+//! `PendingReceipt`. The first of these calls determines the outcome:
+//!
+//! | Call | Event | Outcome |
+//! |---|---|---|
+//! | `applied` | The receipt was applied | `Applied`, or `Unknown` if the response is omitted |
+//! | `reached_term` | An entry of a later term is next | `Discarded` |
+//! | `revoked` | The leader promised never to commit the request | `Discarded` |
+//! | `abandon` | Receipts may have been missed, as after a snapshot | `Unknown` |
+//!
 //!
 //! ```text
 //! receipt   sender (8 bytes), sequence, response (empty if it was too large)

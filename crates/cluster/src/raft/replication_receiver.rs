@@ -1,6 +1,10 @@
 //! Passes entries and snapshots from the leader to this node's Raft instance. It applies
 //! backpressure if the disk or the state machine falls behind.
 //!
+//! A *backlog* exists while the disk is full, or while too many earlier entries are not yet synced
+//! or applied. Raft appends every entry that it receives, so entries and snapshots wait here until
+//! the backlog clears, and are rejected after a timeout. Heartbeats skip that wait.
+//!
 //! Rejecting a request is always safe, because Raft treats it like a lost message. This module must
 //! not depend on the network transport.
 

@@ -1,5 +1,12 @@
 //! The Raft state machine. It applies committed entries to this node's engine in log order, and no
 //! other code does so.
+//!
+//! Each data entry names the *position* (revision and timestamp) at which the leader evaluated it.
+//! If this node is at a different position, it has *diverged*. It then skips that entry and all
+//! later ones, but reports no error to Raft. A background task raises the alarm.
+//!
+//! Applying an entry also tells waiting writes their outcome. `proposals` tracks the entry that
+//! this node has proposed as the leader, and `receipts` tracks the requests that it has forwarded.
 
 use std::{
     io,

@@ -1,5 +1,11 @@
 //! Receives a snapshot from another node. Only one transfer is active at a time. It is discarded if
 //! another transfer starts, a chunk cannot be written or the sender goes silent.
+//!
+//! 1. `handle_offer` checks the free disk space. If it rejects the offer, `shortfall_bytes` tells
+//!    log retention how much space to free for the sender's next attempt.
+//! 2. `write_chunk` stores the files. Each chunk names its *session*, which identifies the
+//!    transfer. A chunk of a new session at offset 0 starts that transfer.
+//! 3. `take_snapshot` syncs the files and passes their directory to the caller for installation.
 
 use std::{
     fs::{self, File, OpenOptions},

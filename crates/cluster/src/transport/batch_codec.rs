@@ -1,4 +1,14 @@
 //! The wire format of writes that are forwarded to the leader, and of the leader's replies.
+//!
+//! ```text
+//! batch    idempotency key and request hash (optional), items, space class, request count
+//! item     key, condition, mutation
+//! restore  expected revision, items (each a key, a header and a value)
+//! reply    applied entries (8 bytes), then `NOT_LEADER`, `DONE` + outcome, or `FAILED` + error
+//! ```
+//!
+//! The *space class* determines how little free disk space the leader may have and still accept the
+//! batch. The *request count* is the number of client requests that the batch combines.
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionClass, RejectionReason, SpaceClass, StoreError};

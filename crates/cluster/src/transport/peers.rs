@@ -1,6 +1,11 @@
 //! The pool of connections to the other nodes. There is one connection per peer and purpose, dialed
 //! on demand. A call may also use a connection that the peer dialed, so two nodes can communicate
 //! as long as either one can connect to the other.
+//!
+//! A connection is *outbound* if this node dialed it, and *inbound* otherwise. Outbound connections
+//! are stored by URL, and the node behind a URL can change, so a call checks the peer's ID first.
+//! Inbound connections are stored by node ID. A member's *URL* comes from the Raft membership, and
+//! its *address* is where `locate` last found it, which differs only if the member has moved.
 
 use std::{
     collections::HashMap,

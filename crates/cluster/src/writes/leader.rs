@@ -1,5 +1,9 @@
 //! Commits writes on the leader, and keeps it from committing a forwarded request that its sender
 //! may repeat.
+//!
+//! If a forwarding node loses the reply to a request, it asks the leader to *revoke* its requests.
+//! Each of them has then either been committed with a *receipt*, which the sender finds in its own
+//! log, or will never be committed and can be repeated.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,6 +43,7 @@ impl<E: Replica> LocalMember<E> {
         self.log.revoke(last);
 
         // The committer may still be working on a group that it evaluated before the revocation.
+        // This extra entry is committed after that group, so the returned count includes the group.
         self.commit_current_time(&writer, &[]).await
     }
 

@@ -10,6 +10,10 @@
 //!           after `DECLINED`: 1 if the recipient is not the leader
 //!           after `HANDLED`: the number of entries that the leader has applied (8 bytes), response
 //! ```
+//!
+//! On the sending node, the result is an `Option<Bytes>`. `Some` holds the response, and `None`
+//! means that nothing was executed and that the sender must handle the request itself. A
+//! *broadcast* uses the same messages, but goes to the other members regardless of who leads.
 
 use std::time::Duration;
 

@@ -1,6 +1,18 @@
 //! The retry rules for writes and transactions. A request goes to the current leader, and is
 //! repeated whenever it is known not to have been applied. If the leader's reply is lost, the log
 //! provides the outcome (`receipts.rs`).
+//!
+//! A forwarded attempt carries an ID, and the leader logs a *receipt* with that ID when it commits
+//! the request. An attempt ends in one of these ways:
+//!
+//! - The reply or the receipt arrives, and its result is returned.
+//! - The attempt was certainly not applied, so it is repeated. `WriteReply::NotLeader` stands for
+//!   all such cases, including an unreachable leader and a term that ended without a receipt.
+//! - The reply is lost. This node then asks the leader to *revoke* the request, which is a promise
+//!   not to commit it any more. Once the leader agrees, one of the first two cases applies.
+//! - The outcome stays unknown. Only an idempotent request is then repeated.
+//!
+//! The retries end when the request has waited too long for a leader (`is_overdue`).
 
 use std::{
     pin::{Pin, pin},

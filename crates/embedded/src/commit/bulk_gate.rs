@@ -7,6 +7,16 @@
 //!
 //! While background work is behind, a holder also waits for the engine. That keeps the engine below
 //! the limits at which the committer sleeps, which would delay all writes.
+//!
+//! Medium and large writes wait in separate *lanes*. Each lane admits writes until their total cost
+//! would fill one commit group. A bulk write uses the gate as follows:
+//!
+//! 1. `enter` waits for the permit. The wait fails once the lane has made no progress for
+//!    `queue_wait`, or after `BULK_QUEUE_WAITS_MAX` times that duration in total.
+//! 2. `during` wraps the *prefetch*, which reads the current state of the write's keys. A batch
+//!    with patches enters the gate again after its prefetch.
+//! 3. `throttle` waits while the engine is behind on flushes or compactions.
+//! 4. The committer calls `finish` after the commit, which counts as progress of the lane.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -1,5 +1,13 @@
 //! Evaluates a commit group. Each batch sees the stored state plus the changes of earlier batches
 //! in the group. The resulting changes are committed atomically.
+//!
+//! Evaluation writes nothing. It returns one outcome per batch and one `CommitRecord` with all
+//! changes. A key's *header* is its metadata, such as its revision and expiry. A header or a value
+//! comes from the first of these sources that has it:
+//!
+//! 1. The changes of earlier batches in the group.
+//! 2. The data that was *prefetched* before the batch was queued, unless the key has changed since.
+//! 3. The stored state, which may need a disk read.
 
 use foldhash::HashMap;
 use kvstore_storage::{EngineError, Position};

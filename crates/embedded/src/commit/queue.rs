@@ -3,6 +3,11 @@
 //!
 //! Each job is removed exactly once, either by the committer or by its caller. This guarantees that
 //! a batch reported as *not applied* is never applied later.
+//!
+//! A *hold* briefly keeps the committer from taking the next job, while callers can still push
+//! jobs. The committer starts a hold if it expects a follow-up batch that should join the next
+//! group. The hold ends when its `CommitHold` is dropped, when `release` is called, or at its
+//! deadline.
 
 use std::{
     sync::{Arc, Weak},

@@ -18,6 +18,10 @@
 //! checkpoints/  checkpoints that are being read; leftovers are deleted at startup
 //! RESTORING     marks a restore that is in progress or was interrupted
 //! ```
+//!
+//! A cluster node replaces its database with a snapshot in two steps. `adopt_snapshot` gives the
+//! snapshot a new `db-*` name, and `switch_to` makes it current. Each step lists the database that
+//! is not in use as removable in `CURRENT`, so the next startup cleans up after a crash.
 
 use std::{
     fs::{self, File},
@@ -189,7 +193,8 @@ impl DataDirectory {
         self.bootstrap_record == Some(record)
     }
 
-    /// Returns the ID that `record` has in the Raft log.
+    /// Returns the ID that `record` has in the Raft log, where the incarnation is a Raft term. The
+    /// bootstrap record was written before the cluster existed, so it gets `BOOTSTRAP_TERM`.
     pub(crate) fn to_raft_id(&self, record: RecordId) -> RecordId {
         if self.is_bootstrap_record(record) {
             RecordId { incarnation: BOOTSTRAP_TERM, ..record }

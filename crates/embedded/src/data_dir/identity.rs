@@ -12,6 +12,21 @@
 //!
 //! The formats in the last three rows use the same files. The numbers differ so that a version
 //! refuses to open a directory that may contain a [`DataFeature`] that it lacks.
+//!
+//! The file is text. Only the first two lines below are always present, and a record is written as
+//! its number and its incarnation:
+//!
+//! ```text
+//! kvstore format <number>
+//! id <32 hex digits>
+//! restored from <store> at revision <n>   the source of a restored backup
+//! made from <store>                       an earlier store that this data descends from
+//! continues record <record>               the last record restored from an archive
+//! abandons record <record>                the end of the history that a restore discarded
+//! revisions continue above <n>            the highest revision that others may have issued
+//! keeps tokens                            the restore kept the API tokens
+//! begun at record <record>                the last record when a cluster was bootstrapped
+//! ```
 
 use std::{
     fs::{self, File},

@@ -4,6 +4,15 @@
 //! The amount of free space is not a reliable signal, because quotas, inodes and file system
 //! overhead can make writes fail earlier. The disk is therefore considered full from a failed write
 //! until the next successful one.
+//!
+//! The three flags describe increasingly severe conditions:
+//!
+//! - *Rejecting* lasts from `record_failure` to `record_success`. New writes may still be
+//!   attempted.
+//! - *Waiting* lasts from `wait` to `end_wait`. A logged write can no longer be rejected, so it is
+//!   retried, and no other write is accepted in the meantime.
+//! - *Stuck* means that the storage engine keeps failing although the disk has space again. This
+//!   flag is never cleared, because the engine must be reopened.
 
 use std::{
     io,

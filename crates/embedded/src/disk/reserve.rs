@@ -1,6 +1,9 @@
 //! Reserves disk space and inodes for use when the disk is full. The reserve is released if startup
 //! needs the space to replay the log, if a logged write cannot be applied, or if a delete cannot be
 //! logged or compacted.
+//!
+//! The *reserve* is a preallocated file and a directory of empty files. None of them holds data, so
+//! *releasing* the reserve simply deletes them, and `ensure` creates them again.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -39,8 +42,9 @@ const fn has_inode_limit(disk: &StatVfs) -> bool {
     disk.f_files > 0
 }
 
-/// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond its initial size,
-/// it also leaves `RESERVE_GROWTH_FREE_BYTES_MIN` free, so that workers can still drain queues.
+/// Grows the reserve to `bytes`, but uses at most half of the free space. Beyond `STARTUP_BYTES`,
+/// it also leaves `RESERVE_GROWTH_FREE_BYTES_MIN` free, so that clients that process job queues can
+/// still write. For example, with 120 MiB free, a reserve of 16 MiB grows by at most 24 MiB.
 pub(crate) fn ensure(root: &Path, bytes: u64) {
     if let Err(error) = grow(root, bytes) {
         // Some file systems do not support preallocation.

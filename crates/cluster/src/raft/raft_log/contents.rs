@@ -1,5 +1,17 @@
 //! The in-memory state of the Raft log: a cache of the newest entries and a sparse index of the
 //! entries in the files.
+//!
+//! Two numberings are in use. An *entry* is a Raft log entry and has an *index*. A *record* is one
+//! write to the log files and has a *number*. A record holds one or more *updates* (appends,
+//! truncations or votes), and so any number of entries.
+//!
+//! An entry passes through these stages:
+//!
+//! 1. `append` adds the entry to `recent` and queues its update for the writer thread.
+//! 2. `mark_written` notes that the entry is on disk, so it may be evicted from `recent`.
+//! 3. After its eviction, a read starts at the nearest indexed record at or before the entry.
+//! 4. `purge` removes the entry from the log and advances `deletable`, so that the writer thread
+//!    can delete the files that are no longer needed.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -54,6 +66,7 @@ pub(super) struct LogContents {
     locations: BTreeMap<u64, RecordLocation>,
     /// The index after the last entry that is on disk.
     written: u64,
+    /// The updates that the writer thread has not taken yet.
     pub(super) queue: Vec<LogUpdate>,
     /// The memory used by entries that are queued or being written.
     pub(super) unsynced_bytes: u64,
@@ -149,8 +162,8 @@ impl LogContents {
         self.deletable = self.deletable.max(location.number.saturating_sub(1));
     }
 
-    /// Makes `previous` the end of the log. This truncates the log if it contains that entry, and
-    /// skips ahead otherwise.
+    /// Makes `previous` the end of the log. If `previous` is before the current end, this truncates
+    /// the log. If it is beyond the end, the log skips ahead and is empty afterwards.
     pub(super) fn continue_after(&mut self, previous: Option<LogId>) {
         if previous == self.last {
             return;

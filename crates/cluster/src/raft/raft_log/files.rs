@@ -1,4 +1,10 @@
 //! Reads the log files at any offset, concurrently with the thread that appends to them.
+//!
+//! A *record* is one write to the files. It holds *updates*, each of which discards the Raft
+//! entries after its `previous` entry and then appends new ones. A record has two parts: the
+//! *headers* describe all updates and entries, and the *values* are the stored values of those
+//! entries. The reader always loads the headers, and then asks `has_values_of` whether to load the
+//! values too, because they can be large.
 
 use std::{io, ops::Range};
 
@@ -90,9 +96,11 @@ impl LogFiles {
     }
 }
 
-/// Returns whether a record's values must be loaded to read the entries in `range`. It finds out by
-/// decoding the record without its values, which fails only if one of those entries has values or
-/// the record is corrupt.
+/// Returns whether a record's values must be loaded to read the entries in `range`.
+///
+/// `record.values` is still empty at this point, so a trial decoding fails exactly if a requested
+/// entry has values or the record is corrupt. Answering yes for a corrupt record hides nothing,
+/// because the caller decodes the record again with its values and then reports the error.
 fn has_values_of(record: &RawWalRecord, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }

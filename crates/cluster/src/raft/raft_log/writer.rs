@@ -1,7 +1,12 @@
 //! The writer thread of the Raft log. It writes all queued updates with a single sync and deletes
 //! purged files, even while the disk is full.
 //!
-//! It does not decide which entries are purged.
+//! Each iteration takes the queued *updates* (appends, truncations and votes), writes them as one
+//! numbered *record*, and notifies the callers that wait for the sync.
+//!
+//! The thread does not decide which entries are purged. It follows `LogContents::deletable`, the
+//! number of the last record that is no longer needed. The `purged` arguments below are that record
+//! number, not a Raft index.
 
 use std::{
     io,
@@ -30,6 +35,7 @@ const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration:
 pub(super) struct RaftLogWriter {
     state: Arc<LogState>,
     wal: WriteAheadLog,
+    /// Records in a separate file how far the log has reached, so that startup detects a lost tail.
     high_water_mark: HighWaterMark,
     /// The record number up to which files have been deleted.
     deleted: u64,

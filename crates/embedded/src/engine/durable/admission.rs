@@ -4,10 +4,22 @@
 //! replaces stays on the disk until a compaction, so its logical effect does not matter here. The
 //! check runs on the committer, so concurrent writes cannot count on the same free bytes.
 //!
-//! The *floor* is the configured minimum of free space, and zero disables it. The *threshold* is
-//! derived from the floor and from the storage engine's working space. Each [`SpaceClass`] has a
-//! *level* of free space below which its writes are rejected. For ordinary writes, the level is the
-//! threshold. The other classes have fixed levels.
+//! Each batch has a `SpaceClass`, and each class has a *level* of free space below which its writes
+//! are rejected:
+//!
+//! | Class | Writes | Level |
+//! |---|---|---|
+//! | `Ordinary` | New data | The threshold |
+//! | `Reserve` | Writes that keep queue workers running | 64 MiB |
+//! | `Essential` | Writes whose rejection would lose a job or block the recovery | 48 MiB |
+//! | `Removal` | Deletes, pops and trims | 0 |
+//!
+//! The *threshold* is the configured minimum of free space (the *floor*), raised if compactions
+//! need much working space. With a floor of zero, groups of ordinary writes are not checked.
+//!
+//! A write above `SMALL_WRITE_BYTES_MAX` must also leave a remainder after it and all earlier data
+//! have been flushed. For example, a `Reserve` write of 20 MiB with 10 MiB of unflushed data needs
+//! 82 MiB: 20 for the log, 20 for its flush, 10 for the earlier data, and half of its level.
 
 use std::sync::atomic::Ordering;
 
@@ -50,6 +62,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             return None;
         }
 
+        // Treat the group as one write of its strictest class, and flush first if that write might
+        // not fit. This only prepares the measurement, and `admit` decides about each batch.
         let bytes: u64 = group.iter().map(|proposal| proposal.weight() as u64).sum();
         let levels = group.iter().map(|proposal| proposal.class.min_free_bytes(threshold_bytes));
         let highest_level = levels.max().unwrap_or(0);
@@ -121,7 +135,8 @@ impl SpaceBudget {
     }
 }
 
-/// Returns the free space that is needed to log and flush `bytes` of a class with this level.
+/// Returns the free space that is needed to log and flush `bytes` of a class with this level,
+/// including the remainder but not the data that is already waiting for a flush.
 fn needed_bytes(level: u64, bytes: u64) -> u64 {
     let logged_and_flushed_bytes = 2 * bytes;
 

@@ -1,9 +1,14 @@
 //! Exposes the engine's log and checkpoints to the archiver. The log is read through the change
 //! feed, as a watcher would read it.
 //!
-//! An archive needs the `incarnation` of each record ID to be unique across histories. A standalone
-//! node's incarnations are random. A cluster's incarnations are Raft terms, which other clusters
-//! use too, so they are combined with the number that identifies the cluster.
+//! A record ID consists of a record number and an *incarnation*, which identifies one run of the
+//! log writer. An archive needs incarnations to be unique across all stores that it contains. A
+//! standalone node's incarnations are random. A cluster's incarnations are Raft terms, which other
+//! clusters use too, so they are combined with the number that identifies the cluster.
+//!
+//! A record therefore has a *local ID* and an *archive ID*, with the same number. The
+//! `ArchiveSource` methods use archive IDs, while the log and the change feed use local IDs and
+//! call the incarnation `run` in a cursor. `id_mapper` converts a local ID to an archive ID.
 
 use std::{io, sync::Arc};
 

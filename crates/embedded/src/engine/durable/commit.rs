@@ -1,5 +1,13 @@
 //! Commits records to a `DatabaseGeneration`. The commit log makes each record durable and then
 //! applies it through the `AppliedState` trait.
+//!
+//! A `DatabaseGeneration` is the open database, and a *group* is the batches that share one sync.
+//! On a standalone node, a group passes through these steps:
+//!
+//! 1. `commit_group` evaluates the batches into one record.
+//! 2. `commit` passes the record to the log, which syncs it and then calls `apply`.
+//! 3. `apply_logged` makes the changes visible in memory, where they are *dirty* data.
+//! 4. *Write-back* later copies the dirty data to the storage engine.
 
 use std::sync::atomic::Ordering;
 
