@@ -1,4 +1,18 @@
 //! Limits of the embedded store.
+//!
+//! The comments use these terms:
+//!
+//! - An *async worker* is a Tokio thread, which must not block. An `INLINE_` limit bounds the work
+//!   that runs directly on that thread, and is unrelated to values that are stored inline.
+//! - The *committer* is the thread that logs and applies writes, one *commit group* at a time.
+//! - A logged change is *dirty* until *write-back* moves it to the storage engine in a *write set*.
+//!   A *flush* then makes the change durable in the storage engine.
+//! - The *entry cache* holds decoded entries, and the *block cache* holds blocks of RocksDB's
+//!   files.
+//! - A *blob file* holds large values. Deleted data is *garbage* until a compaction drops it, and a
+//!   *relocation* copies the live values out of old blob files so that those files can be deleted.
+//! - The *threshold* is the free disk space below which the store rejects new data.
+//! - The *key filter* is a Bloom filter over all keys, which saves the lookups of missing keys.
 
 /// The maximum number of records that one page reads through the block cache. A longer page is
 /// usually part of a full scan, so its remaining records bypass the cache. Such a page is never
@@ -22,19 +36,21 @@ pub(crate) const DIRTY_BYTES_MAX: u64 = 8 << 20;
 pub(crate) const UNFLUSHED_LOG_BYTES_MAX: u64 = LOG_BYTES_MAX - 3 * DIRTY_BYTES_MAX;
 /// A log record with this many keys is a bulk write, which rarely evicts cached entries.
 pub(crate) const BULK_RECORD_KEYS_MIN: usize = 64;
-/// The entry cache has one shard for this much of its own share, which is eight segments.
+/// The entry cache has one shard for this much of its planned memory. A shard allocates its memory
+/// in cache segments of 256 KiB, so this is eight of them.
 pub(crate) const CACHE_SHARD_BYTES_MIN: u64 = 2 << 20;
 /// A shard has at most this size, because the addresses of its records have 32 bits.
 pub(crate) const CACHE_SHARD_BYTES_MAX: u64 = 2 << 30;
 /// The maximum number of shards. Each resize of the entry cache visits all of them.
 pub(crate) const CACHE_SHARDS_MAX: u64 = 1_024;
-/// An entry is not cached if cleaning this many segments has not made room for it.
+/// An entry is not cached if recycling this many cache segments has not made room for it.
 pub(crate) const CLEANED_SEGMENTS_MAX: usize = 4;
 /// A larger value enters the entry cache only if it is read repeatedly.
 pub(crate) const SMALL_VALUE_BYTES_MAX: usize = 64 << 10;
 /// The number of large values whose first read is remembered.
 pub(crate) const LARGE_VALUE_CANDIDATES_MAX: usize = 1_024;
-/// A bulk write waits for its turn at most this many times as long as a write may stay queued.
+/// A bulk write waits for admission to the commit queue at most this many times as long as a write
+/// may stay in that queue.
 pub(crate) const BULK_QUEUE_WAITS_MAX: u32 = 6;
 /// The lookups of one request are divided among at most this many reader threads.
 pub(crate) const DIVIDED_LOOKUP_THREADS_MAX: usize = 8;
@@ -77,10 +93,11 @@ pub(crate) const INLINE_LOOKUP_KEYS_MAX: usize = 16;
 /// The maximum number of keys in one batched lookup, which holds a block in memory for each key.
 /// RocksDB would split a larger batch into groups of this size.
 pub(crate) const LOOKUP_KEYS_MAX: usize = 32;
-/// The number of threads that read single keys from disk. As many prefetch for bulk writes.
+/// The number of threads that read single keys from disk. A second pool of this size prefetches the
+/// headers for bulk writes.
 pub(crate) const READ_THREADS: usize = 16;
-/// The number of threads that read short pages or multiple keys from disk. As many read long pages.
-/// Each may hold one page in memory.
+/// The number of threads that read short pages or multiple keys from disk. A second pool of this
+/// size reads long pages. Each thread may hold one page in memory.
 pub(crate) const SCAN_THREADS: usize = 8;
 /// The number of threads that read changes from the log. They form a separate pool because all
 /// watchers must catch up at once after a restart, and that must not delay list requests.
@@ -121,7 +138,7 @@ pub(crate) const IDLE_WRITE_BYTES_PER_SECOND_MAX: u64 = 256 << 10;
 pub(crate) const ZERO_FILL_FREE_BYTES_MIN: u64 = 384 << 20;
 /// With less free space, log segments end early, because only a closed segment can be deleted.
 pub(crate) const SHORT_SEGMENT_FREE_BYTES: u64 = 128 << 20;
-/// The size of such a segment.
+/// The size of a log segment that ends early because free space is low.
 pub(crate) const SHORT_SEGMENT_BYTES: u64 = 4 << 20;
 /// Free space is measured for every commit once it is within this distance of the threshold. The
 /// distance exceeds the write buffers plus the data that can arrive between two cached measurements.
@@ -130,7 +147,8 @@ pub(crate) const EXACT_SPACE_CHECK_BYTES: u64 = 2 << 30;
 pub(crate) const SMALL_WRITE_BYTES_MAX: u64 = 1 << 20;
 /// The free space that must remain after a large write.
 pub(crate) const REMAINING_FREE_BYTES_MIN: u64 = 32 << 20;
-/// Less data than this is never flushed early.
+/// If space is low, the store flushes early to learn how much disk space the unflushed data really
+/// needs. It does so only for more data than this.
 pub(crate) const EARLY_FLUSH_BYTES_MIN: u64 = 8 << 20;
 /// The `RESERVE` file grows beyond its initial size only while this much space stays free.
 pub(crate) const RESERVE_GROWTH_FREE_BYTES_MIN: u64 = 96 << 20;

@@ -6,6 +6,15 @@
 //! commit thread allocated. Version 3 frees such a block immediately. Version 2 defers the free to
 //! the owning thread, which only processes deferred frees on every hundredth page allocation. With
 //! blocks of several megabytes, a lot of unused memory accumulates in the meantime.
+//!
+//! To *purge* is to return freed memory to the OS, and the *purge delay* is how long mimalloc keeps
+//! that memory for reuse first. A server adapts both to its resident memory:
+//!
+//! | supply | resident memory with a budget of 1,024 MiB | purge delay | purging thread |
+//! |---|---|---|---|
+//! | ample | up to 768 MiB | 1 s | purges every second |
+//! | scarce | up to 976 MiB | 10 ms | purges every 10 ms |
+//! | critical | above 976 MiB | none | purges every second, as threads purge when they free |
 
 use std::{
     alloc::System,

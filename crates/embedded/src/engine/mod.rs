@@ -4,6 +4,16 @@
 //! There are two implementations: `durable/` is used in production, and tests compare it with
 //! `reference_model/`. To add a storage engine, implement [`StorageEngine`](crate::StorageEngine)
 //! instead of this trait.
+//!
+//! The *committer* is the thread that writes. A write reaches it in these steps:
+//!
+//! 1. The request calls `prefetch`, which reads the stored headers of the batch's keys.
+//! 2. The batch and those headers are queued as a `WriteProposal`.
+//! 3. The committer passes several proposals to `apply` as one *group*.
+//!
+//! A *stamp* is the timestamp of a write, and a *position* is a revision with its stamp. A
+//! `proposed_stamp` is the caller's current time. The engine assigns a later stamp if that is
+//! needed to keep the stamps in order.
 
 pub(crate) mod applied_state;
 pub(crate) mod checkpoint;
@@ -43,6 +53,7 @@ pub struct WriteProposal {
     /// Headers that were read before the batch was queued, so that the committer does not have to
     /// wait for the disk.
     pub headers: Option<PrefetchedHeaders>,
+    /// Determines the free disk space below which the batch is rejected.
     pub class: SpaceClass,
 }
 

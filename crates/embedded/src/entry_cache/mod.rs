@@ -7,6 +7,14 @@
 //!
 //! A bulk write updates the hot entries that it overwrites, but adds its other keys only to free
 //! space. A load therefore evicts almost nothing.
+//!
+//! The two main sequences of calls are:
+//!
+//! - A writer calls `begin_write`, calls `put` for each key, and drops the guard, which makes the
+//!   record *visible*. A state is found as soon as it is put, so a reader compares the state's
+//!   record number with the visible one. Write-back later calls `mark_written` for each key.
+//! - A reader calls `find`. After a miss, it reads the storage engine and calls `fill` with the
+//!   ticket from the miss. `fill` does nothing if the key may have been written in between.
 
 pub(crate) mod dirty_index;
 mod hot_entries;
@@ -36,9 +44,11 @@ use self::{
 use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
 
 const STRIPES: usize = 1_024;
-/// A load may repeat a key, so a bulk write evicts only for keys with at least this version.
+/// An entry's version counts its writes. A load may repeat a key, so a bulk write evicts other
+/// entries only for keys with at least this version.
 const BULK_ADMISSION_VERSION_MIN: u64 = 4;
-/// Such a key evicts at one in this many updates, which soon admits every key that changes often.
+/// Even such a key may evict others in only one of this many updates. That soon admits every key
+/// that changes often.
 const BULK_UPDATES_PER_ADMISSION: u64 = 8;
 
 pub(crate) struct EntryCache {

@@ -15,6 +15,11 @@
 //! entries whose TTL has not really passed become visible again. This is the only case in which the
 //! store clock moves backward.
 //!
+//! For example, the system clock jumps from 10:00 to 15:00. The store clock follows after 30
+//! seconds, while the *confirmed* time keeps counting from 10:00. An earlier entry that expires at
+//! 12:00 is now hidden. If the system clock is corrected to 10:20, the store clock rewinds and the
+//! entry is visible again. Otherwise, the clock is trusted at about 16:00 and the entry is deleted.
+//!
 //! This module only decides. `store_clock.rs` makes each [`ClockStep`] durable and applies it.
 
 use std::sync::Arc;

@@ -5,6 +5,15 @@
 //! kept running in between, a reader could see an entry expire and then see that group renew it.
 //! Freezing the clock ensures that an entry that a reader sees as expired is also expired for every
 //! pending write.
+//!
+//! Three times are involved. The *system clock* is the wall time, which can jump. The *underlying
+//! clock* is monotonic, and the *discipline* (`clock_discipline.rs`) steers it toward the system
+//! clock. The *store clock* is the latest time seen so far, either on the underlying clock or as
+//! the timestamp of a write.
+//!
+//! A large correction is a *step*. `Follow` adopts a forward jump of the system clock and starts a
+//! *probation*, during which the jump may still turn out to be wrong. `Trust` ends the probation,
+//! and `Rewind` moves the store clock back.
 
 use std::sync::{
     Arc,

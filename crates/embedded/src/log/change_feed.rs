@@ -4,6 +4,16 @@
 //! that keep up are served from memory (`latest.rs`), and the others from the log files. A watcher
 //! that has read everything sleeps until a matching change arrives, and then learns which records
 //! match (`waiters.rs`). The feed contains only applied changes and never splits a batch.
+//!
+//! A watcher repeats these steps:
+//!
+//! 1. It calls `read` until a page has events or its cursor reaches the end of the feed.
+//! 2. At the end, it calls `register_watcher` and then `wait_until`.
+//! 3. After a wakeup, it passes the result of `matches` to its next `read`.
+//!
+//! In a cursor, `record` is the last record that was read completely, and `changes` counts the
+//! changes read from the next one. `run` is the incarnation of the last record that was read even
+//! partially, which tells apart records with the same number in different histories.
 
 mod applied;
 pub(crate) mod history;

@@ -7,6 +7,11 @@
 //!
 //! The entry under a collection's key is its *head*. A large (*paged*) collection stores its
 //! elements in hidden entries (*parts*), which a garbage collector deletes after the head is gone.
+//!
+//! For example, revision 20 deletes the paged collection `a`, and the filter is created for that
+//! revision. The replay applies everything before revision 20. It then leaves out the deletion of
+//! the head, the collector's deletion of the parts, and every later write to `a`. The result has
+//! `a` as it was just before the deletion, and `into_keys` returns `a`.
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -4,6 +4,13 @@
 //! Records are applied directly to the storage engine in bounded batches and are never written to a
 //! log. A restore therefore needs about as much disk space as the data, regardless of how much log
 //! it replays. This module must not know where the archive is stored.
+//!
+//! The caller uses an `ArchiveRestore` in this order:
+//!
+//! 1. `begin` returns an empty directory, into which the caller writes the snapshot's files.
+//!    Calling `begin` again discards the earlier attempt.
+//! 2. `append` applies each later record. The first call opens the storage engine.
+//! 3. `finish` flushes the records and turns the directory into a store.
 
 use std::{
     io,

@@ -7,6 +7,17 @@
 //! (facebook/rocksdb#11780). When compaction is behind, it slows writers without bound and delays
 //! flushes. `options.rs` therefore sets RocksDB's triggers too high to be reached, and every wait
 //! in this module is short enough for a client to tolerate.
+//!
+//! Compaction that falls behind sets an *allowed rate*: 64 MiB/s for 33 to 36 files in level 0,
+//! half of that for 37 to 40 files, and so on. Each write adds its bytes to a *debt*, which drains
+//! at that rate. The size of the debt determines who waits:
+//!
+//! | debt | rate of bulk writes | sleep before each commit |
+//! |---|---|---|
+//! | below 8 MiB | the allowed rate | none |
+//! | 8 to 24 MiB | halved for each 8 MiB | none |
+//! | 24 to 32 MiB | halved for each 8 MiB | the time to drain up to 64 KiB |
+//! | above 32 MiB | halved for each 8 MiB | the time to drain to 32 MiB, at most 600 ms |
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},

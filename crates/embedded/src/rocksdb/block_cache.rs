@@ -7,6 +7,10 @@
 //! cache then keeps the entries that lookups find, and their blocks would be evicted before anyone
 //! needs them again. Only a sample of the lookups therefore adds blocks, which is enough to bring
 //! in the indexes and filters.
+//!
+//! Three sizes are involved. `bytes_max` is the planned share, which never changes. The *limit* is
+//! the part of that share that the entry cache currently leaves. The *capacity*, which RocksDB
+//! enforces, is the limit minus the memory of the key filter.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
@@ -15,7 +19,7 @@ use rocksdb::{Cache, DB, LruCacheOptions};
 
 use super::column_families::{COLUMN_FAMILIES, property_sum};
 
-/// This fraction of the limit is always available for data blocks.
+/// `bytes_max` divided by this number is always available for data blocks.
 const DATA_BLOCKS_DIVISOR: u64 = 12;
 /// One in this many lookups adds its blocks to a squeezed cache.
 const LOOKUPS_PER_FILL: u32 = 16;

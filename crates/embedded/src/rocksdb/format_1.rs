@@ -11,6 +11,10 @@
 //!
 //! The position record is written last, and its format indicates whether a migration is needed. An
 //! interrupted migration is therefore repeated, and the same code handles restored backups.
+//!
+//! Startup calls `prepare`, opens the database, and then calls `convert`. `prepare` copies the
+//! parts of the log that will not be replayed to a *quarantine* directory. If that directory
+//! exists, `convert` assumes that writes were lost and skips the revisions that they may have used.
 
 mod log;
 mod migration;

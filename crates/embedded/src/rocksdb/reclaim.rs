@@ -10,6 +10,11 @@
 //!   no garbage or too little free space.
 //!
 //! Both work in steps that fit on the disk, and only if they free enough relative to what they copy.
+//!
+//! For example, a busy store must free a third of what it copies. Its blob files have 60, 30 and
+//! 60 MiB of live values, and 4, 34 and 4 MiB of garbage. Only the first two are relocated, because
+//! together they free 38 MiB for 90 MiB of copying. *Room* is the free disk space that is left for
+//! those copies after the next compaction's SST files and a safety margin.
 
 use std::{
     fs,

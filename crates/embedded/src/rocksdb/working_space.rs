@@ -32,10 +32,12 @@ use crate::{
 
 pub(super) struct WorkingSpace {
     path: PathBuf,
+    /// The configured minimum of free space, from which the threshold for new data is computed.
     floor_bytes: u64,
     pub(super) sizes: CompactionSizes,
     /// The column families whose compactions are paused.
     paused: Mutex<Vec<&'static str>>,
+    /// The space that the largest next compaction of any column family needs, as last measured.
     compaction_bytes: AtomicU64,
     /// The size of the blobs that `reclaim.rs` is relocating.
     pub(super) relocation_bytes: AtomicU64,

@@ -2,6 +2,11 @@
 //! engine's in-memory data on the async worker, and then falls back to a disk read on a thread
 //! pool.
 //!
+//! These three attempts use the tiers `Cache`, `Memory` and `Disk`. The error `WouldBlock` means
+//! that the read needs the next tier. Each `*_hits` field tracks how often the `Memory` tier
+//! succeeds for one kind of read, and its `attempt` skips that tier for most reads while the rate
+//! is low.
+//!
 //! This module must not depend on the write path or the clock. Each read receives the store clock
 //! time at which to evaluate expiry.
 

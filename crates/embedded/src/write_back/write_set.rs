@@ -1,5 +1,12 @@
 //! Changes that are logged but not yet written to the storage engine, and the queue that holds
 //! them. A key that changes several times within one `WriteSet` is written only once.
+//!
+//! The `DirtyQueue` holds at most two sets:
+//!
+//! 1. Each applied record is added to the set `next`.
+//! 2. `next_to_write` turns `next` into the set *in flight*, which no longer changes, and starts an
+//!    empty `next`. After a failed write, it returns the same set again.
+//! 3. `mark_written` drops the set in flight once the storage engine has its changes.
 
 use std::sync::Arc;
 
@@ -136,7 +143,9 @@ impl WriteSet {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FillLevel {
+    /// The set `next` is below the size limit, so its write-back is not urgent.
     BelowLimit,
+    /// The set `next` has reached the limit and should be written back at once.
     Full,
     /// The previous set is still being written, and both together have three times the limit.
     Behind,

@@ -3,6 +3,14 @@
 //!
 //! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
 //! only if the dirty data still reaches its hard limit.
+//!
+//! Dirty data is written in *write sets*. One set can be *in flight* while the next one collects
+//! new records. The limit `dirty_bytes_max` has three effects:
+//!
+//! - Once the next set reaches the limit, write-back starts immediately.
+//! - Bulk writes wait if they would take the dirty data past two and a half times the limit, unless
+//!   the dirty data is still below the limit.
+//! - At three times the limit (the *hard limit*), the committer waits for the set in flight.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -105,6 +113,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.put_dirty(&dirty, when_full)?;
         self.mark_written(&dirty, record.number);
 
+        // `replay` measures the log that a restart would replay. A flush keeps that amount bounded.
         let needs_flush =
             replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, || {
                 // If the flushed position is unreadable, assume that nothing has been flushed.

@@ -1,8 +1,20 @@
 //! A `DatabaseGeneration` combines an open storage engine with its log, entry cache, position and
 //! recent changes. Installing a Raft snapshot replaces all of them atomically.
 //!
+//! A log record passes through four stages:
+//!
+//! 1. *Logged*: the record is durable in the log.
+//! 2. *Applied*: readers see its changes, which are held in memory as *dirty* data. The last
+//!    applied record is the *tip*.
+//! 3. *Written back*: the changes are in the storage engine, but a crash can still lose them there.
+//! 4. *Flushed*: the storage engine has made the changes durable, so recovery does not need the
+//!    record. The log may still retain the record for watchers and for the archive.
+//!
 //! The flushed data always equals the state after some log record. Later records are replayed at
 //! startup.
+//!
+//! The *reserve* is disk space that the store holds in a file and releases when the disk is full.
+//! The *write lock* belongs to the `DurableEngine` that owns this database.
 
 use std::{
     path::PathBuf,
@@ -67,13 +79,15 @@ pub(crate) struct EngineContext {
 
 pub(crate) struct DatabaseGeneration<T> {
     pub(crate) generation: u64,
-    /// The highest revision that an earlier generation may have had.
+    /// The highest revision that an earlier generation may have had. Only a read at a later
+    /// revision is known to come from this generation.
     pub(crate) inherited_revision: Revision,
     pub(crate) storage: T,
     pub(crate) log: Arc<dyn CommitLog>,
     root: PathBuf,
     change_retention: ChangeRetention,
     pub(crate) cache: EntryCache,
+    /// Charges the memory budget for the cached values that readers hold.
     pub(super) reservations: SharedReservations,
     /// The number of the last record that was written back to the storage engine.
     pub(crate) written_back: AtomicU64,
@@ -81,11 +95,12 @@ pub(crate) struct DatabaseGeneration<T> {
     pub(crate) dirty: Mutex<DirtyQueue>,
     /// The size of `dirty`, for readers that must not wait for its lock.
     pub(crate) dirty_bytes: AtomicU64,
-    /// Held during write-back.
+    /// Held during write-back. The window inside measures the log that a restart would replay.
     pub(crate) write_back_lock: Mutex<ReplayWindow>,
     pub(crate) signal: Arc<WriteBackSignal>,
     /// The amount of dirty data that triggers an immediate write-back.
     pub(crate) dirty_bytes_max: usize,
+    /// The recently changed keys, which tell the committer whether a prefetched header is stale.
     pub(crate) recent: Mutex<RecentChanges>,
     /// The last applied log record, and the store's counters after that record.
     tip: RwLock<AppliedLogTip>,

@@ -1,4 +1,8 @@
 //! Looks up idempotency records by key and evicts them oldest first.
+//!
+//! Each record has two rows in the same table. One row holds the record under its idempotency key.
+//! The other row is in the *queue*, which is ordered by timestamp, and holds the size of both rows.
+//! Queue rows sort after all record rows, so a scan of the queue needs no upper bound.
 
 use std::{ops::ControlFlow, sync::atomic::Ordering};
 

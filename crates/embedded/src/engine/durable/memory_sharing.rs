@@ -4,6 +4,14 @@
 //! engine keeps its indexes and filters cached. Entries may use all the rest, and the engine caches
 //! data blocks in whatever the entries leave. Memory that the entries use beyond their planned
 //! share is called *borrowed*.
+//!
+//! The `MemoryPlan` gives each cache its planned share. Data is *in flight* while it is charged to
+//! the request budget or waits for write-back. Each round works as follows:
+//!
+//! 1. The plan yields the *shared* memory of both caches, which shrinks as more data is in flight.
+//! 2. The entry cache may grow to the shared memory minus what the storage engine requires.
+//! 3. The block cache is limited to what the entries actually leave. The limit is at least the
+//!    required memory and at most the block cache's planned share.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,5 +1,13 @@
 //! Reads one page of a range, by merging a storage snapshot with the *dirty* keys, whose latest
 //! changes have not been written back to the storage engine yet.
+//!
+//! A key is *examined* once the scan has passed it, even if the key has expired or the filter
+//! excludes it. A page ends at its limit of entries, examined keys, bytes or time, so a page can be
+//! empty and still have a successor. The next page starts after the last examined key.
+//!
+//! A page takes at most two storage scans (*spans*). The first one ends after
+//! `SCAN_CACHED_RECORDS_MAX` examined keys, and the second one continues without filling the block
+//! cache.
 
 use std::{
     collections::BTreeMap,

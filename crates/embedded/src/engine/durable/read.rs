@@ -1,4 +1,15 @@
 //! Reads single keys through the entry cache.
+//!
+//! The caller's `ReadTier` limits how far a read may go: `Cache` allows the entry cache and the key
+//! filter (`lacks_entry`), `Memory` adds the storage engine's memory, and `Disk` allows everything.
+//! A read that would have to go further fails with `WouldBlock`.
+//!
+//! A cache miss proves that the key has no change that awaits write-back, so the storage engine has
+//! its current state. The miss yields a *ticket* for caching that state. A later write of the key
+//! invalidates the ticket, so a slow reader cannot cache an outdated state.
+//!
+//! A value of up to 4 KiB is *inline*, which means that it is part of the key's record. A larger
+//! value is stored *out of line* and takes a second lookup.
 
 use bytes::Bytes;
 use kvstore_storage::{Budget, EngineError, ValueReservation};

@@ -46,6 +46,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         tier: ReadTier,
         budget: &Budget,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        // `as_of` and `last_change` are log record numbers. `last_change` is an upper bound that
+        // other keys can raise, which at worst causes an unnecessary fallback.
         let as_of = self.cache.visible_record();
         let now = now.max(self.position().stamp);
         let mut reservation = ResponseReservation::new(budget);

@@ -2,6 +2,14 @@
 //! *dirty* keys that it needs, whose changes have not been written back to the storage engine yet.
 //! A small read therefore neither waits for the write-back of other keys nor makes the committer do
 //! it.
+//!
+//! The view copies those keys from the queue of dirty changes into a sorted *overlay*, which takes
+//! precedence over the snapshot. What happens first depends on the read:
+//!
+//! - A view for any read tries to write back the whole queue.
+//! - A scan does so only if it needs more than `SCAN_DIRTY_CHANGES_MAX` changes.
+//! - A read that must not block (any tier but `Disk`) fails with `WouldBlock` if the queue is
+//!   longer than that limit or stays locked.
 
 use std::{sync::Arc, time::Duration};
 

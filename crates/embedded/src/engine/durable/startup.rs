@@ -1,6 +1,10 @@
 //! Startup of a standalone node. Recovers the current database, fails if acknowledged writes are
 //! missing, and starts maintaining the high-water mark, which records the last acknowledged write
 //! outside the log.
+//!
+//! A revision that a client may have seen must never be issued again. Startup therefore *skips* a
+//! large range of revisions whenever writes may have been lost: after a restore, after a truncated
+//! log tail, and after the operator has accepted data loss by creating the file `ACCEPT_LOSS`.
 
 use std::path::Path;
 
@@ -78,8 +82,10 @@ pub(super) fn start_standalone<T: StorageEngine>(
 struct PossibleLosses {
     /// The last acknowledged write, if it is missing.
     lost_until: Option<Position>,
+    /// Whether the file `ACCEPT_LOSS` exists. Without that file, a known loss fails the recovery.
     accepts_loss: bool,
     is_newly_restored: bool,
+    /// Whether recovery removed an unreadable tail from the log.
     was_truncated: bool,
 }
 
@@ -117,7 +123,9 @@ fn report_lost_writes(
     Some(lost)
 }
 
-/// Returns whether the data was restored and its revision has not advanced since.
+/// Returns whether the data was restored and its revision has not advanced since. Skipping
+/// revisions advances it, so a later startup does not skip again. The restore of an empty store
+/// without a revision floor does not count, because it has no known revisions to avoid.
 fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
     let Some(restored_revision) = directory.restored_at() else { return false };
 

@@ -1,5 +1,12 @@
 //! The index and the eviction policy of one shard. To free space, the shard *cleans* its oldest
 //! segment: the surviving records move to the newest segment, and the others are evicted.
+//!
+//! A record survives while it has *chances* left. Each use adds two chances, up to four, and each
+//! cleaning that evicts takes one away (*aging*). For example, a record that starts without chances
+//! and is read once survives two such cleanings, and the third one evicts it.
+//!
+//! A replaced or removed record stays in its segment as *garbage*. A cleaning that only collects
+//! garbage keeps all other records and does not age them.
 
 use std::{
     hash::BuildHasher,

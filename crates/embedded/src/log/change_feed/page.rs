@@ -1,4 +1,14 @@
 //! Builds a page of changes from memory or from the log files, and reserves memory for it.
+//!
+//! A log *record* holds the changes of one commit group, which can contain several atomic write
+//! *batches*. A page may end inside a record, but never inside a batch.
+//!
+//! A cursor names the last record that was read completely, and counts the changes that were read
+//! from the next one. For example, `record: 7, changes: 3` resumes at index 3 of record 8. The
+//! count includes the changes that did not match the query.
+//!
+//! `Purged` means that the cursor's next record is gone or belongs to another history.
+//! `WouldBlock` means that the log files are needed, but the read tier does not allow the disk.
 
 use std::sync::Arc;
 
@@ -24,6 +34,7 @@ pub(super) struct FeedPageBuilder<'a> {
     history: &'a dyn ReadableLog,
     /// Created on the first read from the log files.
     records: Option<Box<dyn HistoryReader + 'a>>,
+    /// The limit of the feed's memory budget, from which the size limits of a page are derived.
     budget_bytes: u64,
     query: &'a FeedQuery,
     tier: ReadTier,

@@ -3,6 +3,14 @@
 //!
 //! Wakeups are rate limited, so that a large number of watchers cannot starve writes of CPU time. A
 //! watcher that waits longer receives more changes at once.
+//!
+//! A watcher goes through these steps:
+//!
+//! 1. `add` registers the watcher as *asleep*.
+//! 2. `wake` finds a matching key, marks the watcher as *woken*, and sends it a time slot.
+//! 3. While the watcher waits for its slot, `wake` notes each further record that matches.
+//! 4. `matches` returns those records, so that the watcher's read can skip all others.
+//! 5. `remove` unregisters the watcher, which registers again once it has read everything.
 
 use std::{
     collections::{BTreeMap, VecDeque},

@@ -21,6 +21,13 @@
 //! - The high-water mark (`mark.rs`) records the last acknowledged write, which detects a log that
 //!   was deleted or emptied.
 //! - A record is appended only after disk space has been allocated for it.
+//!
+//! # Disk space
+//!
+//! Syncing a record is faster if the record overwrites zeros that are already on disk. The current
+//! segment therefore has records up to `offset`, and prepared space from there up to `zeros_until`.
+//! Once the segment is half full, a background thread prepares the next one (`preallocator.rs`).
+//! A segment is *closed* when the log moves on, and only closed segments can be deleted (*purged*).
 
 mod closed;
 mod log_reader;

@@ -5,6 +5,12 @@
 //! its journal, and a sync must wait for that update too. Overwriting zeros that are already on
 //! disk avoids this cost. PostgreSQL uses the same technique (`wal_init_zero`). Copy-on-write file
 //! systems do not benefit, so segments are not zero-filled on them.
+//!
+//! At most one segment is being prepared or ready at a time:
+//!
+//! 1. The writer calls `request`, which sets `requested`.
+//! 2. The thread creates and fills the file, and then replaces `requested` with `ready`.
+//! 3. The writer calls `take`, which cuts the filling short, waits for `ready` and clears it.
 
 use std::{
     fs::{self, File},

@@ -7,8 +7,16 @@
 //! never acknowledged. Corruption of an acknowledged final record looks the same, and only the
 //! high-water mark (`mark.rs`) can detect it.
 //!
-//! The scan may begin with records that the state already contains. Corruption in those records is
-//! skipped, because they are not replayed.
+//! The *state* is the data in the storage engine, which contains the records up to `applied`. The
+//! scan may begin with such records. Corruption in them is skipped, because they are not replayed.
+//! For example, if `applied` is record 10 and the log has records up to 13:
+//!
+//! - A corrupt record 8 is skipped if the scan finds record 9, 10 or 11 after it in the segment.
+//! - A corrupt record 13 with nothing after it is a torn write.
+//! - A corrupt record 11 is corruption with later records (`has_later_records`).
+//!
+//! Startup calls `read`, decides from `corruption` whether it may continue, and then calls
+//! `truncate` and `replay`.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,5 +1,12 @@
 //! Reads the headers and values that a batch needs before it is queued, so that the committer does
 //! not have to wait for the disk.
+//!
+//! The number of items decides where the work runs:
+//!
+//! - Up to `INLINE_LOOKUP_KEYS_MAX`, the async worker tries the entry cache and then the storage
+//!   engine's memory. If that fails with `WouldBlock`, one reader thread repeats the prefetch.
+//! - A larger batch first takes the cached headers and the values for its patches. The remaining
+//!   headers are then looked up by several reader threads.
 
 use std::sync::Arc;
 

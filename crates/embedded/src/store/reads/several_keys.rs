@@ -1,6 +1,10 @@
 //! Reads of several keys. The keys that are not cached are first loaded into the entry cache by
 //! several threads at once, so the read itself needs neither the disk nor a snapshot that those
 //! threads share.
+//!
+//! `read_many` returns all keys from one state of the store, whereas `read_each` reads each key
+//! separately. `WouldBlock` means that a read needs a slower tier. The tiers are the entry cache,
+//! the storage engine's memory and the disk, and only the first two are read on the async worker.
 
 use std::sync::Arc;
 
@@ -96,7 +100,9 @@ impl<E: Engine> EngineReader<E> {
         visit: &mut ValueVisitor<'_>,
         misses: &mut usize,
     ) -> Result<(), StoreError> {
-        // The number of keys at the end of `keys` that no read-ahead has covered yet.
+        // The number of keys at the end of `keys` that no read-ahead has covered yet. For example,
+        // if the first of 100 keys needs the disk, a read-ahead covers 64 keys and leaves 36. A key
+        // is then covered as long as more than 36 keys are unvisited.
         let mut uncovered_count = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
             // `visit_cached` stops at the first key that needs a full read.
