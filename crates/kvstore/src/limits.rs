@@ -1,4 +1,4 @@
-//! Limits for the server settings, imports and exports, and peer health checks.
+//! Limits for the server settings, certificates, peer health checks and client commands.
 
 /// The minimum memory budget, in MiB.
 pub(crate) const MEMORY_MB_MIN: u64 = 64;
@@ -12,8 +12,9 @@ pub(crate) const TRANSFER_RETRY_SECONDS_DEFAULT: u64 = 120;
 
 /// How many days before a certificate expires the server starts to warn.
 pub(crate) const CERTIFICATE_WARNING_DAYS: u64 = 14;
-/// For a short-lived certificate, warnings start when only one fifth of its lifetime remains.
-/// Certificates are normally renewed earlier, when a third remains.
+/// The warning period is at most a certificate's lifetime divided by this number. For example, the
+/// warnings for a 10-day certificate start 2 days before it expires. Certificates are normally
+/// renewed earlier, when a third of the lifetime remains.
 pub(crate) const CERTIFICATE_WARNING_LIFE_DIVISOR: u64 = 5;
 /// How often the certificate and token files are checked for changes.
 pub(crate) const RELOAD_POLL_MS: u64 = 2_000;
@@ -25,8 +26,10 @@ pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
 /// The timeout for a readiness check of another node.
 pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;
 
-/// The number of kept keys that `kvstore undo` names in its text and in its JSON output.
+/// The maximum number of kept keys that `kvstore undo` names in its text output. A kept key is one
+/// that was not copied because it already exists on the server.
 pub(crate) const UNDO_KEPT_KEYS_SHOWN_MAX: usize = 20;
+/// The maximum number of kept keys that `kvstore undo` lists in its JSON output.
 pub(crate) const UNDO_KEPT_KEYS_MAX: usize = 100_000;
 /// The number of requests that `kvstore expire --prefix` has in flight.
 pub(crate) const EXPIRE_REQUESTS_MAX: usize = 32;

@@ -2,6 +2,11 @@
 //!
 //! This module treats a protocol as a future that completes when its connection ends, and that can
 //! be asked to finish after the request in flight.
+//!
+//! An eviction closes an idle or stalled connection to free its slot for a new connection. A
+//! shutdown has two stages. The drain lets each connection finish its request in flight, and the
+//! abort closes the connections that remain when the drain times out. A lingering close reads and
+//! discards input for a short time, so that a TCP reset does not destroy the last response.
 
 use std::{
     future::{Future, poll_fn},
@@ -88,7 +93,9 @@ impl ConnectionCloser {
     ) -> CloseReason<P::Output> {
         let state = &permit.state;
         let mut drain = pin!(self.drain.token.cancelled());
-        // An abort always follows a drain, so an idle connection needs no memory to wait for one.
+        // This is `None` until the drain starts, and then holds the future that waits for the
+        // abort. An abort always follows a drain, so an idle connection needs no memory for that
+        // future before then.
         let mut abort = None;
         let mut close_requested = pin!(state.notify_close.notified());
         let mut is_waker_registered = false;
@@ -100,8 +107,8 @@ impl ConnectionCloser {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
 
-            // The first poll registers the waker with both signals. After that, reading two flags
-            // is enough to see that neither signal has fired.
+            // The first poll registers the waker with `drain` and `close_requested`. After that,
+            // reading two flags is enough to see that neither signal has fired.
             if is_waker_registered && !self.drain.is_set() && !state.is_close_requested() {
                 return Poll::Pending;
             }

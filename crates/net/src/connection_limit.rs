@@ -1,11 +1,23 @@
 //! A connection limit with least-recently-used eviction. If all slots are in use, a new connection
-//! evicts the connection that has been idle the longest. A connection that has not sent complete
-//! request headers counts as idle. If no connection has been idle for the grace period, the victim
-//! is the connection that has waited longest for its client in the middle of a request or response.
+//! evicts another one. The victim is the longest-waiting connection in the first of these groups
+//! that is not empty:
+//!
+//! 1. Connections that have been idle for `GRACE_PERIOD`. A connection is idle if it has no request
+//!    in flight, which includes a connection that has not sent complete request headers.
+//! 2. Connections that have been stalled for `GRACE_PERIOD`. A connection is stalled while it waits
+//!    for its client in the middle of a request or response.
+//! 3. Connections that have been idle for less than `GRACE_PERIOD`.
+//!
 //! A connection whose request the server is processing is never evicted.
 //!
-//! This module does not access sockets. Each connection records its activity in its
-//! `ConnectionState` and closes itself when asked to.
+//! This module does not access sockets, so an eviction has two steps. First, `SlotTable::evict`
+//! moves the victim from `by_id` to the `closing` count and wakes it. The new connection is
+//! admitted at once. Second, the victim's task calls `confirm_eviction` and closes the connection.
+//! If a request has arrived in between, the victim returns to `by_id`, which may then exceed the
+//! limit.
+//!
+//! A scan collects eviction candidates. A sweep is unrelated to eviction: it marks long-running
+//! requests as slow, so that their tasks start to watch for a client that has disconnected.
 
 use std::{
     collections::HashMap,
@@ -37,7 +49,8 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between sweeps, which scan all connections for slow requests. Sweeps avoid the cost
 /// of setting a timer for every request.
 pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
-/// A request is slow once this many sweeps have seen it.
+/// A request is slow once this many sweeps have seen it. One sweep would not be enough, because it
+/// can happen immediately after the request arrives.
 const SWEEPS_UNTIL_SLOW: u8 = 2;
 
 /// Limits the number of open connections across all listeners that share a clone of it. At the
@@ -255,6 +268,7 @@ pub(crate) struct ConnectionSlots {
 
 #[derive(Debug, Default)]
 struct SlotTable {
+    /// The connections that hold a slot.
     by_id: HashMap<u64, Arc<ConnectionState>>,
     last_id: u64,
     /// The number of connections that were asked to close and have been removed from `by_id`.
@@ -262,6 +276,7 @@ struct SlotTable {
     /// The eviction candidates from the last scan, with the next victim last.
     candidates: Vec<EvictionCandidate>,
     scanned_at: Option<Instant>,
+    /// Whether the last scan found no candidates, as opposed to candidates that have been used up.
     last_scan_was_empty: bool,
     swept_at: Option<Instant>,
 }
@@ -344,6 +359,7 @@ impl SlotTable {
         if has_evicted {
             return true;
         }
+        // All connections were busy a moment ago, so another scan is not worth its cost.
         if is_scan_recent && self.last_scan_was_empty {
             return false;
         }

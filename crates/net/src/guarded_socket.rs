@@ -5,8 +5,17 @@
 //! `RequestTracker`.
 //!
 //! Two protocol handlers can take turns on one connection, such as a fast path for simple HTTP
-//! requests and a complete HTTP server. `GuardedIo::with_handoff` decides which requests the
-//! current handler leaves for the other one.
+//! requests and a complete HTTP server. A handoff has these steps:
+//!
+//! 1. The current handler calls `RequestTracker::set_between_requests`, which enables the check.
+//! 2. A read finds the start of a request that the predicate of `with_handoff` accepts. The read
+//!    pushes those bytes back and returns `Pending`.
+//! 3. The current handler sees `RequestTracker::is_handoff_pending` and stops without closing the
+//!    socket. The other handler then reads the same bytes.
+//!
+//! Headers and bodies are limited differently. The protocol buffers all headers of a request, so
+//! their total size must fit in `buffer_limit`, and the read fails if that limit cannot grow. For a
+//! body, `buffer_limit` only bounds the size of each read, so growing it is optional.
 
 use std::{
     future::poll_fn,

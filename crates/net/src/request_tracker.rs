@@ -1,5 +1,17 @@
 //! The state that a `GuardedIo` shares with its protocol: where requests and responses start and
 //! end, and why reading stopped.
+//!
+//! The HTTP server makes these calls for each request:
+//!
+//! 1. It calls `start_request` when the headers are complete. The connection is then busy, and
+//!    further input counts as the body.
+//! 2. It calls `start_response` when the response headers are ready. Further input counts as the
+//!    headers of the next request.
+//! 3. It calls `state.mark_idle` when the response is complete, which allows an eviction.
+//!
+//! `between_requests`, `handoff_pending` and `keep_open` let the complete HTTP server hand the
+//! connection back to the fast path for simple requests. `GuardedIo` sets `handoff_pending`, and
+//! the HTTP server sets the other two flags.
 
 use std::sync::{
     Arc,

@@ -2,6 +2,10 @@
 //!
 //! Linux wakes a blocked writer only when a third of its send buffer is free, and that buffer grows
 //! to several megabytes. A write can therefore wait for minutes although the client keeps reading.
+//!
+//! While a write is blocked, this module therefore polls the length of the socket's send queue. The
+//! server adds nothing to the queue during that time, so any change means that the client has
+//! received more data.
 
 use std::{
     ffi::c_int,

@@ -220,9 +220,12 @@ fn number_or_dash(number: Option<u64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
-/// Polls the cluster health until every member has responded since this call started. A single
-/// health request is not enough, because it takes several seconds before a member is reported as
-/// unreachable.
+/// Polls the cluster health until every member has responded since this call started, or is known
+/// to be unreachable, or `CONTACT_TIMEOUT` has passed. A single health request is not enough,
+/// because it takes several seconds before a member is reported as unreachable.
+///
+/// A member counts as silent if its last response is older than the wait. For example, after a wait
+/// of 300 ms, a `last_contact_ms` of 500 belongs to a response from before this call.
 async fn poll_health_until_members_respond(client: &Client) -> anyhow::Result<ClusterHealth> {
     let started = Instant::now();
     loop {

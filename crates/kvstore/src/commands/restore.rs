@@ -1,5 +1,12 @@
 //! `kvstore restore`: creates a data directory from a backup or an archive. It works offline and
 //! does not start a server.
+//!
+//! A backup contains a single point in time. An archive contains snapshots and the log between
+//! them, so `--at` can select a point. An archive can have several histories (timelines), of which
+//! `--history` selects one.
+//!
+//! With `--if-new`, the command can run before every server start. It then keeps an existing store,
+//! unless that store is stale, which means that the archive has writes that the store lacks.
 
 use std::{
     fs,
@@ -166,6 +173,7 @@ impl RestoreCommand {
     async fn ensure_not_stale(&self, location: &ArchiveLocation) -> anyhow::Result<()> {
         // A cluster node, or a directory that is in use or unreadable, cannot be compared.
         let Some(local_end) = last_record(&self.data_dir) else { return Ok(()) };
+        // A directory that is not an archive has no writes that the store could lack.
         if location.directory().is_some_and(|dir| !is_archive(dir)) {
             return Ok(());
         }

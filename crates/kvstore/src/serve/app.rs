@@ -1,5 +1,17 @@
 //! Builds the server's components from the settings, runs them until shutdown, and returns the exit
 //! code.
+//!
+//! Three cancellation tokens order a graceful shutdown. `drain` is the duration in `--drain-ms`.
+//!
+//! 1. A signal cancels `shutdown`. The node reports that it is not ready, but keeps serving.
+//! 2. If a load balancer probes the node, `release_redis` is canceled after half of `drain`. The
+//!    Redis listener then closes, so that its clients move to other nodes.
+//! 3. `stop` is canceled. All listeners close, and the connections get `drain` to finish.
+//! 4. The store closes, and the archiver gets `drain` again for its last upload.
+//!
+//! A store failure cancels `stop` directly. If the store can be reopened, `run` then builds a new
+//! server around it. `shutdown` is shared by all of these servers, whereas each one has its own
+//! `stop`.
 
 use std::{
     convert::Infallible,

@@ -111,6 +111,8 @@ pub(crate) async fn bootstrap_blocker(
 
 /// Starts archiving the store. Only the first startup with a given location waits for that location
 /// to respond.
+///
+/// Returns `None` if no archive is configured or the store cannot be archived.
 pub(crate) async fn start(
     archive: Option<ArchiveHandle>,
     settings: &ServerSettings,

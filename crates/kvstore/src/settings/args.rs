@@ -37,7 +37,11 @@ pub(crate) struct LocalServer {
 
 /// The arguments of a subcommand that accepts the server settings.
 pub(crate) struct SettingsArgs {
+    /// The result of clap's parsing, with flags, variables and defaults but without the settings
+    /// file.
     parsed: ServerSettings,
+    /// The source of each value in `parsed`, by setting name. The settings file may override only
+    /// the values that are defaults.
     sources: HashMap<String, ValueSource>,
 }
 

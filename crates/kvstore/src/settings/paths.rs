@@ -5,6 +5,11 @@
 //! directory of an existing installation. If that path were expanded, the server would start with
 //! an empty store. However, if the literal path is an empty directory and the expanded path also
 //! exists, the expanded path is used.
+//!
+//! For example, the literal path `~/data` names a subdirectory of a directory called `~` in the
+//! working directory. If that subdirectory does not exist, the path expands to `data` in the home
+//! directory. `$HOME/data` is never expanded, and is rejected unless a directory called `$HOME`
+//! exists.
 
 use std::{
     any::TypeId,

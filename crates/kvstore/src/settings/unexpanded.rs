@@ -1,5 +1,13 @@
 //! Reports shell syntax in settings after they have been parsed. A value is rejected only if it can
 //! never be valid. Secrets and names may contain any character, so they only cause a warning.
+//!
+//! The checks look for three kinds of mistakes:
+//!
+//! - Shell syntax is text that a shell would have expanded or removed, such as `$PORT` or quotes.
+//! - Stray text (`SettingMistake`) is left by an env file, a template or an editor. Examples are a
+//!   trailing comment and a placeholder such as `<token>`.
+//! - A run-on value is stray text that includes further settings, as in `8000 KVSTORE_TOKEN=abc`.
+//!   Those settings may be secret, so a message may quote only the value's own part, here `8000`.
 
 use std::{fmt::Display, path::Path};
 

@@ -1,4 +1,12 @@
 //! Shows the binary bytes of Redis names as escapes, and parses those escapes in arguments.
+//!
+//! Redis names are arbitrary bytes, but keys are Unicode. A binary byte, which is NUL or a byte
+//! that is not valid UTF-8, is therefore stored as the private-use character U+10FE00 plus the
+//! byte's value. `to_text` and `to_bytes` convert between the two forms, and `has_escapes` looks
+//! for these characters, not for backslashes.
+//!
+//! For example, the byte 0x81 is stored as U+10FE81, which `Debug` formats as `\u{10fe81}`. This
+//! module shows both as `\x81`, and `unescape` turns `\x81` back into U+10FE81.
 
 use std::fmt::Write as _;
 

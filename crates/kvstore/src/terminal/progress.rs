@@ -1,5 +1,10 @@
 //! Reports the progress of a long-running command on stderr, as a progress bar on a terminal or as
 //! one JSON line per second.
+//!
+//! A `ProgressAmount` counts the bytes and items that are done. Its field `entries` holds the
+//! items, which the `ProgressUnit` labels as entries or records, or hides. The `ProgressTotal`
+//! decides what the percentage and the remaining time are based on: bytes, items, or the keys of
+//! the source, which `ProgressTotal::Keys` counts separately.
 
 use std::{
     io::{self, Write},
@@ -38,7 +43,9 @@ pub(crate) struct TerminalProgress {
     /// The amount that was already complete at the start. A resumed transfer excludes it from the
     /// rate.
     initial: ProgressAmount,
+    /// When the last JSON progress line was due.
     last_line: Instant,
+    /// When the bar was last drawn, or `None` before it is first drawn.
     last_frame: Option<Instant>,
 }
 

@@ -4,6 +4,10 @@
 //! `object_store`'s own signing is unsuitable for two reasons. It signs a request once for all
 //! attempts, so the signature can expire on a slow connection. It also needs the region in advance,
 //! whereas this module learns the region from the first error response that names it.
+//!
+//! The initial region is the configured region or, if there is none, `us-east-1`. Every request
+//! arrives with a URL for the initial region, and `sign` rewrites the host if the bucket is
+//! elsewhere. A configured region is never changed, so a wrong one is reported as an error.
 
 use std::sync::OnceLock;
 

@@ -3,6 +3,12 @@
 //!
 //! Timeouts are measured from the last progress. A slow connection can therefore transfer an object
 //! of any size, while an unresponsive server still times out.
+//!
+//! An upload only shows progress when the connection accepts another chunk. On a slow connection,
+//! the accepted chunks can then wait in network buffers for minutes without any visible progress.
+//! `wait_for_stall` therefore adds the time that those buffers need to drain at the slowest
+//! supported rate. For example, 512 KiB at 3,000 bytes per second adds 174 seconds to the timeout
+//! of 30 seconds. The request fails earlier if the server does not respond to a separate probe.
 
 use std::{
     convert::Infallible,

@@ -1,6 +1,11 @@
 //! Cancels the statement that a connection is running. Like libpq, this waits for the other side to
 //! close the cancel connection, because PgBouncer can crash if the client disconnects first
 //! (pgbouncer/pgbouncer#801).
+//!
+//! PostgreSQL receives a cancel request on a separate connection, and the `CancelToken` identifies
+//! the session to cancel. The `AbortHandle` belongs to the task that drives the session's own
+//! connection, so aborting that task closes the connection. `cancel_and_close` cancels at once,
+//! whereas `cancel_if_stalled` first gives the statement time to finish.
 
 use std::{
     io,

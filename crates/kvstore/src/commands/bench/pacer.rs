@@ -5,6 +5,11 @@
 //! operations are scheduled at a fixed rate regardless of the server's speed. Latency is measured
 //! from the scheduled time, so it includes the wait for a free connection. This avoids coordinated
 //! omission (Gil Tene, "How NOT to Measure Latency").
+//!
+//! Each connection has one worker task, which calls `next` before every operation. In an open loop,
+//! a pacing thread releases operation `n` at `n / rate` seconds by adding a permit to a semaphore.
+//! A worker takes any permit and then the next operation number, from which it computes the
+//! scheduled time. Permits accumulate while all workers are busy.
 
 use std::{
     sync::{
@@ -134,7 +139,8 @@ impl Pacer {
         matches!(self.limit, RunLimit::Time(time) if self.start.elapsed() > time + GRACE)
     }
 
-    /// Releases each operation when it is due. At the end, wakes all workers so that they can exit.
+    /// Releases each operation when it is due. At the end, adds one extra permit for each worker,
+    /// so that every worker wakes up, draws a number beyond the limit and exits.
     fn release(&self, rate: f64, workers: usize) {
         let mut number = 0;
         while self.wait_until_due(number, rate) {

@@ -148,6 +148,9 @@ fn server(address: &str, facts: &DatabaseFacts) -> Diagnosis {
     }
 }
 
+/// Checks the database's schema version. A node runs on every version from `REQUIRED_SCHEMA` up to
+/// `schema_supported`, which is the newest version that this program knows. An older schema must be
+/// migrated first.
 fn tables(facts: &DatabaseFacts, migrate: MigrateSetting) -> Diagnosis {
     let found = match &facts.schema {
         Ok(found) => *found,
@@ -297,6 +300,9 @@ fn pool(facts: &DatabaseFacts, connections: usize) -> Diagnosis {
     evaluate_pool(wanted, server_limit, free, detail, "raise max_connections")
 }
 
+/// Compares this node's pool size, `wanted`, with the database's connection `limit` and the `free`
+/// part of that limit. Exceeding `free` is only a warning, because this node may already be running
+/// and hold some of the used connections.
 fn evaluate_pool(
     wanted: i64,
     limit: i64,

@@ -1,6 +1,10 @@
 //! Copies a paged collection, whose elements are stored outside its entry. The copy takes several
 //! writes, so the server builds a hidden copy, which a last request moves to the key. The hidden
 //! copy expires if the command is interrupted.
+//!
+//! A collection's entry is called its head. Every request for one hidden copy carries the same
+//! random ID, `stage`, which names that copy. Although `stage` has the type `IdempotencyKey`, each
+//! request also gets its own idempotency key.
 
 use std::sync::atomic::AtomicBool;
 
@@ -97,6 +101,8 @@ async fn append_page(
     options.groups = page.groups;
     let copied_length = target.append(serde_json::from_slice(&elements)?, &options).await?.length;
 
+    // If the hidden copy expired between two requests, the later request started an empty copy, so
+    // the result is too short.
     if is_last_page {
         ensure!(copied_length == page.length, expired_copy(target.key));
     }

@@ -1,5 +1,16 @@
-//! Copies the selected keys from a local store to a server. Every write is conditional, so a key
-//! that an application creates during the copy is kept too.
+//! Copies the selected keys from a local store to a server. Without `--overwrite`, every write is
+//! conditional, so even a key that an application creates during the copy is kept.
+//!
+//! The source is read one page at a time. For each page, `plan_copies` chooses the destination
+//! keys, `find_existing` looks them up on the server, and `copy_page` writes each entry in one of
+//! three ways:
+//!
+//! - A paged collection, whose elements are stored outside its entry, takes several requests.
+//! - A small hash with field TTLs fits in its entry, but needs its own append requests.
+//! - All other entries are written in batches.
+//!
+//! The report counts a key as kept if the server's value stays in place, and as failed if the key
+//! cannot be copied for a reason that does not affect other keys. Any other error ends the undo.
 
 use std::collections::HashMap;
 

@@ -1,8 +1,17 @@
 //! Copies a hash with field TTLs, which only appends can store.
 //!
-//! Fields keep expiring in the server's hidden copy. That copy disappears with its last field, and a
-//! small one becomes a JSON object when its last TTL is gone. The next request would then fail, so a
-//! placeholder field keeps the copy paged until the request that moves it to its key.
+//! A small hash keeps its fields in its entry, which is called the head. A paged hash stores them
+//! outside the head. In both cases, the fields are appended to a hidden copy on the server, and a
+//! final commit request moves that copy to the key. The random ID `stage` names the hidden copy.
+//!
+//! Fields keep expiring in the hidden copy. The copy disappears with its last field, and a small
+//! copy becomes a JSON object when its last TTL is gone. The next request would then fail. There
+//! are therefore two methods:
+//!
+//! - `copy_small` appends all fields at once and commits. It gives up if expiry interferes.
+//! - `copy_paged` handles paged hashes and the hashes that `copy_small` gave up on. It first
+//!   appends a placeholder field, which keeps the copy alive and paged until the commit removes
+//!   that field.
 
 use anyhow::ensure;
 use bytes::Bytes;
@@ -46,11 +55,12 @@ pub(super) fn without_expired_ttls(entry: Entry, now: Timestamp) -> Option<Entry
 }
 
 /// Returns the fields without a TTL as members of a JSON object, if the entry is a small hash in
-/// which all other fields have expired.
+/// which all other fields have expired. `None` means that the entry must be copied unchanged.
 fn lasting_members(entry: &Entry, now: Timestamp) -> Option<Vec<String>> {
     if !uses_field_ttls(entry) {
         return None;
     }
+    // The head of a paged hash has no `elements`, so parsing fails for such a hash.
     let head: InlineHead<'_> = serde_json::from_slice(entry.value.as_ref()?).ok()?;
 
     let mut members = Vec::new();
@@ -117,6 +127,7 @@ impl HashCopy<'_> {
         let options = commit_options(&stage, self.head, self.to, self.overwrites)?;
         match self.append(serde_json::from_str("[]")?, &options).await {
             Ok(_) => Ok(Some(Copied)),
+            // The hidden copy has disappeared or become a JSON object since the append.
             Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -135,6 +146,9 @@ impl HashCopy<'_> {
             let length = self.append(&fields, &staged_options(&stage)?).await?;
 
             // Expiring fields shorten the copy, so its length cannot show that it is complete.
+            // Check instead that the copy had no time to expire. `pause` runs from the start of the
+            // previous request to the end of this request, so it is at least as long as the gap
+            // that the server saw.
             let pause = wall_micros() - previous_request;
             ensure!(pause < PAUSE_MICROS_MAX, expired_copy(&self.to.key));
             previous_request = request;

@@ -2,6 +2,9 @@
 //!
 //! The keys of Redis databases 1 to 15 are stored with the prefixes `db1:` to `db15:`. The keys of
 //! database 0 have no prefix.
+//!
+//! For example, `--database 2 --prefix jobs: --into old:` copies `db2:jobs:1` to `db2:old:1`. With
+//! `--into db0:old:`, the copy is stored as `old:1` in database 0.
 
 use std::collections::HashSet;
 
@@ -19,8 +22,10 @@ pub(super) struct UndoSelection {
     pub(super) prefix: String,
     /// The prefix that replaces `prefix`.
     pub(super) into: String,
+    /// The database in `--database`. The prefix alone cannot select database 0, because an empty
+    /// prefix also matches the keys of all other databases.
     database: Option<u8>,
-    /// The keys that the revisions in `--deleted-at` deleted.
+    /// The keys that the revisions in `--deleted-at` deleted, or `None` without that option.
     pub(super) deleted: Option<HashSet<Key>>,
 }
 

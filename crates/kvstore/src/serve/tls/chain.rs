@@ -2,6 +2,12 @@
 //!
 //! Clients may trust a private CA that the server does not know, so an unknown CA is not an error.
 //! Such a chain is verified as far as its file reaches, and compared with the chain that it replaces.
+//!
+//! The leaf is the server's own certificate. The path leads from the leaf through its issuers in
+//! the same file, and the top is the last certificate on that path. For example, if the file
+//! contains a leaf and an intermediate certificate, the intermediate certificate is the top, and
+//! its issuer is the CA that clients must trust. A known CA is one in `--ca-file` or in the
+//! system's store.
 
 use std::{iter::successors, net::IpAddr, sync::LazyLock, time::Duration};
 
@@ -126,8 +132,9 @@ impl CertificateChain {
         }
     }
 
-    /// Returns the validity period of the certificate whose expiry ends the chain's validity.
-    /// Certificates that clients do not need have no effect.
+    /// Returns the validity period of the certificate whose expiry ends the chain's validity. That
+    /// is the leaf, unless an issuer that clients need expires earlier. To find out whether an
+    /// issuer is needed, the chain is verified as of the second after that issuer expires.
     pub(super) fn limiting_period(&self, now: u64) -> ValidityPeriod {
         let leaf_period = self.leaf.period();
         let verdict = self.verify(now);
@@ -150,6 +157,11 @@ impl CertificateChain {
     }
 
     /// Returns whether this chain stops short of a CA, judging by the chain that it replaces.
+    ///
+    /// Without a known CA, a missing intermediate certificate looks the same as a change of CA. For
+    /// example, if `previous` has a leaf and an intermediate certificate, a file with only a leaf
+    /// counts as less complete, unless the CA that `previous` requires has issued that leaf
+    /// directly.
     pub(super) fn is_less_complete_than(&self, previous: &Self) -> bool {
         // A self-signed certificate has no CA, which is a loss only if the previous one had a CA.
         if self.leaf.is_self_signed() {
@@ -169,6 +181,7 @@ impl CertificateChain {
         let ends_at_leaf = top.der == self.leaf.der;
         let lacks_intermediate = expects_intermediate && ends_at_leaf;
 
+        // The previous file contained the issuer at which this file stops.
         let has_lost_issuer = previous.others.iter().any(|link| link.issued(top));
         lacks_intermediate || has_lost_issuer
     }
@@ -332,7 +345,8 @@ fn ip_address(octets: &[u8]) -> Option<IpAddr> {
     <[u8; 16]>::try_from(octets).ok().map(IpAddr::from)
 }
 
-/// Separates faults of the chain from gaps in what this machine can verify.
+/// Separates faults of the chain from gaps in what this machine can verify. The caller has already
+/// checked the leaf's dates, so an error about dates must concern an issuer.
 fn classify(error: Error) -> Result<ChainTrust, ChainFault> {
     let Error::InvalidCertificate(error) = error else {
         return Err(ChainFault::Other(error.to_string()));

@@ -1,4 +1,9 @@
 //! The server's certificate and private key, which are loaded from PEM files and can be reloaded.
+//!
+//! The first load accepts a certificate even if its chain fails verification. A reload is stricter,
+//! because it must not lock out clients that work now. `reason_to_reject` refuses a certificate
+//! that has a new fault, newly uses an unsupported algorithm, has a less trusted or less complete
+//! chain, or lacks one of the previous host names. A restart therefore overrides these checks.
 
 use std::{
     path::{Path, PathBuf},
@@ -52,6 +57,8 @@ struct LoadedCertificate {
     chain: CertificateChain,
     /// The result of the verification at load time.
     verdict: Result<ChainTrust, ChainFault>,
+    /// The validity period of the certificate whose expiry ends the chain's validity. This can be
+    /// an issuer that expires before the server's own certificate.
     period: ValidityPeriod,
 }
 
@@ -171,7 +178,7 @@ impl LoadedCertificate {
         }
     }
 
-    /// Returns why this certificate must not replace `previous`.
+    /// Returns why this certificate must not replace `previous`, or `None` if it may.
     fn reason_to_reject(&self, previous: &Self) -> Option<String> {
         let previous_verdict = previous.verdict_now();
         let trust = match &self.verdict {
