@@ -4,6 +4,15 @@
 //! (`group_snapshot.rs`). The second has BEGIN, the upserts and a clock reading. The third is
 //! COMMIT, after which the outcome is unknown unless the database gives a clear response. A group
 //! that needs only one upsert is instead written by a single autocommit statement.
+//!
+//! The snapshot is usually read without locks, so the *plan*, which is the result of evaluating the
+//! group, may be out of date. Two checks precede COMMIT. Every row and idempotency record must have
+//! been written, because an upsert skips those that another writer has changed. The clock reading
+//! must also pass `is_plan_stale`. If either check fails, the transaction is rolled back and the
+//! caller may retry with a new snapshot.
+//!
+//! Two time limits apply. `snapshot.latest_arrival` keeps a stalled node from writing late.
+//! `plan.deadline` is the earliest expiry time of an entry that the plan treats as live.
 
 use std::time::Duration;
 

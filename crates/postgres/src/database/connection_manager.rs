@@ -1,6 +1,14 @@
 //! Opens and configures the connections of the pool. Each connection has a task that counts the
 //! server's warnings, because a warning during a commit means that the outcome is unknown. Aborting
 //! that task closes the socket immediately.
+//!
+//! Row-level security could make stored keys look missing, so a connection is refused if rows are
+//! hidden from its role. An open connection detects a later change in one of three ways:
+//!
+//! - In session mode, the setting `row_security = off` makes its statements fail.
+//! - Behind a transaction pooler, a *guard* clause in each query makes the query fail.
+//! - If the role is already subject to policies, or the table is sharded and behind a transaction
+//!   pooler, neither method works. `recycle` then repeats the check periodically.
 
 use std::{
     future::poll_fn,

@@ -1,4 +1,15 @@
 //! Classifies database errors by what they mean for the caller.
+//!
+//! `SchemaError` and `ConnectError` occur while a connection is opened. A `QueryError` comes from a
+//! statement before any commit was sent. A read converts that error into a `StoreError`, and a
+//! write converts it into an `AttemptFailure`, which tells whether to retry.
+//!
+//! Three predicates describe connection failures:
+//!
+//! - `is_broken`: This node's own session has ended, so its connection must be closed.
+//! - `is_connection_lost`: Either the session is broken, or the Citus coordinator has lost a worker
+//!   and this node's connection is still usable. A retry may succeed in both cases.
+//! - `invalidates_pool`: The cause affects every connection, so all of them must be replaced.
 
 use std::{error::Error as _, fmt::Display};
 

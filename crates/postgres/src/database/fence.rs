@@ -3,6 +3,11 @@
 //! while the fence is open. A node joins the fence by inserting its own row, and the fence opens
 //! only if all nodes that have joined agree.
 //!
+//! The fence's *epoch* increases whenever the fence opens or closes. A node's *agreement* names the
+//! current epoch and the Redis *instance* (one Redis process with its data) with which the fence
+//! may reopen. A *heartbeat* stores that agreement and increments a counter in the node's row, so
+//! that other nodes can tell when the node has stopped.
+//!
 //! Each fence operation that writes is a transaction that locks the fence row. An operation that
 //! opens the fence reads the node rows after it has acquired that lock. If a node joins
 //! concurrently, either the operation sees the node's row or the node sees the open fence.

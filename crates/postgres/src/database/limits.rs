@@ -1,4 +1,14 @@
 //! Limits of the PostgreSQL store.
+//!
+//! The limits refer to these mechanisms, which `mod.rs` and `feed/mod.rs` describe in full:
+//!
+//! - A *batch* is one atomic write. Concurrent batches are committed together as a *group*, which
+//!   first reads its rows (its *snapshot*) and is retried if another writer changes them.
+//! - A *sweep* periodically turns expired entries into *tombstones*, which are rows without a
+//!   value, and deletes old tombstones.
+//! - A *worker* is a Citus server that stores shards of the table.
+//! - A *watcher* reads the change feed. While watchers are waiting, their node *polls* the change
+//!   log and keeps the commits of each poll in memory as one *segment*.
 
 /// The timeout for connecting to the database, including any wait for another node's migration.
 /// Each additional host extends it by that host's timeout.
@@ -40,7 +50,8 @@ pub(crate) const DATABASE_MIGRATION_PAUSE_MS: u64 = 1_500;
 /// How long a node waits for a response before it closes the connection. If no commit was sent, the
 /// write was certainly not applied.
 pub(crate) const DATABASE_RESPONSE_MS_MAX: u64 = 15_000;
-/// The maximum number of commit groups in flight for each size class of bulk writes.
+/// The maximum number of commit groups in flight for medium writes, and separately for large
+/// writes. These two size classes are called bulk writes.
 pub(crate) const DATABASE_GROUPS_MAX: usize = 4;
 /// The same limit for small writes. It is lower, so that more of them share a commit.
 pub(crate) const DATABASE_SMALL_BATCH_GROUPS_MAX: usize = 2;
@@ -90,7 +101,8 @@ pub(crate) const WORKER_CHECK_INTERVAL_SWEEPS: u32 = 2;
 pub(crate) const WORKER_CONNECT_MS_MAX: u64 = 2_000;
 /// The timeout for the whole check.
 pub(crate) const WORKER_CHECK_MS_MAX: u64 = 5_000;
-/// The maximum number of recently expired entries that one statement confirms as unchanged.
+/// The maximum number of recently expired entries that one statement confirms as unchanged. A
+/// reader must do so before it reports them as missing, because a writer may still be updating one.
 pub(crate) const CONFIRMATIONS_MAX: usize = 1_000;
 /// How often a node with waiting watchers polls the change log.
 pub(crate) const FEED_POLL_MS: u64 = 25;
@@ -118,5 +130,6 @@ pub(crate) const FEED_SEARCH_MS_MAX: u64 = 3_000;
 pub(crate) const FEED_STATEMENT_COMMITS_MAX: u64 = 1_000;
 /// The approximate maximum size of the changes that one statement deletes.
 pub(crate) const FEED_TRIM_BYTES_MAX: u64 = 16 << 20;
-/// How often a connection checks that the policies for its role still allow every row.
+/// How often a connection checks that the row-level security policies for its role still allow
+/// every row.
 pub(super) const DATABASE_POLICY_RECHECK_MS: u64 = 100;

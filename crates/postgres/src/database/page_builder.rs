@@ -1,4 +1,14 @@
 //! Assembles one page of a key range from the rows that the database returns.
+//!
+//! `read_range.rs` uses a `PageBuilder` in these steps:
+//!
+//! 1. It alternates `query` and `add` until no more rows are needed or the time is over.
+//! 2. If the values were not returned *inline* with their rows, it calls `read_values_and_commit`.
+//!    For a sharded table, which has no common snapshot, `reread_changed` follows.
+//! 3. It confirms that the keys in `just_expired` are unchanged. Those keys are not in the page,
+//!    but a concurrent writer may have treated one as live. If a key has changed, `end_before` ends
+//!    the page before that key, so that the next page reads it again.
+//! 4. It calls `into_page`.
 
 use std::{
     collections::HashMap,
@@ -41,10 +51,12 @@ pub(super) enum NeedsMoreRows {
 pub(super) struct PageBuilder {
     pub(super) filter: Option<KeyFilter>,
     reverse: bool,
+    /// The maximum number of rows to examine, including those that are left out of the page.
     records_max: usize,
     /// The time against which the page is checked for expiry. It is taken from the first query that
     /// returns a row that can expire.
     now: Option<ClockReading>,
+    /// The maximum number of entries in the page.
     limit: usize,
     projection: Projection,
     time_max: Duration,

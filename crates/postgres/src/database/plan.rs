@@ -1,6 +1,11 @@
 //! Defines `CommitPlan`, the result of evaluating a commit group against a snapshot before anything
 //! is written.
 //!
+//! A *group* consists of several *batches*, each of which is one atomic write. The *snapshot* holds
+//! their rows, which are usually read without locks. The batches are evaluated in order, and each
+//! sees the changes of the previous ones. A *tombstone* is a row without a value. It gives a
+//! missing key a revision, so that the commit can detect a concurrent write of that key.
+//!
 //! Each outcome must be valid at a single point in time, which is either the commit or the
 //! snapshot:
 //!
@@ -14,6 +19,9 @@
 //! - Another writer may still treat a recently expired key as live. If an outcome depends on such a
 //!   key being missing, the key is written as a tombstone, so that the group cannot commit if that
 //!   writer has changed the row.
+//!
+//! For example, the first batch puts `a`, and the second batch fails a condition on `a` and `b`.
+//! The second batch saw `a` as of the commit and `b` as of the snapshot, so it is deferred.
 //!
 //! Only the final state of each key is written, so the plan also lists the changes that the change
 //! feed's triggers cannot see.

@@ -1,4 +1,17 @@
 //! The connection pool, and the connections that requests borrow from it.
+//!
+//! A request can be dropped at any `await`, possibly while its statement is still running. It
+//! therefore tells its `PooledConnection` what a drop must do:
+//!
+//! | Last call             | Effect of a drop                                                  |
+//! |-----------------------|-------------------------------------------------------------------|
+//! | None                  | The connection returns to the pool.                               |
+//! | `mark_in_transaction` | The running statement is canceled, and the connection is closed.  |
+//! | `mark_committing`     | The connection is closed without canceling the commit.            |
+//! | `mark_finished`       | The connection returns to the pool.                               |
+//!
+//! `mark_committing` only has this effect after `mark_in_transaction`. A timeout or a broken
+//! connection that `check_result` finds also makes a drop close the connection.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,8 +1,14 @@
 //! Reads single keys, and several keys from one snapshot.
 //!
-//! Recently expired rows need special care, as the documentation of the parent module explains. A
-//! writer that read the time earlier may still be updating such a row as a live entry. A reader
-//! therefore takes a share lock on the row first, which waits for that writer.
+//! A row is live, missing or *just expired*. A writer that read the time earlier may still be
+//! updating a just-expired row as a live entry. Before a reader reports such a key as missing, it
+//! therefore *confirms* the expiry:
+//!
+//! 1. It saves the expiry time in the database (`save_expiry`). A writer that locks the row later
+//!    sees that time and starts over, even if the database's clock is set back.
+//! 2. It takes a share lock on the row, which waits for a writer that has already locked the row.
+//! 3. It checks the row again. A single-key read uses the row that it finds. A read of several keys
+//!    starts over if a revision has changed.
 
 use std::{
     collections::HashMap,

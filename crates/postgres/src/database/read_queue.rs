@@ -1,5 +1,10 @@
 //! Queues single-key reads until a statement picks them up, and counts the statements in flight.
 //! This module contains no SQL.
+//!
+//! A reader calls `add`, and starts a *read task* if the result tells it to. Each task repeatedly
+//! calls `take`, runs one statement for those reads, and exits once `should_continue` returns
+//! `false`. The queue and the number of tasks share one lock, so the last task cannot exit while a
+//! read is still queued.
 
 use kvstore_storage::{RejectionReason, StoreError, limits::READ_QUEUE_MAX};
 use kvstore_types::{Entry, Key, Projection};

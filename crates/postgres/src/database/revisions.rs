@@ -13,6 +13,10 @@
 //! other nodes. The sequence jumps to the number of microseconds since the Unix epoch. No store
 //! allocates a million revisions per second, so this exceeds every earlier revision, however many
 //! were lost.
+//!
+//! A *source* of revisions is one sequence on one server incarnation. If a write has allocated its
+//! revisions from a source that this node has not verified, it calls `advance_revisions` and starts
+//! over.
 
 use kvstore_types::Revision;
 use tokio_postgres::{Error, Row};

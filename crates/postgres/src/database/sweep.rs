@@ -2,6 +2,11 @@
 //! tombstones and removes old tombstones. It also removes old idempotency records. It continues
 //! without a pause while there is a backlog, because it must keep up with the fastest writer.
 //!
+//! A *tombstone* is a row without a value that preserves its key's revision. It has an expiry time
+//! too, so one index finds both kinds of rows that are *due*. The sweeper's *lag* is the time since
+//! the oldest due row expired. A *round* starts about once a second, and repeats `sweep` until
+//! nothing more is due.
+//!
 //! Every node may sweep, and a row that is written concurrently is left unchanged. The sweeper also
 //! monitors the database's clock, which it reads in every round anyway.
 

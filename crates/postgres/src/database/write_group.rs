@@ -2,6 +2,18 @@
 //! The group is retried if another node changes a row that it depends on. If conflicts persist or
 //! the database rejects the group, its batches are written individually. Every batch receives
 //! exactly one result.
+//!
+//! A *round* makes several *attempts*, each with a new snapshot. For a group of several batches,
+//! the retries escalate as follows:
+//!
+//! 1. The whole group gets `DATABASE_ATTEMPTS_MAX` attempts without locks.
+//! 2. Each batch then gets as many attempts on its own, still without locks.
+//! 3. The batch then locks its rows before it reads them, until it has made
+//!    `DATABASE_SINGLE_BATCH_ATTEMPTS_MAX` attempts on its own.
+//!
+//! A successful attempt can *defer* a batch that changes nothing and depends both on keys that
+//! earlier batches changed and on other keys (`plan.rs`). Deferred batches form the next round. The
+//! first batch has no earlier batches, so the rounds end.
 
 use std::sync::Arc;
 

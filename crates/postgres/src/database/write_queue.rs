@@ -7,6 +7,13 @@
 //! of such a batch gets a *hold* (`CommitHold`), which lasts until the callers have released it or
 //! a short time has passed. Batches with successors wait for all holds, so that they share a
 //! commit.
+//!
+//! For example, two callers keep writing one busy key each. When the first caller's group has
+//! committed, a new batch of the second caller waits in `postponed`. The first caller's next batch
+//! then arrives and releases the hold, and both batches can start as one group.
+//!
+//! Each queued batch also has a *claim*, which is decided once. Either a group takes the batch, or
+//! its caller withdraws it. A withdrawn batch is therefore never applied.
 
 use std::{
     collections::HashMap,

@@ -1,13 +1,19 @@
 //! Decides which queued batches form the next commit group.
 //!
+//! Each batch has a size class: small, medium or large. Medium and large batches are *bulk* writes.
 //! A group contains only one size class, and each class has its own limit of groups in flight. A
 //! small write therefore does not wait for bulk writes to other keys.
 //!
 //! Concurrent groups never share a key. A batch that needs a key of an in-flight group waits for
 //! that group, and later batches that need one of its keys wait behind it. No batch can starve, and
-//! many writes to one key end up in the same group. Large batches start in the order of their
-//! [`BulkRank`]. Only the first of them holds back other batches, because comparing its keys takes a
-//! while.
+//! many writes to one key end up in the same group.
+//!
+//! There are two exceptions to the order of arrival:
+//!
+//! - A bulk write may pass the first write of its class if it costs at most half as much.
+//!   `BulkRank` limits how much work may pass one write.
+//! - Among the waiting large batches, only the first makes later batches wait for its keys, because
+//!   comparing the keys of a large batch takes a while.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -31,6 +37,7 @@ pub(super) trait QueuedWrite {
 
 pub(super) struct WriteScheduler<W> {
     waiting: VecDeque<WaitingWrite<W>>,
+    /// The keys of the groups in flight.
     busy_keys: KeySet,
     /// The class of each group in flight.
     running: Vec<WriteSize>,

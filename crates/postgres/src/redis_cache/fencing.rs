@@ -11,6 +11,20 @@
 //! agrees to open it. The node therefore agrees only when none of its writes is unprotected and all
 //! of its markers are in the instance with which the fence will open. After it has agreed, the
 //! fence can open at any time, so the next unprotected write must close it again.
+//!
+//! Other nodes may keep serving hits for a short time after the fence has closed, because each
+//! trusts its last reading of the fence, which is called a *lease*. The methods that register an
+//! unprotected write therefore return the time from which the caller must wait for leases to end.
+//!
+//! A write passes through these states:
+//!
+//! 1. `register_marked` registers it as in flight. If that fails or its markers cannot be set, the
+//!    caller tries `register_unprotected` and then `register_if_closed`. As a last resort, the
+//!    caller closes the fence and calls `record_closed`.
+//! 2. `record_finished` forgets the write once its outcome is known. Otherwise `record_unknown`
+//!    keeps it as *unresolved* until it can no longer take effect.
+//! 3. If too many writes are unresolved, the write is *untracked* instead. Its keys are then
+//!    forgotten and cannot be marked again, so the node does not agree until the write has expired.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -76,8 +90,10 @@ struct FencingState {
     untracked_until: Option<BootInstant>,
     /// Set while this node keeps the fence closed by withholding its agreement.
     closed: Option<ClosedFence>,
+    /// This node's latest agreement to open the fence. `record_closed` withdraws it.
     agreed: Option<FenceAgreement>,
     /// The most recent epoch in which the fence was seen closed, and when that was first seen.
+    /// Unlike `closed`, this is only an observation, so the fence may have reopened since.
     seen_closed: Option<ClosedFence>,
 }
 

@@ -1,4 +1,14 @@
 //! The Lua scripts that Redis executes atomically.
+//!
+//! The scripts keep a slow reader from caching a value that a write has replaced:
+//!
+//! - After a cache miss, a reader calls `token`, reads the database, and calls `fill`. The fill
+//!   succeeds only if the reader's token still exists and the key has no marker.
+//! - A writer calls `mark`, writes to the database, and calls `unmark`. Both scripts delete the
+//!   cached entry and the token, and no token is issued while the key has a marker.
+//!
+//! `INSTANCE_KEY` holds an identifier that changes when Redis restarts or is flushed. `mark`,
+//! `token` and `fill` fail if it differs from their `instance`, because markers may have been lost.
 
 use std::sync::LazyLock;
 

@@ -2,6 +2,15 @@
 //! Redis. Pages and multi-key reads need a snapshot, so they go to the backing store. Writes go to
 //! the backing store once the cache can no longer serve the data that they replace. A node without
 //! Redis needs this wrapper too, because other nodes may have a cache.
+//!
+//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
+//! Its *epoch* increases whenever it opens or closes. A *lease* is a reading of the fence that a
+//! node trusts for a limited time. A read of one key takes one of three paths:
+//!
+//! - Without a Redis connection or a valid lease, the read bypasses the cache.
+//! - If Redis has a payload from the lease's epoch that has not expired, the read is a hit.
+//! - Otherwise the read gets a *token* from Redis, reads the backing store, and queues a *fill*
+//!   that caches the result. A write deletes the token, so a stale result is never cached.
 
 use std::{sync::Arc, time::Duration};
 

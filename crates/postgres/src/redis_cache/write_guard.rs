@@ -4,6 +4,16 @@
 //! A *marker* keeps a key out of the cache while it is being written. The *fence* is a record in
 //! the backing store, and nodes may use the cache only while it is open. A *lease* is a reading of
 //! the fence that a node trusts for a limited time. `mod.rs` describes the protocol.
+//!
+//! A write passes through these steps:
+//!
+//! 1. `prepare_write` makes sure that this node has *joined* the fence with a recent heartbeat, so
+//!    that the fence cannot reopen without this node's agreement.
+//! 2. It sets the markers. If that fails, the write is *unprotected*, so `prepare_write` closes the
+//!    fence and waits until the leases of all nodes have expired.
+//! 3. The backing store receives the resulting `PendingCacheWrite`. It calls `is_valid_for` and
+//!    `begin` before it writes, and `end` once the outcome is known.
+//! 4. Dropping the guard queues the removal of the markers, unless the outcome is still unknown.
 
 use std::{
     sync::{

@@ -1,5 +1,12 @@
 //! Executes the commands of one HTTP request, as if they had arrived on a new connection.
 //! Consecutive commands that are executed together are called a *run*.
+//!
+//! The request's mode determines what a failed command does:
+//!
+//! - `Single`: The error of the only command fails the request.
+//! - `Pipeline`: The error becomes the command's reply, and the later commands still run.
+//! - `Transaction`: All commands run as one `EXEC`. If one is invalid or the transaction as a whole
+//!   fails, the request fails. An error inside the reply of `EXEC` is that command's reply.
 
 mod json_replies;
 
@@ -74,6 +81,8 @@ struct BatchExecution<'a> {
     caller: &'a Arc<Caller>,
     client: Arc<ClientSettings>,
     mode: RedisBatchMode,
+    /// The commands that have no reply yet. Replies are produced in order, so `answer` pairs each
+    /// result with the first of these commands and removes that command.
     unanswered: &'a [RespRequest<'a>],
     replies: JsonReplies,
 }
@@ -91,6 +100,8 @@ impl BatchExecution<'_> {
         let mut run_keys = 0;
         for call in calls {
             let keys = keys_in_run(&call);
+            // An invalid command always ends the run here (see `keys_in_run`), so the earlier
+            // commands are answered before its error is.
             if run_keys + keys > RUN_KEYS_MAX {
                 self.execute(std::mem::take(&mut run)).await?;
                 run_keys = 0;

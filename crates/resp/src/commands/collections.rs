@@ -1,5 +1,9 @@
 //! Helpers that the commands for lists, sets, sorted sets, streams and paged hashes share. The
 //! *rank* of an element is its position in the collection, counted from 0.
+//!
+//! A small collection is *inline* in its key's value, and a large one is *paged*, which means that
+//! its elements are stored in separate pages. To *charge* a reply is to count its memory against
+//! the node's reply budget, which fails the command if the budget is exhausted.
 
 use std::{ops::Range, time::Duration};
 
@@ -304,7 +308,8 @@ pub(super) fn wait(kind: CollectionKind, timeout: Option<&Bytes>) -> Option<Bloc
     Some((kind, parse_timeout(timeout?).ok()?))
 }
 
-/// Each byte of a scan's pattern can be compared with each byte of the value.
+/// Estimates the extra work of a scan. Each byte of its pattern can be compared with each byte of
+/// the value, so the estimate grows with the length of the arguments.
 pub(super) fn scan_steps(arguments: &[Bytes]) -> usize {
     arguments.iter().map(Bytes::len).sum()
 }

@@ -102,7 +102,8 @@ impl Expiration {
         Ok(self.ttl)
     }
 
-    /// Fails if the time has passed only because the store clock is ahead of the system clock.
+    /// Fails if the time has passed only because the store clock, which decides expiry, is ahead of
+    /// the system clock. The command would otherwise delete data that its client meant to keep.
     fn check_clock(self, context: &CommandContext<'_>) -> Result<(), CommandError> {
         if self.ttl.is_none() && self.is_absolute {
             let checked = context.node.service.check_ttl(Some(ttl_until(self.at_ms)), None);

@@ -1,4 +1,8 @@
 //! The commands that set, read and remove the TTLs of a hash's fields, and `HGETDEL`.
+//!
+//! A small hash is stored as a JSON object, which cannot hold TTLs. `update_with_ttls` therefore
+//! converts the hash to a collection if a field will get a TTL, and `NewTtls` tells it which fields
+//! may get one. `read` takes one closure for a JSON object and one for a collection, in that order.
 
 use bytes::Bytes;
 use kvstore_service::{FieldExpiry, FieldTtl, MemberUse, Permission};
@@ -27,7 +31,8 @@ const CONDITION_NOT_MET: Reply = Reply::Integer(0);
 const CHANGED: Reply = Reply::Integer(1);
 const DELETED: Reply = Reply::Integer(2);
 
-/// A change of a TTL removes a field and inserts it elsewhere, which is twice the usual work.
+/// Estimates the extra work of a command, which is normally one step for every four arguments. A
+/// change of a TTL removes a field and inserts it elsewhere, so that amount is counted again.
 pub(super) const fn move_steps(arguments: &[Bytes]) -> usize {
     arguments.len() / 4
 }

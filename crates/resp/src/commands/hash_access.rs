@@ -1,8 +1,18 @@
 //! Gives the hash commands access to both forms of a hash. A small hash without field TTLs is a
 //! JSON object, and any other hash is a collection.
 //!
+//! The code calls a JSON object a *document*. Parsed documents are kept in `context.state.hashes`,
+//! and may hold changes of earlier commands that have not been written yet. `open` takes a document
+//! out of that cache, and `put_back` returns it.
+//!
+//! A command that writes chooses one of three functions:
+//!
+//! - `update` edits the hash in the form that it has.
+//! - `store` first converts a document to a collection if a new value is large.
+//! - `update_with_ttls` first converts a document to a collection if a field will get a TTL.
+//!
 //! On a JSON object, a command either fails before it changes anything or succeeds, so only
-//! collections need a savepoint.
+//! collections need a savepoint (`atomically`) that undoes a failed command.
 
 use std::borrow::Cow;
 

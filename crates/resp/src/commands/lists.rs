@@ -1,4 +1,7 @@
 //! The list commands. A blocking command's handler makes one attempt, and `blocking.rs` repeats it.
+//!
+//! An *index* is a position as the client gives it, and counts from the end if it is negative. A
+//! *rank* is a position counted from 0 at the left end.
 
 use std::ops::Range;
 
@@ -332,7 +335,9 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         let kept = index_range(list.len(), start, stop);
         let kept = if kept.is_empty() { 0..0 } else { kept };
 
-        // If few elements remain, copying them is cheaper than removing the others.
+        // A removal that is too large for one transaction runs this handler once for each batch,
+        // with `state.removal` set. Otherwise, if few elements remain, copying them is cheaper than
+        // removing the others.
         let runs_in_batches = context.state.removal.is_some();
         if !runs_in_batches {
             let is_trimmed = list.try_keep_only(context.view, std::slice::from_ref(&kept))?;
@@ -346,7 +351,8 @@ pub(super) fn ltrim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
         let removed_at_front = remove_range(context, list, 0..kept.start, Forward)?.cast_signed();
 
         if let Some(batch) = &mut context.state.removal {
-            // The next batch must select the same elements in the shorter list.
+            // The next batch must select the same elements in the shorter list. For example, the
+            // indexes 500 and -1 become 400 and -1 once 100 elements are gone from the front.
             let indexes = [start, stop].map(|index| {
                 if index < 0 { index + removed_at_back } else { index - removed_at_front }
             });

@@ -1,5 +1,8 @@
 //! Builds the reply of `KEYS` and `SCAN` from the listed keys whose original names match a pattern.
 //! A name that is too long for a key is stored under a *shortened* key, and needs a separate read.
+//!
+//! The caller passes each listed key to `add`, which matches a name at once if it can. The caller
+//! then calls `add_long_names` for the keys that had to wait, and finally `into_reply`.
 
 use bytes::Bytes;
 use kvstore_types::{Key, redis_names::is_shortened};

@@ -1,6 +1,18 @@
 //! The command table. Each row has a command's name, arity, kind and key positions, the data it
 //! must read for each key, its flags, its handler and its options. `handler/properties.rs` defines
 //! the columns.
+//!
+//! For example, `"mget" -2 Read All Bytes [Lookup] strings::mget` describes a command that only
+//! reads, treats all arguments as keys, and counts toward the keyspace hits and misses.
+//!
+//! - As in Redis, the arity includes the command's name, and a negative arity is a minimum.
+//! - The data to read is `Nothing`, the `Header` (existence, media type and expiry), the value's
+//!   `Bytes` without parsing them, or a `Value` that the command may parse.
+//! - `needs` and `only_removes` replace the data to read and a flag, depending on the arguments.
+//! - `puts` and `patch` express a write in a form that does not require reading the key first.
+//! - `steps` estimates extra work, and `is_slow` marks a read that can take as long as a listing.
+//! - `member` is the index of the first argument that is usually a member of the collection.
+//! - `waits` returns the kind of collection that a blocking command waits for, and its timeout.
 
 mod bitfield;
 mod bitmaps;

@@ -1,6 +1,11 @@
 //! Commands that list keys: `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`. This module also implements
 //! `FLUSHDB` and `FLUSHALL` for use inside a transaction. All of these commands only see keys under
 //! the prefixes that the caller may access.
+//!
+//! A `SCAN` cursor is a number for which this node remembers the last key that was covered. If the
+//! node does not know a cursor, it restarts the scan, because `SCAN` may return a key twice. The
+//! later cursors of such a scan are marked (`has_restarted`), so that losing one of them can cause
+//! an error instead of endless restarts (`scan_cursors.rs`).
 
 use bytes::Bytes;
 use kvstore_service::{DeletionAudit, Permission, TransactionValue};

@@ -1,4 +1,12 @@
 //! The statements that number and read the commits of the change log.
+//!
+//! A commit becomes readable once `advance_log` has given it a *position*. Positions are
+//! consecutive, so a gap means that commits were trimmed or lost (`StoreError::Purged`). A commit's
+//! *stamp* is the time at which it was numbered, and distinguishes commits that got the same
+//! position before and after a restore or a failover.
+//!
+//! `read_segment` reads a *segment*, which is a run of consecutive commits with their changes. It
+//! can omit values, which a reader then fetches with `read_logged_values` after reserving memory.
 
 use std::{collections::HashMap, time::Duration};
 

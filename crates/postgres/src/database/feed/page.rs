@@ -1,4 +1,12 @@
 //! Builds a page of changes from commits, and reserves memory for it.
+//!
+//! A commit can contain several write batches, and a page may end between two of them. A reader
+//! builds a page in three steps:
+//!
+//! 1. It calls `add` with consecutive commits. This selects changes, reserves memory for them and
+//!    their values, and advances the cursor `next`, even past commits without a matching change.
+//! 2. It reads the values that `missing_values` lists from the database.
+//! 3. It calls `finish`.
 
 use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{
@@ -121,6 +129,7 @@ fn bytes_to_reserve(query: &FeedQuery, change: &LoggedChange) -> u64 {
     value_bytes + (change.event.key().as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64
 }
 
+/// Even a query for headers needs a value whose JSON media type must be verified (`json_tag.rs`).
 fn needs_value(query: &FeedQuery, change: &LoggedChange) -> bool {
     query.projection == Projection::Full || change.is_type_unverified
 }

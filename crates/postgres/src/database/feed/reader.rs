@@ -1,5 +1,13 @@
 //! Defines `ChangeFeed`, which serves pages of changes from memory or from the tables, and waits for
 //! new ones.
+//!
+//! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. A
+//! background task, the *tail*, makes these calls and keeps the recent commits in memory. A read
+//! therefore cannot conclude that there are no changes until a call that began after it has ended:
+//!
+//! - A read that does not wait requests such a call first, and starts in `ReadPhase::Finishing`.
+//! - A read that waits starts in `ReadPhase::Waiting`, and searches again whenever the tail finds
+//!   commits. At its deadline, it waits briefly for such a call and searches one last time.
 
 use std::{sync::Arc, time::Duration};
 

@@ -6,6 +6,10 @@
 //! - `record` and `run` are the position and timestamp of the last commit that was read completely.
 //! - `changes` is the last revision that was read from the following commit, or 0 if there is none.
 //! - `place.0` is the timestamp of that following commit, if part of it has been read.
+//!
+//! For example, a reader has read all of commit 7 (timestamp 100) and the changes of commit 8
+//! (timestamp 105) up to revision 42. Its cursor has `record` 7, `run` 100, `changes` 42 and
+//! `place.0` 105. After the rest of commit 8, it has `record` 8, `run` 105, and 0 in the others.
 
 use kvstore_types::{ChangeEvent, FeedCursor, Revision};
 

@@ -1,8 +1,14 @@
 //! Defines `RecentChanges`, the task that finds the end of the change log for all readers of a node.
 //!
-//! The task numbers new commits on request, and concurrent requests share one call. While readers
-//! are waiting for changes, it also polls the log and keeps the recent commits in memory, so that
-//! the load on the database does not grow with the number of readers.
+//! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. The
+//! task makes one call at a time, and serves readers in two ways:
+//!
+//! - A reader that must see all acknowledged writes passes the result of `next_call` to `end`. A
+//!   call that is already running may have missed such a write, so the reader waits for the next
+//!   call. Concurrent readers share that call.
+//! - A reader that waits for changes holds the guard from `follow` and subscribes to `recent`. The
+//!   task then polls the log and keeps the recent commits in memory, so that the load on the
+//!   database does not grow with the number of readers.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -128,6 +134,7 @@ pub(super) struct CallNumber(u64);
 
 pub(super) struct RecentChanges {
     started_calls: AtomicU64,
+    /// The number and the result of the last call that has finished.
     last_call: watch::Sender<(CallNumber, Result<LogEnd, StoreError>)>,
     call_requested: Notify,
     waiting_readers: Mutex<ReadersByPrefix>,

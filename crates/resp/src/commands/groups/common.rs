@@ -87,6 +87,11 @@ pub(super) fn first_id(
 
 /// Returns the number of entries that were ever added up to and including `id`, or `None` in the
 /// cases in which Redis does not know it. `counted` is the group's own count. That count is
+///
+/// Two kinds of removal matter. A trim removes the oldest entries, so the number before the first
+/// entry is still known. `XDEL` can leave a *gap* among the stored entries, and only the highest
+/// deleted ID is recorded. For example, if the IDs 1 to 10 were added and 1 to 4 were trimmed, the
+/// result without `counted` is 4 for ID 3, 5 for ID 5, `None` for ID 7 and 10 for ID 10.
 /// unreliable if `XDEL` has left a gap that the group has not passed.
 pub(super) fn entries_up_to(
     context: &mut CommandContext<'_>,
@@ -99,12 +104,15 @@ pub(super) fn entries_up_to(
     if added == 0 {
         return Ok(Some(0));
     }
+
+    // The group has passed every entry that `XDEL` has deleted, so its count is reliable.
     if counted.is_some() && max_deleted_id < id {
         return Ok(counted);
     }
 
     let first_id = first_id(context, stream)?;
     let has_gaps = !stream.is_empty() && max_deleted_id >= first_id;
+    // The group may not have passed the deleted entries, but none is among the stored ones.
     if counted.is_some() && !has_gaps {
         return Ok(counted);
     }
@@ -116,10 +124,13 @@ pub(super) fn entries_up_to(
     if id == stream.last_id() || stream.is_empty() {
         return Ok(Some(added));
     }
+    // IDs are not consecutive, so an ID after the first entry does not reveal its number. With
+    // a gap, some removed entries did not precede the first entry, and their number is unknown.
     if has_gaps || id > first_id {
         return Ok(None);
     }
 
+    // `id` is at or before the first entry, and every removed entry preceded that entry.
     let before_first = added.saturating_sub(stream.len());
     Ok(Some(if id == first_id { before_first + 1 } else { before_first }))
 }

@@ -1,5 +1,9 @@
 //! Delivers entries to a consumer, and records them as pending. The commands that read and claim
 //! entries share this code.
+//!
+//! An entry is *pending* from its delivery until it is acknowledged. The group's *position* is the
+//! ID of the last new entry that it delivered. A command creates a `Delivery`, calls `read_new`,
+//! `read_history` or `claim`, and then calls `finish`, which saves the group and the consumer.
 
 use kvstore_service::{Collection, Consumer, ConsumerGroup, PendingEntry};
 
@@ -27,6 +31,7 @@ pub(super) struct Delivery<'s> {
     group: ConsumerGroup,
     consumer: Consumer,
     replies: Vec<Reply>,
+    /// Whether the group's position or its pending entries have changed, so that it must be saved.
     is_changed: bool,
 }
 
@@ -231,8 +236,9 @@ impl<'s> Delivery<'s> {
         let idle = now(context).saturating_sub(last_seen);
         let is_new = last_seen == 0;
 
-        // A polling consumer without pending entries is recorded as seen in the near future. Its
-        // next polls then need no write, and it does not look idle in between.
+        // A polling consumer without pending entries is recorded as seen `CONSUMER_LEASE_MS` in the
+        // future. Until then, `idle` is 0 for its polls, so they need no write, and the consumer
+        // does not look idle in between.
         let is_only_polling = !self.is_changed && !is_new && self.consumer.pending_count() == 0;
         self.consumer.seen_time = now(context);
         if is_only_polling {
