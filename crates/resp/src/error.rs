@@ -1,5 +1,15 @@
 //! Command errors. This module contains the error messages that match Redis, and the mapping from
 //! the service's rejections to the error codes (the first word of an error) that clients act on.
+//!
+//! Callers choose their reaction to an error with these predicates, which overlap:
+//!
+//! | Predicate | Typical reaction |
+//! |---|---|
+//! | `is_retryable` | A blocking command keeps waiting and tries again. |
+//! | `may_succeed_elsewhere` | A node that cannot serve closes the connection. |
+//! | `may_succeed_individually` | A failed group of commands runs again, one command at a time. |
+//! | `is_resource_exhaustion` | The whole transaction is rolled back, not only the command. |
+//! | `is_outcome_unknown` | The connection assumes that the command may have written. |
 
 use std::{borrow::Cow, io};
 

@@ -1,4 +1,14 @@
 //! Limits and timeouts of the Redis protocol frontend.
+//!
+//! The comments use these terms:
+//!
+//! - An *async worker* is a runtime thread that many connections share. Slow work moves to a
+//!   *blocking thread*. In the name of a constant, `INLINE` means "on an async worker".
+//! - A *run* is a group of pipelined commands that are executed together.
+//! - A *paged* collection stores its elements in separate entries instead of under its key.
+//! - A *receipt* is a log entry's copy of the replies to a transaction that a follower has
+//!   forwarded to the leader.
+//! - A node that stops or cannot serve *releases* its clients by closing their connections.
 
 use std::time::Duration;
 
@@ -14,7 +24,7 @@ pub(crate) const ARGUMENT_BYTES: usize =
 pub(crate) const ANONYMOUS_ARGUMENTS_MAX: usize = 10;
 /// The maximum size of a command from an unauthenticated client.
 pub(crate) const ANONYMOUS_COMMAND_BYTES_MAX: usize = 16 << 10;
-/// The maximum size of an inline command.
+/// The maximum size of a command that is sent as one line of text instead of an array.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 /// The number of input bytes that a connection processes in one iteration of its command loop. The
 /// iteration ends with the command that takes the total over this limit.
@@ -27,7 +37,7 @@ pub(crate) const RUN_KEYS_MAX: usize = 1_000;
 pub(crate) const RECEIVE_BYTES: usize = 16 << 10;
 /// The size of the input buffers that connections borrow from their async worker.
 pub(crate) const SPARE_INPUT_BYTES: usize = 512;
-/// The number of those buffers that a worker keeps.
+/// The number of spare input buffers that each async worker keeps.
 pub(crate) const SPARE_INPUTS_MAX: usize = 128;
 /// Buffered replies are sent once they reach this size. A larger value is sent without being
 /// copied.
@@ -47,7 +57,8 @@ pub(crate) const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(100
 pub(crate) const PREFETCHED_COMMANDS_MAX: usize = 256;
 /// The number of deadline checks that pass on an async worker before the clock is read.
 pub(crate) const INLINE_CHECKS_SKIPPED: u8 = 16;
-/// How long reads of paged collections run on an async worker before they are validated.
+/// How long a pipeline's reads of paged collections run on an async worker in one step. After each
+/// step, the pages that were read are checked for concurrent changes.
 pub(crate) const INLINE_SLICE_TIME: Duration = Duration::from_micros(200);
 /// How long the reads of a pipeline may occupy a thread before they yield it to other clients.
 pub(crate) const READ_SLICE_TIME: Duration = Duration::from_millis(50);
@@ -58,7 +69,8 @@ pub(crate) const RETRIES_MAX: u32 = u32::MAX;
 /// commands is to split it. The fallback for an increment or a TTL change is to let the store apply
 /// it directly.
 pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
-/// How far `TIME` may run ahead of the store clock in order to keep increasing.
+/// `TIME` returns increasing values even if the store clock stands still. This is how far those
+/// values may run ahead of the clock.
 pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
@@ -68,10 +80,10 @@ pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
 /// For each write in a forwarded transaction, the leader logs up to this much of the replies to
 /// reads.
 pub(crate) const LOGGED_READ_BYTES_PER_WRITE: usize = 4 << 10;
-/// The limit on the total of those replies.
+/// The limit on all replies to reads that the leader logs for one forwarded transaction.
 pub(crate) const LOGGED_READ_BYTES_MAX: usize = 256 << 10;
-/// The limit for a pipeline that has conflicted on its follower. The rest of a receipt is left for
-/// the replies to writes.
+/// A pipeline that is forwarded after a conflict on its follower ends once its replies to reads
+/// exceed this size. The rest of a receipt is left for the replies to writes.
 pub(crate) const CONTENDED_READ_BYTES_MAX: usize = kvstore_types::Receipt::BYTES_MAX / 4 * 3;
 
 /// The number of keys that one `SCAN` examines, unless `COUNT` asks for more.
@@ -80,9 +92,9 @@ pub(crate) const SCAN_KEYS_MIN: usize = 1_000;
 pub(crate) const SCAN_PAGES_MAX: usize = 20;
 /// The maximum number of unused `SCAN` cursors that a node keeps.
 pub(crate) const OPEN_CURSORS_MAX: usize = 32_768;
-/// The maximum total size of their keys.
+/// The maximum total size of the keys at which the unused cursors continue.
 pub(crate) const OPEN_CURSORS_BYTES_MAX: usize = 4 << 20;
-/// The share of one connection in those cursors.
+/// The maximum number of unused cursors that belong to one connection.
 pub(crate) const CONNECTION_CURSORS_MAX: usize = 16;
 /// The number of further cursors that a node keeps, such as used ones.
 pub(crate) const SPARE_CURSORS_MAX: usize = 4_096;
@@ -106,9 +118,11 @@ pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
 /// The reply for a range of up to this many small elements is built before its memory is reserved.
 pub(crate) const ENCODED_ELEMENTS_MAX: u64 = 256;
-/// A larger hash always gets an index of its fields.
+/// A hash of up to this size may be searched as JSON text. A larger hash gets an index of its
+/// fields when it is parsed.
 pub(crate) const PLAIN_HASH_BYTES_MAX: usize = 4 << 10;
-/// A hash that grows during a pipeline becomes paged at this size at the latest.
+/// A hash that grows large during a pipeline is written, and thereby paged, once it has this many
+/// fields. Until then, its changes may stay in the transaction's hash cache.
 pub(crate) const DEFERRED_FIELDS_MAX: usize = 10_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
 /// more.
@@ -186,10 +200,11 @@ pub(crate) const FAILURE_BYTES_MAX: usize = 16 << 10;
 
 /// How often a cluster node checks whether it is out of service.
 pub(crate) const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The node releases its clients after this many consecutive checks. One is not enough, because a
-/// process that was suspended needs a moment to reach the leader again.
+/// A node releases its clients after this many consecutive checks have found it out of service. One
+/// is not enough, because a process that was suspended needs a moment to reach the leader again.
 pub(crate) const OUTAGE_CHECKS_MIN: u32 = 4;
-/// The time that a new connection to such a node has for sending `READONLY`.
+/// The time that a new connection to a node that is out of service has for sending `READONLY`,
+/// which lets the connection stay open for stale reads.
 pub(crate) const OUTAGE_CONNECTION_TIME: Duration = Duration::from_secs(1);
 /// A client that is silent for this long has finished its pipeline.
 pub(crate) const PIPELINE_PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,8 @@
 //! The sorted set commands that read, count or remove a range by rank, score or member.
+//!
+//! Every range is first converted to a half-open range of *ranks*, which count the elements from 0
+//! at the lowest score. A *sort key* is an integer that orders like its score, so the position
+//! after a score is the position before its sort key plus 1.
 
 use std::ops::Range;
 
@@ -329,7 +333,9 @@ pub(super) fn zremrange(
 
         // A large removal runs in batches, and this batch has removed the end of the range. The
         // next batch must select the rest of the range in the smaller set. A negative start is now
-        // closer to the end of the set, while a negative stop has moved along with the end.
+        // closer to the end of the set, while a negative stop has moved along with the end. After a
+        // batch of 10,000, for example, `0 24999` becomes `0 14999`, and `-25000 -1` becomes
+        // `-15000 -1`.
         if let Some(batch) = &mut context.state.removal
             && let SortedRange::Indexes(start, stop) = bounds
         {

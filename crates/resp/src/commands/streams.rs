@@ -1,4 +1,8 @@
 //! The stream commands that do not concern consumer groups.
+//!
+//! An entry's ID is a `u128` with the milliseconds in its high half and the sequence number in its
+//! low half. An entry's *rank* is its position in the stream, counted from 0. `rank_of(id)` counts
+//! the entries below an ID, and `rank_after(id)` also counts the entry with that ID.
 
 use std::ops::Range;
 
@@ -235,7 +239,8 @@ pub(super) fn xrange(
     entries(context, &stream, take(range, count, direction), direction).map(Reply::Array)
 }
 
-/// Makes one attempt of `XREAD`.
+/// Makes one attempt of `XREAD`. If the command blocks, the connection repeats the attempt after a
+/// null reply. The connection also replaces each `$` with a fixed ID before the first attempt.
 pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let in_group = false;
     let StreamRead { count, names, ids, block, .. } = StreamRead::parse(arguments, in_group)?;

@@ -3,6 +3,13 @@
 //! The reply to `PING` or `UNSUBSCRIBE` must follow the messages that were published before it, and
 //! those may not have reached the mailbox yet. Such a command adds a barrier, behind which all
 //! further replies wait. A later `SUBSCRIBE` still takes effect at once.
+//!
+//! A barrier goes through these steps:
+//!
+//! 1. `add` creates the barrier, and `defer` queues the following replies behind it.
+//! 2. The barrier *opens* when its task sees that the earlier messages are in the mailbox.
+//! 3. The connection takes the barrier with `pop_open`, and sends those messages and then the
+//!    deferred replies. The barrier has then been *passed*.
 
 use std::{
     collections::VecDeque,

@@ -1,6 +1,16 @@
 //! Blocking commands, which repeat an ordinary attempt until it finds something. Between attempts,
 //! a connection holds no session, lock or thread. A timeout never cancels an attempt that has
 //! started, so it cannot lose an element.
+//!
+//! A client joins the wait queues of its keys, and then repeats these steps:
+//!
+//! 1. The client makes an attempt. A result or a permanent error ends the command.
+//! 2. If the attempt found nothing, the client sleeps until a change of a key wakes it, usually
+//!    with a *turn*. The next woken client cannot start until that turn is dropped, which keeps
+//!    the clients in order. After a retryable error, the client sleeps for a fixed time instead.
+//! 3. The client acquires a *permit*, which limits the number of concurrent repeated attempts.
+//!
+//! In a nested result, the outer `io::Error` closes the connection, and the inner error is a reply.
 
 use std::{
     future::{pending, poll_fn},
@@ -249,8 +259,9 @@ impl RespConnection<'_> {
         Ok(ServiceError::TokenRevoked.into())
     }
 
-    /// Closes the connection by failing, because workers reconnect after a close but exit on an
-    /// error. Returns the error instead if the client could resend an earlier write of its pipeline.
+    /// Chooses between closing the connection (`Err`) and replying with `error` (`Ok`). A close is
+    /// preferred, because job queue workers reconnect after a close but exit on an error. The reply
+    /// is chosen if a close could make the client resend an earlier write of its pipeline.
     fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
         // One separately received command counts as the end of a pipeline here, because workers
         // often block directly after a pipeline of writes.

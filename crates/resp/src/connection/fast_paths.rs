@@ -153,6 +153,7 @@ impl RespConnection<'_> {
         match session.put_all(puts, &names, is_pipeline).await {
             Err(error) if is_pipeline && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
+            // `false` means that nothing was written, and that the commands need a transaction.
             Ok(is_done) => is_done.then_some(Ok(Reply::OK)),
         }
     }

@@ -1,5 +1,11 @@
 //! One iteration of a connection's main loop: parsing the commands that have arrived, executing
 //! them, and sending the replies and messages.
+//!
+//! A client's pipeline can span many iterations. `self.pipeline` estimates where the pipeline ends,
+//! because a client that loses its connection earlier would resend writes that were applied. The
+//! estimate delays the *release*, in which a node that stops or cannot serve closes the connection.
+//!
+//! A *barrier* holds a subscriber's replies back until earlier messages have been sent.
 
 use std::{future::poll_fn, io, ops::Range, sync::atomic::Ordering, task::Poll};
 

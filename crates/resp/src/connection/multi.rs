@@ -1,4 +1,11 @@
 //! The connection's side of `MULTI`, `EXEC`, `DISCARD` and `WATCH`.
+//!
+//! A *block* consists of the commands between `MULTI` and `EXEC`. Two flags keep it from running:
+//!
+//! - `is_aborted` is set if a command was rejected while the block was open. `EXEC` then fails
+//!   with `EXECABORT`.
+//! - `has_failed` is set if a `WATCH` could not record the revisions of its keys. `EXEC` then
+//!   returns null, as if a watched key had changed.
 
 use std::sync::Arc;
 

@@ -1,6 +1,14 @@
 //! Executes the commands that have arrived on a connection. Consecutive commands that are executed
 //! together are called a *run*. Each run passes admission control once, and the replies are sent in
 //! command order.
+//!
+//! A run goes through these steps:
+//!
+//! 1. `execute_run` selects the commands, authorizes them and passes admission control. If that
+//!    fails, only the first command gets the error, and the next run starts with the second one.
+//! 2. `dispatch` tries the fast paths. Otherwise, `plan` turns each command into either a *known
+//!    result*, such as `QUEUED` or a syntax error, or an *operation* for the executor.
+//! 3. `execute` runs the operations, and merges their results with the known results.
 
 use std::{io, sync::Arc, time::Instant};
 

@@ -7,6 +7,15 @@
 //!
 //! A close at an arbitrary time can also cross a command on its way, and some workers exit on the
 //! resulting error. An active connection is therefore closed together with a reply.
+//!
+//! Here, a *worker* is a client that belongs to a job queue library. The close takes three forms:
+//!
+//! - `must_close` closes between commands, during the drain (the final phase of a shutdown) or an
+//!   outage. It waits for a pipeline that may have written, for up to `RELEASE_TIMEOUT`.
+//! - `closes_instead_of` replaces an error by a close if the pipeline has certainly not written.
+//! - `close_with_last_reply` closes if the client stays silent while its replies are buffered. It
+//!   sends those replies with the close, or discards them if an error is *withheld*. An error is
+//!   withheld from a client that may have written earlier but seems to send one command at a time.
 
 use std::{
     future::poll_fn,

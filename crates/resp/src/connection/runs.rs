@@ -45,6 +45,8 @@ impl CommandRun {
             return ResourceDemand::Control;
         }
 
+        // Reserve for the entries of several written keys, or else for the arguments of a very long
+        // command. Any other run needs no reservation of its own.
         let bytes = if self.written_keys > 1 {
             self.written_keys * ITEM_OVERHEAD_BYTES
         } else if self.arguments > RUN_KEYS_MAX {

@@ -1,5 +1,16 @@
 //! A connection's socket and its buffers, which it holds only while they contain data. This
 //! module writes replies but does not interpret commands.
+//!
+//! Replies collect in `output` until they are flushed. If the client is not reading, `write`
+//! continues as follows:
+//!
+//! 1. It *reads ahead*, which means that it receives more input without processing that input. A
+//!    client that sends its whole pipeline before it reads would otherwise wait forever.
+//! 2. If enough input is waiting, it moves the unsent bytes to the *backlog* and returns. The
+//!    backlog is sent before any later reply.
+//! 3. Otherwise it waits, and fails after a timeout without progress in either direction.
+//!
+//! The input, the backlog and the buffers of a waiting write each have a separate reservation.
 
 use std::{
     cell::{Cell, RefCell},
@@ -414,6 +425,8 @@ impl RespSocket {
         true
     }
 
+    /// Returns how long a write may make no progress. A subscriber normally has no timeout, because
+    /// its mailbox disconnects it once too many messages are queued.
     fn send_timeout(&self) -> Duration {
         // A long pipeline that waits behind the messages holds memory that other requests need.
         let holds_requests = self.reservation.bytes() > 0;

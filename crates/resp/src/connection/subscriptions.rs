@@ -1,7 +1,16 @@
 //! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
 //!
 //! A *barrier* holds replies back until the messages that were published before it have been sent.
-//! After `UNSUBSCRIBE`, a subscription is *ending* until its barrier opens.
+//! Those messages arrive in the connection's *mailbox* some time after their commit, so
+//! `UNSUBSCRIBE` takes effect in steps:
+//!
+//! 1. The subscription moves from `topics` to a new barrier, and is now *ending*. `PUBLISH` no
+//!    longer counts the subscription, but its mailbox still receives messages.
+//! 2. The barrier opens once the earlier messages are in the mailbox.
+//! 3. `pass_open_barriers` removes the subscription, and sends the messages and the confirmation.
+//!
+//! A `SUBSCRIBE` does not wait for these steps. It starts at the store's latest revision, and it
+//! can set that revision as the `end` of an ending subscription, which then skips later messages.
 
 use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
 

@@ -1,6 +1,12 @@
 //! A parsed hash. A hash is stored as a JSON object whose values are strings. A value of another
 //! JSON type, written through the HTTP API, is returned as its JSON text and keeps its type until
 //! it is overwritten.
+//!
+//! Names and values can be any bytes, so `escape::to_text` converts them to text before they are
+//! stored, and `escape::to_bytes` reverses that. JSON's own escaping is applied on top.
+//!
+//! In memory, a hash is either *plain* (the stored text, searched linearly) or *indexed* (a map).
+//! A plain hash becomes indexed at a removal, at a new field, or at its second change.
 
 use std::{borrow::Cow, fmt};
 

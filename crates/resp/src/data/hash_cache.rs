@@ -83,6 +83,10 @@ impl HashCache {
 
     /// Runs a command that can add `growth` to the stored value. The command must not fail after it
     /// has changed the hash.
+    ///
+    /// The write is *deferred*, which means that the change stays in the cache, if the hash is
+    /// large enough to be cached and certainly stays within the limits on size and memory.
+    /// Otherwise the change is written at once, so that this command gets any resulting error.
     pub(crate) fn update<T>(
         &mut self,
         view: &mut TransactionView,

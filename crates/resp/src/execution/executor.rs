@@ -7,6 +7,10 @@
 //!
 //! The operations are independent. If their transaction fails, it is therefore split, or its writes
 //! get the error and its reads run on committed data.
+//!
+//! The caller passes the operations to `schedule`, and then calls `next` until it returns `None`.
+//! Each step pops a group of operations from the `pending` stack. The step returns results, pushes
+//! the unfinished operations back, or does both.
 
 use std::sync::Arc;
 
@@ -50,11 +54,16 @@ pub(super) enum ExecutionMode {
     ContinuedRead(KnownFailures),
 }
 
-/// The errors that operations get instead of running.
+/// The errors that operations get instead of running. After a failure of the store, the operations
+/// run again with these errors set, so that the unaffected ones still get their results.
 #[derive(Clone, Default)]
 pub(super) struct KnownFailures {
+    /// The error for each operation that may write.
     pub(super) of_writes: Option<Box<CommandError>>,
+    /// The error for each `MULTI` block that only reads. Such a block needs a linearizable read,
+    /// which can fail while the client's stale reads succeed.
     pub(super) of_execs: Option<Box<CommandError>>,
+    /// The error for every other operation that reads from the store.
     pub(super) of_reads: Option<Box<CommandError>>,
 }
 

@@ -1,4 +1,9 @@
 //! The outcomes of a client's transaction, and the fallback for each one that has no results.
+//!
+//! The fallback depends on the transaction's `Shape`, and on whether it met an `Obstacle` or failed
+//! with an error. A *pipeline* is a transaction of several independent operations, so it can be
+//! split. A *patch* is an edit, such as an increment, that the store applies itself, so it cannot
+//! conflict.
 
 use kvstore_service::RejectionReason;
 

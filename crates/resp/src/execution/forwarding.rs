@@ -5,6 +5,14 @@
 //! they survive a lost connection. It therefore declines a transaction with large reads, unless
 //! that transaction has already conflicted on the follower. A pipeline then ends before its replies
 //! outgrow a receipt, and the follower sends the rest again.
+//!
+//! A follower tries these steps in order, and continues only if a step has applied nothing. The
+//! transaction's `Affinity` selects step 1, 2 or 4 as the first one.
+//!
+//! 1. `Leader` forwards the transaction, which the leader may decline.
+//! 2. `LocalOnce` runs the transaction on this node, and gives up at the first conflict.
+//! 3. `LeaderAfterConflict` forwards it again. The leader now accepts large reads and `PUBLISH`.
+//! 4. `Local` runs the transaction on this node with all retries.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -281,7 +289,7 @@ impl RespNode {
         self.scripts.lock().get(&sha)
     }
 
-    /// Turns each `EVALSHA` into an `EVAL`.
+    /// Turns each `EVALSHA` into an `EVAL`. Returns `None` if this node lacks one of the scripts.
     fn with_sources(&self, operations: &[Operation]) -> Option<Operations> {
         let mut operations = operations.to_vec();
         let calls = operations.iter_mut().flat_map(|operation| match operation {

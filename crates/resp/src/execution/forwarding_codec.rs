@@ -1,5 +1,11 @@
 //! The encoding of a forwarded transaction. A request starts with a format number, and a leader
 //! declines a format or a command that it does not know.
+//!
+//! ```text
+//! request      format, layout, database, caller, retries, operations, first-attempt flag,
+//!              remaining milliseconds (only if there is a deadline)
+//! operations   list of watched keys with their revisions, list of commands with their arguments
+//! ```
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,16 @@
 //! Runs operations that do not write. They share one view, and run in slices whose replies fill
 //! about one socket buffer. Listings and reads of large values run on a separate thread, so that
 //! they do not delay the other connections of an async worker.
+//!
+//! A *view* holds the values that were loaded for the operations' keys. A *slice* consists of the
+//! leading operations that run in one step:
+//!
+//! 1. `load` creates the view, unless the slice continues with the view of the preceding slice.
+//! 2. The slice runs on the async worker (*inline*). If the slice is known to be slow or cannot
+//!    finish there, `finish_read` runs it from its start on a thread.
+//! 3. The operations that did not run are scheduled as the next slice.
+//!
+//! A *paged head* is the entry under the key of a collection whose elements are in separate pages.
 
 use std::{
     sync::Arc,

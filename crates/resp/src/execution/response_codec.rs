@@ -1,5 +1,14 @@
 //! The encoding of the leader's response to a forwarded transaction. The details of its errors come
 //! last, where earlier versions ignore them.
+//!
+//! ```text
+//! response   outcome byte, an error (FAILED) or a list of results (COMMITTED), details
+//! result     1 and a reply, or 0 and an error
+//! error      whether it is retryable, whether it may succeed individually, text
+//! details    for each error in order: whether it is ordinary, reason code
+//! ```
+//!
+//! An *ordinary* error is a `CommandError::Text`, which affects only its own command.
 
 use bytes::Bytes;
 use kvstore_service::RejectionReason;

@@ -1,5 +1,13 @@
 //! Runs operations as one transaction on this node, for a client or for a follower. The results of
 //! a follower's transaction are written to the log with its changes, as a *receipt*.
+//!
+//! The service calls `attempt` again after a conflict. An attempt ends in one of three ways:
+//!
+//! - All operations have run, and the transaction commits.
+//! - A pipeline *ends early*, because its time is over or its replies fill a receipt. The finished
+//!   operations commit, and the caller schedules those that have no result again.
+//! - The attempt is rolled back, for example because a shared resource is exhausted, or because a
+//!   forwarded transaction must run on its *origin*, which is the node of its client.
 
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 

@@ -1,4 +1,8 @@
 //! Runs operations as one transaction, and carries out the fallback if it conflicts or fails.
+//!
+//! Several operations fall back to smaller groups, which the executor runs next. A single command
+//! may fall back to a removal in batches, or to a *patch*. A patch is an increment or a TTL change
+//! that the store applies itself, so it cannot conflict.
 
 use std::sync::Arc;
 
@@ -40,8 +44,9 @@ impl Executor<'_> {
             return Some(CommandResults::one(result));
         }
 
-        // The loop repeats only for a command that turns out to have no equivalent patch. That
-        // command then gets the full number of retries.
+        // The loop repeats at most once, for a command that turns out to have no equivalent patch.
+        // That command then gets the full number of retries. `Patch` and `RemoveInBatches` occur
+        // only for a single command, so `single?` never returns early.
         let mut shape = Shape::of(&operations);
         let result = loop {
             let plan = TransactionPlan::new(operations.clone(), shape.retries());

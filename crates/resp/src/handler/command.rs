@@ -1,5 +1,12 @@
 //! The types that describe a command and the context in which it runs. The commands themselves are
 //! implemented in `commands/`.
+//!
+//! A `CommandSpec` is a row of the command table, and a `CommandCall` adds a client's arguments.
+//! The handler runs in a `CommandContext`, whose *view* holds the transaction's reads and its
+//! uncommitted writes. A *run* is a group of pipelined commands that are executed together.
+//!
+//! Hash commands keep parsed hashes in `RunState::hashes`, which can be newer than the view.
+//! `CommandContext::call` writes those hashes back before another command can see their values.
 
 use std::sync::Arc;
 
@@ -55,6 +62,8 @@ impl CommandSpec {
         arity_allows(self.arity, arguments)
     }
 
+    /// Returns whether the command itself is a write, which excludes scripts. `XREAD`, whose keys
+    /// are `KeyPositions::Streams`, is the only blocking command that does not write.
     pub(crate) fn writes(&self) -> bool {
         matches!(self.kind, CommandKind::Write | CommandKind::CrossDb | CommandKind::Flush)
             || (self.kind == CommandKind::Blocking && self.keys != KeyPositions::Streams)
@@ -64,6 +73,7 @@ impl CommandSpec {
         self.flags & (1 << flag as u32) != 0
     }
 
+    /// Like `writes`, but includes scripts, whose commands are not known in advance.
     pub(crate) fn may_write(&self) -> bool {
         self.writes() || self.kind == CommandKind::Script
     }

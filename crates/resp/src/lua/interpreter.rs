@@ -1,5 +1,13 @@
 //! A Luau interpreter with the Redis library. It runs one script at a time within a quota, and
 //! executes commands through a callback.
+//!
+//! The *runner* is a Lua function from `library.luau` that calls the script. A script can fail in
+//! three ways, which `run` tells apart:
+//!
+//! - The script raises an error. The runner returns that error as a value.
+//! - A command fails with a *fatal* error, which the script must not catch. The callback records
+//!   that error outside the interpreter.
+//! - The runner itself fails, because the script has run out of time or memory or needs a thread.
 
 use std::{
     cell::{Cell, RefCell},

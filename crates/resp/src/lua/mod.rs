@@ -158,6 +158,8 @@ pub(crate) fn run(
 
         let result = run_attempt(context, &interpreter, invocation, access, heap_bytes);
         match result {
+            // This interruption occurs only on an async worker, where `require_thread` always
+            // fails. The whole transaction then runs again on a blocking thread.
             Err(ScriptInterruption::NeedsThread) => context.view.require_thread()?,
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),

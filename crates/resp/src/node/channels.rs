@@ -3,6 +3,11 @@
 //!
 //! Delivery lags behind the commits. A subscription does not wait for it to catch up, but records
 //! the latest revision and skips the messages up to it.
+//!
+//! A connection calls `start_delivery`, then `subscribe` for each name, and then drops the
+//! `PendingSubscriber`. The task reads one page of the feed per *round*, and puts the messages in
+//! the *mailbox* (the outgoing queue) of each receiving connection. Subscriptions start and end at
+//! *revisions*, whereas the task's progress is measured in log *records*.
 
 use std::{
     collections::{HashMap, HashSet},

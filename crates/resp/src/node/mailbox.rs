@@ -1,5 +1,12 @@
 //! The queue of messages waiting to be sent to one connection, and the limits at which a slow
 //! subscriber is disconnected.
+//!
+//! A connection can delay its replies behind *barriers*, which it passes in order. If the
+//! confirmation of a subscription is delayed, that subscription's messages are *held back*, and so
+//! is everything after them in the queue. For example, a message whose route has `barriers == 2`
+//! stays queued until the connection has passed two barriers.
+//!
+//! A *delivery round* adds the messages of one page of the change feed.
 
 use std::{
     collections::VecDeque,

@@ -6,9 +6,16 @@
 //!
 //! Programs save cursors and expect them to work after a restart, a failover or an import. `SCAN`
 //! may return duplicates, so an unknown cursor restarts the scan. A scan that alternates between
-//! nodes would then never end, so the cursors that follow are *marked*, and an unknown marked
-//! cursor is an error. It still restarts the scan if it is older than this process, or if the
-//! client repeats it after the error. No saved cursor can therefore fail forever.
+//! nodes would then never end, so all cursors that follow a restart are *marked*: they come from a
+//! reserved range of numbers and encode their time of issue. The first matching row applies:
+//!
+//! | Cursor | Result |
+//! |---|---|
+//! | Known | The scan continues. |
+//! | Not marked | The scan restarts. |
+//! | Older than this process | The scan restarts. |
+//! | Already rejected once | The scan restarts, so that no saved cursor fails forever. |
+//! | Any other | The client gets an error. |
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -22,7 +29,8 @@ use crate::{
 /// Cursors stay below this value so that JavaScript and Lua do not lose precision.
 const CURSOR_LIMIT: u64 = 100_000_000_000_000;
 /// A marked cursor is this number, plus its time in ticks times `MARKED_PER_TICK`, plus a random
-/// number. The ticks wrap around after 11 days.
+/// number. A tick lasts 100 ms, and the ticks wrap around after 11 days. For example,
+/// `FIRST_MARKED + 7_000_123` was issued in tick 7 with the random number 123.
 const FIRST_MARKED: u64 = CURSOR_LIMIT - TICKS * MARKED_PER_TICK;
 const MARKED_PER_TICK: u64 = 1_000_000;
 const TICKS: u64 = 10_000_000;
@@ -32,14 +40,17 @@ const TICK_MICROS: u64 = 100_000;
 #[derive(Default)]
 pub(crate) struct ScanPosition {
     pub(crate) after: Option<Key>,
+    /// Whether the scan has restarted at any point, so that its next cursor must be marked.
     pub(crate) has_restarted: bool,
 }
 
 pub(crate) struct ScanCursors {
     /// The newest unused cursors of each connection.
     open: LruCache<u64, Key>,
-    /// All other cursors.
+    /// The used cursors, which a client may repeat, and those beyond a connection's share of
+    /// `open`.
     spare: LruCache<u64, Key>,
+    /// The cursors that each connection has in `open`, oldest first.
     by_connection: LruCache<u64, VecDeque<u64>>,
     /// The unknown cursors that have caused an error.
     rejected: LruCache<u64, ()>,

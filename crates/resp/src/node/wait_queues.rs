@@ -5,8 +5,18 @@
 //! change, it wakes as many of the oldest clients as the collection has elements, so that they
 //! share one group commit. A client that leaves after it was woken passes the wake-up on.
 //!
-//! The runtime does not run woken tasks in order, so each client waits until the one before it has
-//! started its attempt.
+//! A client makes these calls, and repeats steps 2 to 5 until an attempt ends its command:
+//!
+//! 1. `join` adds the client to the queues.
+//! 2. `begin_attempt` clears the client's *signal*, the flag that a change of a key sets.
+//! 3. `block` records that the attempt has found nothing or has failed.
+//! 4. `woken` waits for the signal and returns a *turn*. The runtime does not run woken tasks in
+//!    order, so each client waits until the one before it has started its attempt and dropped its
+//!    turn. After a failed attempt, the client sleeps for a fixed time instead.
+//! 5. `permit_attempt` waits for a *permit*, which limits the number of concurrent attempts.
+//!
+//! Passing a wake-up on is necessary because the client that leaves may not have taken the element,
+//! and no further change may come to wake the next client.
 
 use std::{
     cell::Cell,
@@ -255,7 +265,8 @@ impl<'a> QueuedClient<'a> {
         self.queues.attempts.acquire().await.ok()
     }
 
-    /// Waits until a key may have elements for this client.
+    /// Waits until a key may have elements for this client. Returns `None` without waiting if the
+    /// signal has been set since `begin_attempt`. The client then tries again without a turn.
     pub(crate) async fn woken(&self) -> Option<WakeTurn> {
         let (sleeper, wake_up) = oneshot::channel();
         *self.signal.sleeper.lock() = Some(sleeper);

@@ -1,5 +1,11 @@
 //! Creates, lists and revokes tokens. Each change replaces the whole access document with a
 //! compare-and-swap on its revision.
+//!
+//! The *access document* is the stored list of all tokens. Each node authenticates against a cached
+//! copy, which this module reloads periodically. The copy is *current* for `CACHE_TTL` after a
+//! linearizable read. If the copy is not current, the node falls back to a *stale* read of its
+//! local data, which may lack revocations. The cache is *unconfirmed* while only stale reads have
+//! succeeded since startup.
 
 use std::{sync::Arc, time::Duration};
 

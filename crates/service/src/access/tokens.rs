@@ -5,6 +5,18 @@
 //! the root token. The exception is `/metrics`, which matters most during an outage. Tokens that
 //! had the metrics permission in the last cached document keep it. A cluster node keeps its cache
 //! for longer while a reload waits for an election, because requests wait for it too.
+//!
+//! A *stale read* returns this node's local data, which may lack revocations. After the first
+//! reload, the cached table is in one of these states:
+//!
+//! | State | Cause | Stored tokens |
+//! |---|---|---|
+//! | Current | A linearizable read has succeeded recently. | Accepted |
+//! | Unreadable | The table has expired, or the first read has failed. | Only for `/metrics` |
+//! | Unconfirmed | Only stale reads have succeeded since startup. | Only for `/metrics` |
+//!
+//! An unconfirmed table also has `is_unreadable` set, and it keeps the node from becoming ready. A
+//! readable table without tokens is *open*. An open table does not become unreadable by expiring.
 
 use std::{
     collections::HashMap,
@@ -252,7 +264,7 @@ impl TokenCache {
     }
 
     /// Updates the cache from the document. Callers whose tokens were removed or changed are
-    /// revoked.
+    /// revoked. The loop repeats only if another thread has replaced the table in the meantime.
     pub(crate) fn update(&self, document: &AccessDocument, now: Timestamp) {
         loop {
             let is_updated = self.try_update(&self.table.load_full(), document, now);

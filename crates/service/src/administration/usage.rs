@@ -304,8 +304,8 @@ fn scope_query(scope: &str, cursor: Option<&Key>) -> Option<RangeQuery> {
     })
 }
 
-/// Returns the key after which the scan continues, or `None` if the scope is finished and either
-/// is the last one or had no keys on this page.
+/// Returns the key after which the client's next request continues. `None` means that this request
+/// goes on to the next scope, or that the scan is complete if no scope is left.
 fn next_cursor<'a>(
     page: &'a Page,
     measured: &'a [Entry],

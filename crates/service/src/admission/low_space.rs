@@ -5,8 +5,16 @@
 //! removals, and a token with the `reserve` permission may write anything. Any other batch is
 //! compared with the stored entries, to find the small writes that help to drain a queue.
 //!
-//! Such a write is an *exception*. Its growth is charged to an *allowance*, which limits the bytes
-//! that all exceptions together may add.
+//! Such a write is an *exception*. Its *cost* is added to one counter that all exceptions share,
+//! and it is accepted only if it costs nothing or the counter is below its *allowance*. Removals
+//! lower the counter. The *threshold* is the free space below which ordinary writes are rejected.
+//!
+//! | Exception | Class | Allowance |
+//! |---|---|---|
+//! | Frees space, or keeps a popped job | `Essential` | `JOB_RECORD_BYTES_MAX` |
+//! | Any other | `Reserve` | `WORKER_RECORD_BYTES_MAX` |
+//!
+//! The first row has the larger allowance and needs less free space, so its writes fail last.
 
 mod job_libraries;
 mod key_change;
@@ -54,6 +62,7 @@ struct SpaceException {
     class: SpaceClass,
     /// The bytes that it takes from the allowance, or returns to it if negative.
     cost: i64,
+    /// The batch is rejected if its cost is positive and `used_allowance` has reached this value.
     allowance: i64,
 }
 
@@ -168,8 +177,9 @@ impl SpaceException {
         let takes_job = keys.iter().any(KeyChange::takes_job);
         let library = job_libraries::recognize(batch, keys, now);
 
-        // Saving one byte of a large value writes all of its other bytes again, so the growth on
-        // disk includes everything that the batch stores.
+        // `growth` is the change in logical size. Saving one byte of a large value writes all of
+        // its other bytes again, so `disk_growth` adds everything that the batch stores. Shrinking
+        // a value from 1,000 to 900 bytes has a `growth` of -100, but a `disk_growth` of 800.
         let disk_growth = growth + stored_bytes(batch) + rewritten_bytes;
         let is_cheap_pop = growth < 0 && takes_job && disk_growth <= WORKER_GROWTH_BYTES_MAX;
         let frees_space = disk_growth < 0 || is_cheap_pop;

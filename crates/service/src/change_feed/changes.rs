@@ -367,6 +367,10 @@ impl Watcher {
     }
 
     /// Reads the next changes that the client may see, and waits for them until `deadline`.
+    ///
+    /// Hidden keys, such as the parts of large collections, are removed from each page of the feed.
+    /// The loop reads again if that leaves nothing, if the page cannot be assembled yet, or after a
+    /// retryable error. Skipping ends at `skip_deadline`, and retrying ends at `deadline`.
     async fn changes_after(
         &self,
         cursor: &ChangesCursor,

@@ -1,4 +1,9 @@
 //! Appends elements to a collection for an HTTP request, as a step of a transaction.
+//!
+//! A collection that needs several requests can be *staged*, so that no client sees it incomplete.
+//! Each request with `AppendStage::Build` appends to a hidden key, which expires if the client
+//! gives up. The request with `AppendStage::Commit` moves that collection to the real key, and then
+//! appends its own elements.
 
 use bytes::Bytes;
 use kvstore_types::{

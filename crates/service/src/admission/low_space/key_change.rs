@@ -1,4 +1,5 @@
-//! Compares the items of a batch with the stored entries.
+//! Compares the items of a batch with the stored entries. When the disk is nearly full, the
+//! low-space policy uses the result to accept the writes that help to drain a job queue.
 //!
 //! A large collection consists of a *head*, which is the entry under its key, and of hidden *parts*
 //! that hold its elements.
@@ -20,6 +21,7 @@ const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 #[derive(Default)]
 pub(super) struct BatchChanges {
+    /// The keys whose contents change. Keys that only get a new expiry are not included.
     pub(super) keys: Vec<KeyChange>,
     /// The size of the values that are written again only because their expiry changes.
     pub(super) rewritten_bytes: u64,
@@ -75,9 +77,11 @@ pub(super) struct KeyChange {
     pub(super) key: Key,
     pub(super) before: KeyContents,
     pub(super) after: KeyContents,
+    /// Whether the key has an expiry after the write.
     pub(super) expires: bool,
     /// Whether this is a conditional write of a small value that expires soon.
     pub(super) is_lease: bool,
+    /// Whether the key is one of the hidden entries that carry published messages.
     pub(super) is_message: bool,
 }
 
