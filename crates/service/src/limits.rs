@@ -1,6 +1,18 @@
 //! Limits and timeouts of the service tier.
 //!
-//! The `collections` module defines the terms *head*, *inline*, *paged* and *part*.
+//! The comments use these terms:
+//!
+//! - An *async worker* is a Tokio thread, which must not block. A *queue worker* is a client that
+//!   takes jobs from a queue.
+//! - A *bundle* is a list of transactions that share one read and one commit. Their *view* holds
+//!   the entries that they read and write. A key is *declared* if it is named before they run.
+//! - The *head* of a collection is the value under its key. An *inline head* contains the elements,
+//!   while a *paged* collection keeps them in a tree of hidden entries, which are called *parts*.
+//! - `INLINE_HEAD_*` and `INLINE_ELEMENTS_MAX` limit inline heads. In the other names, `INLINE`
+//!   means that work runs on an async worker instead of a blocking thread.
+//! - A *reminder* is a hidden entry that schedules the removal of a hash's expired fields.
+//! - Below the free-space *floor*, the store rejects new data. The service still admits some small
+//!   writes, so that queue workers can drain their queues (`admission/low_space.rs`).
 
 /// The default maximum number of clients that wait for changes at the same time.
 pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
@@ -52,8 +64,8 @@ pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 pub(crate) const TRANSACTION_THREADS: usize = 32;
 /// The minimum number of threads for heavy reads, which applies on machines with few cores.
 pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
-/// A long pipeline gets `TimeLimits::inline` again for each this many steps. `INLINE_WORK_BYTES_MAX`
-/// limits the total to five times.
+/// A transaction on an async worker gets `TimeLimits::inline` once, and once more for each this
+/// many steps. `INLINE_WORK_BYTES_MAX` limits the total to five times that time limit.
 pub(crate) const INLINE_TIME_STEPS: usize = 64;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;
@@ -67,10 +79,10 @@ pub(crate) const MESSAGES_MAX: usize = 10_000;
 /// A transaction reserves memory for undeclared keys and for the parts of collections each time
 /// their unreserved total reaches this size.
 pub(crate) const UNRESERVED_BYTES_MAX: usize = 1 << 20;
-/// A bundle on busy keys waits for its clients to return only if its commit took at least this long.
-/// Timers cannot end a shorter wait in time.
+/// A bundle on busy keys waits for its clients' next commands, so that they can share one commit,
+/// but only if its own commit took at least this long. Timers cannot end a shorter wait in time.
 pub(crate) const SLOW_COMMIT_MS_MIN: u64 = 1;
-/// If those clients do not return in time, no bundle waits for about this many commits.
+/// If those commands do not arrive in time, all bundles stop waiting for about this many commits.
 pub(crate) const RETURN_PAUSE_COMMITS: u32 = 32;
 /// The maximum delay before a transaction that keeps conflicting is retried.
 pub(crate) const RETRY_DELAY_MS_MAX: u32 = 32;
@@ -90,7 +102,7 @@ pub(crate) const INLINE_ELEMENTS_MAX: usize = 128;
 pub(crate) const PREFETCHED_PARTS_MAX: usize = 64;
 /// A transaction starts to read local parts in batches after this many reads from the disk.
 pub(crate) const SLOW_READS_BEFORE_PREFETCH: u32 = 16;
-/// A read stays on its async worker while it waits for this many parts. It starts again after each
+/// The number of parts that a read may await on its async worker. The read starts again after each
 /// of them, so a read that needs more moves to a thread.
 pub(crate) const AWAITED_PARTS_MAX: u32 = 4;
 /// A short read is attempted this many times before it takes a snapshot, which costs much more.
@@ -101,11 +113,11 @@ pub(crate) const PREFETCHED_MEMBERS_MAX: usize = 256;
 pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 /// The size of a transaction's cache of the parts that it has read.
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
-/// The number of checked tree pages that a view keeps.
+/// The number of decoded and validated tree pages that a view caches.
 pub(crate) const CHECKED_PAGES_MAX: usize = 112;
-/// The number of inline heads whose elements a view remembers.
+/// The number of inline heads for which a view caches the offsets of the elements.
 pub(crate) const SPLIT_HEADS_MAX: usize = 16;
-/// An inline head with fewer elements is cheaper to split again than to remember.
+/// For an inline head with fewer elements, finding the offsets again is cheaper than caching them.
 pub(crate) const SPLIT_HEAD_ELEMENTS_MIN: usize = 8;
 /// A page of elements ends once its JSON has this size.
 pub(crate) const ELEMENTS_PAGE_BYTES_MAX: usize = 1 << 20;
@@ -152,13 +164,15 @@ pub(crate) const RECLAIMED_HASHES_MAX: usize = 128;
 pub(crate) const RECLAIMED_FIELDS_MAX: u64 = 1_000;
 /// A reminder is due after at most this time, and is then renewed if its hash still needs it.
 pub(crate) const REMINDER_HORIZON_MINUTES: u64 = 360;
-/// A command relies on an existing reminder only if that is due in at least this time.
+/// A command relies on an existing reminder only if that is due in at least this time. A reminder
+/// that is nearly due may already have been handled by a node whose clock is ahead.
 pub(crate) const REMINDER_TRUSTED_MS_MIN: u64 = 500;
 /// Below the free-space floor, a write that removes a key or an element may add this much.
 pub(crate) const WORKER_GROWTH_BYTES_MAX: i64 = 16 << 10;
-/// Below the floor, the other records of workers may add this much more than removals have freed.
+/// Below the floor, the other writes of queue workers may together add this much more than removals
+/// have freed.
 pub(crate) const WORKER_RECORD_BYTES_MAX: i64 = 16 << 20;
-/// The higher limit for writes whose rejection would lose a job.
+/// Replaces `WORKER_RECORD_BYTES_MAX` for writes whose rejection would lose a queue's job.
 pub(crate) const JOB_RECORD_BYTES_MAX: i64 = 48 << 20;
 /// The largest batch that is accepted because it appears to come from a particular job library.
 pub(crate) const LIBRARY_WRITE_BYTES_MAX: usize = 4 << 20;
@@ -200,7 +214,8 @@ pub(crate) const NAME_COLLECTOR_REST_FACTOR: u32 = 20;
 pub(crate) const NAME_GRACE_SECONDS_MIN: u64 = 3;
 /// A page with original Redis names ends once those names have this size.
 pub(crate) const PAGE_NAME_BYTES_MAX: usize = 512 << 10;
-/// The TTL of a staged collection. Each append renews it.
+/// The TTL of a staged collection, which stays hidden while a client builds it with many appends.
+/// Each append renews the TTL.
 pub(crate) const STAGED_COLLECTION_SECONDS: u64 = 3_600;
 /// The number of bytes of a large element that are converted to JSON at a time.
 pub(crate) const ELEMENT_SEGMENT_BYTES: usize = 16 << 10;

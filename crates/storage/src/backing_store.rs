@@ -9,6 +9,13 @@
 //!
 //! An invalidation marker is set on a key in Redis before the key is written, and it prevents the
 //! cached entry from being used while the write is in flight.
+//!
+//! The fence is either open or closed, and each change starts a new *epoch*:
+//!
+//! 1. A node that cannot set a marker closes the fence (`Close`), which suspends caching.
+//! 2. Each node records its agreement (`Heartbeat`) once all of its in-flight writes have markers
+//!    in a Redis instance. The row of a node that has stopped is deleted (`Remove` or `Leave`).
+//! 3. When every row has the same agreement, a node opens the fence (`Open`), and caching resumes.
 
 use std::sync::Arc;
 

@@ -28,9 +28,11 @@ pub const RECLAIM_INTERVAL_MS: u64 = 1_000;
 pub const JOB_FAILURES_REPORTED_MIN: u64 = 3;
 /// Its warning is repeated after this many further failures.
 pub const JOB_FAILURES_PER_WARNING: u64 = 300;
-/// Workers may write while this much disk space is free.
+/// Writes that keep a job queue's workers running (`SpaceClass::Reserve`) need this much free disk
+/// space. Ordinary writes stop at the store's free-space threshold instead.
 pub const RESERVE_FREE_BYTES_MIN: u64 = 64 << 20;
-/// With less free disk space, only deletes, pops and trims are accepted.
+/// Writes whose rejection would lose a queue's job (`SpaceClass::Essential`) need this much free
+/// disk space. With less, only deletes, pops and trims are accepted.
 pub const ESSENTIAL_FREE_BYTES_MIN: u64 = 48 << 20;
 /// Clocks that differ by at most this much are considered to agree.
 pub const CLOCK_TOLERANCE_MICROS: i64 = 5_000_000;

@@ -3,6 +3,16 @@
 //! Requests and write buffers can always get their shares. The caches may borrow the memory that
 //! requests and write buffers are not using, so a store that mostly reads spends most of its budget
 //! on cached entries.
+//!
+//! For example, a budget of 1,024 MiB has these shares:
+//!
+//! ```text
+//! block_cache 448 + entry_cache 128 + shared_pages 4 + process 64 + never_lent 128 + spare 252
+//! ```
+//!
+//! In-flight data may reach 256 MiB. It has no term in this sum, because it uses `spare` and
+//! `never_lent`, and in a large burst also part of the caches' shares. `shared_bytes` leaves the
+//! caches 828 MiB on an idle server, 628 MiB with 100 MiB in flight, and 448 MiB with 256 MiB.
 
 /// The memory for the program itself, its threads, compaction buffers and the allocator.
 const PROCESS_BYTES: u64 = 64 << 20;

@@ -1,5 +1,9 @@
 //! Memory reservations for responses. Memory for each value is reserved from the budget before the
 //! value is read.
+//!
+//! A reservation is largest during the read, because a large value is then in memory twice.
+//! `attach` shrinks it to the response plus one output chunk, which stays reserved until the
+//! response has been sent. For example, a value of 1 MiB reserves 2 MiB and keeps 1 MiB + 64 KiB.
 
 use bytes::Bytes;
 use kvstore_types::{
@@ -21,9 +25,11 @@ const CHUNK_BYTES: u64 = 64 << 10;
 /// Tracks and limits the memory used by a response with several entries.
 pub struct ResponseReservation {
     reservation: Reservation,
+    /// The most memory that `reserve` asks for, even if the entries need more.
     reservation_max: u64,
-    /// The total size of the values only. `entry_bytes` also includes keys and per-entry overhead.
+    /// The total size of the values only, which `values_max` limits.
     value_bytes: u64,
+    /// The total size of the values, the keys and the overhead of each entry.
     entry_bytes: u64,
     values_max: u64,
 }

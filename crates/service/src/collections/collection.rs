@@ -3,6 +3,13 @@
 //!
 //! The value under a collection's key is its *head*. An *inline* collection has its elements in the
 //! head, while the head of a *paged* one names a tree. A *rank* is a position, counted from 0.
+//!
+//! Elements are ordered by their *sort key*, which is a score in a sorted set, an ID in a stream,
+//! and an insertion counter in a set or hash. A list has no sort keys. A hash's field with a TTL
+//! has its deadline in the sort key, and a hidden *reminder* entry schedules the field's removal.
+//!
+//! A tree is stored in hidden entries called *parts*. Its *owner record* holds the key of the head,
+//! so that the garbage collector can find and delete a tree that no head names anymore.
 
 use std::ops::Range;
 
@@ -177,8 +184,9 @@ impl Collection {
         Ok(())
     }
 
-    /// A faster [`Self::visit`] for the small payloads of a paged collection. Returns `false` if it
-    /// has not visited all of the range.
+    /// A faster [`Self::visit`] for the small payloads of a paged collection. Returns `false` if
+    /// the collection is inline or a payload is stored outside its page. In the second case,
+    /// `visit` may already have received other payloads of the range.
     pub fn visit_small(
         &self,
         view: &mut TransactionView,
@@ -201,7 +209,8 @@ impl Collection {
     }
 
     /// Passes the rank of each list element that equals `payload` to `found`, until it returns
-    /// `false`. Overflow values are compared by their hashes, without reading them.
+    /// `false`. An element that is stored outside its page (an overflow value) is compared by its
+    /// hash, without being read.
     ///
     /// # Errors
     /// Returns the error of `found`, or see [`ViewError`].

@@ -1,5 +1,8 @@
 //! The garbage collector, which deletes the trees that no head names anymore.
 //!
+//! A large collection keeps its elements in a tree of hidden entries, which are called *parts*. The
+//! value under the collection's key is its *head*, which names the tree by a random ID.
+//!
 //! Each tree has an *owner record*, which contains the key of the tree's head. The collector lists
 //! these records and reads the head that each one points to. A tree that has lost its head can
 //! never be used again, because a write can only copy a tree's ID from a head that still exists.
@@ -141,7 +144,9 @@ impl Service {
         }
     }
 
-    /// Returns whether the key in an owner record no longer names the record's tree.
+    /// Returns whether the record's tree may be deleted now, because the key in the record no
+    /// longer names the tree. On PostgreSQL, such a tree is first only marked as dead, and the
+    /// result is `false` until the next round.
     async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
         let tree = tree_of(owner)?;
         let name = owner.value.clone().ok_or_else(|| corrupt(owner))?;

@@ -1,8 +1,15 @@
 //! Makes a paged hash look like the JSON object that it was before it grew, because programs
-//! already read and patch hashes over HTTP. If the object would exceed `max_value_bytes`, a read
-//! returns the hash's *head* instead, which is the value that is stored under the key.
+//! already read and patch hashes over HTTP.
 //!
-//! A hash with field TTLs has a head even if it is small. Here and in the callers, it counts as paged.
+//! A hash is stored in one of three forms:
+//!
+//! - A small hash without field TTLs is a JSON object, which needs no conversion.
+//! - A small hash with field TTLs is an *inline head*, a value that contains the fields.
+//! - A large hash is a *paged head*, a value that names a separately stored tree of the fields.
+//!
+//! Here and in the callers, "paged hash" covers both kinds of head. To *assemble* a hash is to
+//! build its JSON object, which is also called its *document*. If the object would exceed
+//! `max_value_bytes`, a read returns the head instead.
 
 use std::{
     sync::Arc,
@@ -79,6 +86,7 @@ impl Service {
             return Ok(None);
         };
 
+        // A hash that is corrupt or too large for one value is returned as its head.
         let Some(size) = self.document_size(&current) else { return Ok(Some(head)) };
         if projection == Projection::Full {
             let key = head.key.clone();
@@ -114,6 +122,15 @@ impl Service {
 
     /// Like `document_of`, but returns the head, with its value, if a field has a TTL. The object
     /// and that decision come from the same state of the hash.
+    ///
+    /// An inline head shows exactly whether a field has a deadline. A paged head shows only whether
+    /// the hash has recently used field TTLs, and only its tree has the exact answer:
+    ///
+    /// | The head shows | `Projection::Header` | `Projection::Full` |
+    /// |---|---|---|
+    /// | No deadline | The object's header | The object |
+    /// | A deadline (inline) | The head | The head |
+    /// | A possible deadline (paged) | The head | The head or the object, as the tree decides |
     async fn document_unless_field_ttls(
         &self,
         listed: Entry,
@@ -131,8 +148,7 @@ impl Service {
         let may_have_deadlines = head.as_ref().is_some_and(may_have_deadlines);
         let is_inline = head.is_some_and(|head| head.paged().is_none());
 
-        // The head of an inline hash shows exactly whether a field has a deadline. For a paged hash
-        // that takes a read of its tree, which a listing without values does not make.
+        // A listing without values does not read the tree, so it assumes that a deadline exists.
         if may_have_deadlines && (is_inline || projection == Projection::Header) {
             return Ok(Some(entry));
         }

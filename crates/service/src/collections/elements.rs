@@ -1,19 +1,22 @@
 //! Reads a page of a collection's elements for an HTTP request, as a step of a transaction.
 //!
-//! A page starts at a cursor. A cursor consists of a sort key and the number of elements with that
-//! sort key to skip. Adding or removing elements with other sort keys therefore does not change the
-//! element that the cursor points to.
+//! A page starts at a cursor, which has one of these forms:
 //!
-//! The sort keys of a set or hash are unique, so all counts above 0 are equivalent. Its cursor uses
-//! the count to identify the tree, because another tree has other sort keys for the same members.
-//! Nodes of earlier versions accept such a cursor, and their own cursors have a count of 1.
+//! - `KEY-COUNT` is the usual form. It has a *sort key*, such as a score or a stream ID, and the
+//!   number of elements with that sort key to skip. Adding or removing elements with other sort
+//!   keys therefore does not move the cursor. A list has no sort keys, so its count is a position.
+//! - `KEY-TAG` is for a set or hash whose elements are stored in a tree. Its sort keys are unique
+//!   insertion counters, so all counts above 0 are equivalent. The count is therefore free to hold
+//!   a *tag* that identifies the tree, because another tree has other sort keys for the same
+//!   members. Nodes of earlier versions accept a tag, and their own cursors have a count of 1.
+//! - `sCURSOR-TAG` is for a hash with field TTLs. A change of a field's TTL changes its sort key,
+//!   so the hash is read in the order of a scan (`scan.rs`), in which no field moves.
+//! - `@N` starts at position N, and continues by position.
+//! - A cursor that starts with `g` reads the consumer groups of a stream instead of its elements.
 //!
-//! A change of a field's TTL changes its sort key. A hash with field TTLs is therefore read in the
-//! order of a [scan](super::scan), so that no field is missed. Its cursors start with `s`.
-//!
-//! The cursor `@N` starts at position N, and continues by position.
-//!
-//! In a reverse read, positions count from the end, and cursors start with `r`.
+//! A *rank* counts from the first element, while a *position* counts from the end at which the read
+//! starts. In a reverse read of 10 elements, position 0 is rank 9, and a cursor with a sort key
+//! starts with `r`.
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, GroupRecord, Key, Projection, limits::ELEMENTS_MAX};
@@ -379,6 +382,7 @@ impl<'a> PageReader<'a> {
 
         let first = self.position_before(view, sort_key)?;
         let end = self.position_after(view, sort_key)?;
+        // The limit `end` also turns a tree's tag into a skip of at most one element.
         Ok(first.saturating_add(skipped).min(end))
     }
 

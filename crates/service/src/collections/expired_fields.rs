@@ -5,6 +5,10 @@
 //! transactions only remove data, so they also work on a full disk. In a cluster only the leader
 //! runs the task. On PostgreSQL every node does, and the transactions' conditions make that
 //! harmless.
+//!
+//! A *round* starts every `RECLAIM_INTERVAL_MS` and makes *passes* over the due reminders until no
+//! hash has expired fields left. A pass removes at most `RECLAIMED_FIELDS_MAX` fields for each
+//! reminder, unless the whole hash has expired. A hash that fails causes no further pass.
 
 use std::{
     sync::{
@@ -58,9 +62,10 @@ impl Service {
         describe_counter!(EXPIRED_FIELDS, "Expired fields of hashes that this node has deleted.");
         counter!(EXPIRED_FIELDS).increment(0);
 
-        // A listing from the first reminder on would step over the tombstones of all earlier ones.
-        // Most rounds therefore start shortly before the end of the last complete round. The others
-        // find the reminders that were committed late, or that the clock has moved back over.
+        // `start_ms` is the earliest due time that a round lists. A full round starts at 0, and has
+        // to step over the tombstones of all deleted reminders. Most rounds therefore start
+        // `RECLAIM_OVERLAP_MS` before the last successful round began. Occasional full rounds find
+        // the reminders that were committed late, or that the clock has moved back over.
         let mut start_ms = 0;
         let mut last_full_round = Instant::now();
         let mut has_found_fields = false;

@@ -4,6 +4,15 @@
 //! reclaimed (`expired_fields.rs`), so every operation here treats it as missing. A field's position
 //! depends on its deadline (`field_deadline.rs`), so a change of the deadline moves the field.
 //!
+//! Fields are ordered by their *sort key*, and a field's position in that order is its *rank*. The
+//! fields are either *inline* in the value under the hash's key (its *head*), or *paged* in a tree.
+//! In both forms, the expired fields are one range of ranks:
+//!
+//! ```text
+//! fields without a TTL | expired fields | fields that expire later
+//! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
+//! ```
+//!
 //! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
 //! a read had reported the field as expired in between, the field would seem to come back. An
 //! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
@@ -397,7 +406,9 @@ impl Collection {
         Ok(expiry)
     }
 
-    /// Makes sure that no write can commit from now on that has seen this expired field alive.
+    /// Makes sure that no write that has seen this field before its expiry can still commit. Unless
+    /// the head was written after the deadline, the commit rewrites the head unchanged, so that
+    /// such a write conflicts. A read without locks is repeated as a transaction for that purpose.
     fn confirm_expiry(&self, view: &mut TransactionView, sort_key: u128) -> Result<(), ViewError> {
         let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
         let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };

@@ -1,5 +1,8 @@
 //! Converts the consumer groups of a stream to records and back, for exports, imports and `COPY`.
 //!
+//! An export starts with one record of the stream's counters. Each group then passes through three
+//! *stages*: the group's own record, its consumers, and its pending entries.
+//!
 //! A group's position is read before its pending entries, which are read in the order of their IDs.
 //! An export of a busy stream can therefore cause a redelivery, but it cannot skip an entry.
 
@@ -24,8 +27,10 @@ const PENDING: u128 = 3;
 /// The position of the next record.
 #[derive(Clone, Copy)]
 pub(super) struct GroupCursor {
+    /// The record ID of the group, which is a hash of its name.
     group: u128,
     stage: u128,
+    /// The lowest ID of a consumer or pending entry that the stage has yet to export.
     from: u128,
 }
 

@@ -1,6 +1,14 @@
-//! The storage for consumer groups: records, which are hidden entries that are named by a hash, and
-//! sorted tables, which are counted trees. The root page of a table is stored inside a record, so a
-//! short list of pending entries needs no further entry.
+//! The storage for consumer groups, which has two building blocks:
+//!
+//! - A *record* is a hidden entry with a 128-bit ID. It holds a group, a consumer or a directory.
+//! - A *sorted table* is a B+tree of rows, such as a group's pending entries. Its root page is
+//!   stored inside a record, so a short table needs no further entry.
+//!
+//! All records and pages of a stream's groups share one tree ID and one counter of page numbers.
+//! Both are kept in the stream's *head*, which is the value under its key.
+//!
+//! To change a table, read its record, edit the table through `StreamGroups::table`, write the
+//! record with the new root page, and finally save the stream.
 
 use std::ops::Range;
 

@@ -2,6 +2,11 @@
 //! rewrites the value under the stream's key, so that value's revision guards all of them. Optional
 //! numbers are stored plus one, so 0 means none.
 //!
+//! Each group, consumer and directory is a hidden entry called a *record*. The stream is the
+//! *parent* of its groups, and a group is the parent of its consumers. A child's record ID is a
+//! hash of its parent's ID and its name, so a lookup by name needs no directory. A pending entry is
+//! a row in its group's table, and its ID also appears in the table of the consumer that owns it.
+//!
 //! ```text
 //! directory   table of the record IDs of all groups, or of one group's consumers
 //! group       name, last delivered ID, entries read, table of pending entries

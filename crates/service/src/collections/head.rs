@@ -1,8 +1,13 @@
 //! The JSON form of a *head*, which is the value that is stored under a collection's key.
 //!
-//! An inline head is `{"length":2,"elements":["a","b"]}`, and a client may store one. A paged head
-//! starts with `{"tree":"` and is only ever written by the server. The head of a stream also has
-//! `last_id`.
+//! An *inline* head contains the elements, and a client may store one. A *paged* head names a tree
+//! of hidden entries (*parts*) that hold the elements, and only the server writes it. The head of a
+//! stream also has `last_id`.
+//!
+//! ```text
+//! inline  {"length":2,"elements":["a","b"]}
+//! paged   {"tree":"<32 hexadecimal digits>","length":500,"bytes":9000,"last_part":7}
+//! ```
 //!
 //! A stream that has had a consumer group is always paged. Its head has `groups`, and `parts` in
 //! place of `last_part`. A version without consumer groups cannot decode that head, so it neither
@@ -185,6 +190,9 @@ impl CollectionHead {
         reminder: ReminderState::Unused,
     };
 
+    /// Decodes a head with the first of three parsers that applies. `decode_paged` and `split`
+    /// accept only the exact layout of `encode`. `parse_inline` is a slower JSON parser for an
+    /// inline head that a client has stored in another layout, for example with whitespace.
     pub(super) fn decode(kind: CollectionKind, bytes: &Bytes) -> Result<Self, String> {
         if let Some(rest) = bytes.strip_prefix(PAGED_START.as_bytes()) {
             return Self::decode_paged(kind, rest).ok_or_else(|| "it is malformed".into());

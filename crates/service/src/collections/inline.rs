@@ -1,5 +1,10 @@
 //! The elements of an inline collection, which stay in their JSON form. A command decodes only the
 //! elements that it uses, and a change copies the text of the others.
+//!
+//! A collection is *inline* if it is small enough to keep its elements in the value under its key
+//! (its *head*). For the list `["a","bc"]`, `text` is `"a","bc"` and `ends` is `[3, 8]`. An element
+//! of a sorted set is `["member","score"]`, and one of a hash is `["field","value"]`, with the
+//! deadline as a third string if the field has a TTL.
 
 use std::ops::Range;
 
@@ -109,7 +114,8 @@ impl InlineElements {
         }
     }
 
-    /// Returns the index of a member or of a hash's field, or that of a corrupt element.
+    /// Returns the index of a member or of a hash's field. A corrupt element can count as a match,
+    /// so that the caller decodes it and reports the corruption instead of a missing member.
     pub(super) fn position(&self, kind: CollectionKind, member: &[u8]) -> Option<usize> {
         if member.len() > self.text.len() {
             return None;

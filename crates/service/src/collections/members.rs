@@ -1,5 +1,9 @@
 //! Operations by member on sets and sorted sets. Hashes share the lookups (`fields.rs`).
 //!
+//! A member's *sort key* is its score, or an insertion counter in a set, and its *rank* is its
+//! position in that order. A small collection is *inline* in the value under its key. A large one
+//! is *paged*: it has a tree, whose leaves hold one *cell* for each member, and an *index*.
+//!
 //! The index maps a member to its sort key, and the tree maps the sort key to a rank. Members with
 //! equal scores are ordered by a binary search that compares them, so members never appear in inner
 //! pages or keys, and they may have any length.

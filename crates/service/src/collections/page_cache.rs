@@ -1,5 +1,15 @@
 //! Keeps the tree pages that a view has read or written. All commands that share the view then
 //! check a page and build its key only once.
+//!
+//! A read looks for a page in three places, in this order:
+//!
+//! 1. `parts.pages` belongs to the view. It can start with the pages of the previous commit.
+//! 2. `shared_pages` belongs to the node, and serves only reads that take no locks. A page waits in
+//!    `parts.unshared_pages` until the view has confirmed that the collection has not changed.
+//! 3. `read_part` returns the undecoded page, from the view's pending writes or from the store.
+//!
+//! A *head* is the value under a collection's key. Every change of a tree also rewrites its head,
+//! so an unchanged head shows that the cached pages are current.
 
 use kvstore_types::{CollectionKind, Key};
 

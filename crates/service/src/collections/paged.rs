@@ -5,6 +5,9 @@
 //! A leaf cell is the sort key followed by a tag. Tag 0 is followed by the payload. Tag 1 is
 //! followed by the hash of the member, the number of the overflow value that holds the payload, and
 //! the element's size. An element can therefore be found and removed without reading its payload.
+//!
+//! Pages and overflow values are *parts*: hidden entries that are numbered from one counter. An
+//! edit changes only the copy of the head in `PagedElements`, which the caller must then store.
 
 use std::ops::Range;
 

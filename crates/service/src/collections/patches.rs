@@ -4,6 +4,16 @@
 //! that sets strings or removes fields changes only their parts. Any other patch stores the result
 //! as one JSON document, because a paged hash can hold only strings. A document cannot have field
 //! TTLs, so such a patch is rejected if it would drop any.
+//!
+//! A *paged* hash keeps its fields in hidden entries (*parts*), and the value under its key is only
+//! a *head*. A batch that patches such a hash takes these steps:
+//!
+//! 1. The store receives the original batch, and rejects the patch with `NotJson`.
+//! 2. `merge_into_hashes` checks that each rejected key holds a head, and locks those keys.
+//! 3. It writes a copy of the batch, in which each such patch is a put that requires the head's
+//!    revision.
+//! 4. If an entry has changed in between, `finish_merges` returns to step 1, until the `lock_wait`
+//!    time limit has passed.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,5 +1,13 @@
 //! Chooses the form in which a changed collection is stored, and writes it. The value under its key
 //! is its *head*, which either holds the elements (*inline*) or names a tree of them (*paged*).
+//!
+//! A hash with field TTLs also needs a *reminder*, a hidden entry that tells a background task when
+//! to remove expired fields. `head.reminder` is in one of three states:
+//!
+//! - `Unused`: The collection does not use field TTLs.
+//! - `Written(time)`: A reminder has been written, and no field expires before `time`. The reminder
+//!   is *pending* while that time is far enough in the future for a command to rely on it.
+//! - `Missing`: No reminder is known to cover the earliest deadline. Saving replaces this state.
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;

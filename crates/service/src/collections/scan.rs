@@ -3,9 +3,12 @@
 //! That order depends only on the members. A cursor is a position in it, so it needs no state, and
 //! it stays valid if scores change, members are added again or the key is replaced.
 //!
-//! The index lists the hashes with their sort keys, and the members are found in the leaves that
-//! have those sort keys. If many members share a score, all of their leaves must be searched. The
-//! page then grows to about one member per leaf, which keeps the cost of a whole scan linear.
+//! A large (*paged*) collection has a tree whose leaves are ordered by *sort key*, such as the
+//! score, and an *index* from each member's hash to its sort key. A page of a scan lists the next
+//! hashes in the index, and then finds their members in the leaves that have those sort keys.
+//!
+//! If many members share a score, all of their leaves must be searched. The page then grows to
+//! about one member per leaf, which keeps the cost of a whole scan linear.
 
 use std::ops::RangeInclusive;
 
@@ -82,6 +85,7 @@ impl PagedElements<'_> {
             let Some(last) = entries.last() else { return Ok((Vec::new(), next)) };
 
             // If shared scores spread the members over many leaves, start again with a larger page.
+            // Each repetition raises `count` toward `count_max`, so the loop ends.
             let sort_keys = distinct_sort_keys(&entries);
             let leaves = self.leaves_with(&sort_keys)?;
             let is_spread_out = leaves.len() > count * 2;

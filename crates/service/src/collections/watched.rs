@@ -5,6 +5,10 @@
 //! busy that even its last change in a page is outdated, its latest state is read from a snapshot
 //! and the page is read again. That state is then delivered instead of the change that wrote it, so
 //! changes stay in commit order.
+//!
+//! For example, a page has changes of one hash at revisions 5 and 7, but the hash is at revision 9.
+//! The first call of `assemble` finds 5 `Superseded` and 7 `Busy`, keeps the state at 9, and
+//! returns `Outdated`. The second call omits 5 and 7, and delivers that state with the change at 9.
 
 use std::collections::HashMap;
 
@@ -22,7 +26,8 @@ pub(crate) enum AssembledPage {
     TooLarge,
 }
 
-/// The latest states of busy hashes. They are read at most once for each page that is returned.
+/// The latest states of busy hashes, or `None` until they have been read. They are read at most
+/// once for each page that is returned, so `Outdated` cannot repeat.
 #[derive(Default)]
 pub(crate) struct WatchedDocuments(Option<HashMap<Key, Entry>>);
 
@@ -84,6 +89,7 @@ impl WatchedDocuments {
             assembled.push(ChangeEvent::Put(entry));
         }
 
+        // Omitting a busy hash loses nothing, because the feed also contains its later change.
         let has_read_latest = self.0.is_some();
         if busy.is_empty() || has_read_latest {
             return Ok(AssembledPage::Events(assembled));

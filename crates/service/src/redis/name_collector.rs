@@ -3,6 +3,9 @@
 //! The notification of a delete or an expiry still needs the name, so the collector gives the
 //! record a TTL instead of deleting it. That write requires that the key is still absent. If the key
 //! returns under its shortened name in time, the next round removes the TTL.
+//!
+//! A *name record* is a hidden entry with the original name of a Redis key that is stored under a
+//! shortened name. The time for which the record outlives its key is the *grace period*.
 
 use std::sync::Arc;
 
@@ -100,6 +103,8 @@ impl Service {
 
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
         let record_expiry = record.header.expires_at;
+        // The record needs a write in two cases. If its key is gone, it must expire by `grace_end`.
+        // If its key has returned and would outlive the record, it must lose its TTL.
         let is_orphaned = entry.is_none() && record_expiry.is_none_or(|expiry| expiry > grace_end);
         let expires_before_key = entry
             .is_some_and(|entry| record_expiry.is_some_and(|expiry| entry.header.is_live(expiry)));

@@ -5,6 +5,14 @@
 //! chooses just the thread for the jobs, and the source of the next attempt's reads after a conflict.
 //!
 //! A *job* is one transaction, and a *bundle* is a list of jobs that share one read and one commit.
+//! The jobs run on a *view*, which holds their reads and pending writes. A job *declares* the keys
+//! that it knows in advance. `pool_for` chooses where the jobs run from their slowest `JobMode`:
+//!
+//! | Mode | Little work | Heavy work |
+//! |---|---|---|
+//! | `Quick` (known to be short) | Async worker | `heavy_writes` pool |
+//! | `Trial` (may be slow) | Async worker | `blocking` pool |
+//! | `Thread` or `Alone`, or any mode on a snapshot | `blocking` pool | `blocking` pool |
 
 use std::time::Instant;
 
@@ -64,6 +72,7 @@ impl TransactionBundle {
         // Jobs that already have their own outcome leave before the commit.
         self.settle_own_outcomes();
         if self.jobs.is_empty() {
+            // No job is left to receive this outcome, and nothing has been written.
             return Ok(AttemptOutcome::Committed);
         }
         if self.must_separate(&changes) {

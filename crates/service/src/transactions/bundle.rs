@@ -2,6 +2,16 @@
 //! [`next_step`] chooses for each job, until no job is left.
 //!
 //! A *job* is one transaction. The jobs of a bundle share one read and one commit per attempt.
+//!
+//! After an attempt, a job that has not ended continues in one of four ways:
+//!
+//! - `Retry` keeps the job in `jobs` for the next attempt.
+//! - `RunInTurn` moves the job to `in_turn`, from which it runs alone under this bundle's locks.
+//! - `Split` moves the job and its locks to a new bundle.
+//! - `Requeue` returns the job to the lock queue.
+//!
+//! Retries end because each job has a deadline and a limit on its conflicts. When the bundle
+//! unlocks its keys, it *releases* the jobs that have waited for them, which form the next bundles.
 
 use std::{
     collections::VecDeque,

@@ -1,4 +1,15 @@
 //! The last step of an attempt: it writes the bundle's batch, or validates a batch that only reads.
+//!
+//! A *bundle* is a list of transactions (*jobs*) that share one batch, whose conditions require the
+//! keys that were read to be unchanged. Unless the store fails, a commit has one of three outcomes:
+//!
+//! - `Committed`: The conditions held, or there was nothing to write or check.
+//! - `Conflict`: A key has changed, so nothing was written.
+//! - `Invalidated`: The batch is unusable for another reason, so the remaining jobs run again.
+//!
+//! A *read barrier* makes a cluster node's data current before a read. A bundle on busy keys may
+//! skip it (`may_be_stale`), because a successful write validates the reads too. Such a bundle has
+//! a *handover*, which is the state that it has received from the previous holder of its locks.
 
 use std::{sync::Arc, time::Instant};
 

@@ -1,5 +1,13 @@
 //! Defines a queued transaction, and runs the transactions of a bundle one after another on a shared
 //! view.
+//!
+//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. The *view*
+//! holds their reads and pending writes. A job has two separate limits:
+//!
+//! - Its *deadline* covers all waiting and retrying. After the deadline, the job is `Overdue`.
+//! - Its *time limit* covers one run, so that the job cannot delay others. A job that passes the
+//!   limit is `TooSlow`, and runs again on a thread or in a bundle of its own. A `Quick` job has no
+//!   time limit, and neither has a job that is alone on a thread.
 
 use std::{sync::Arc, time::Instant};
 
@@ -168,6 +176,7 @@ impl Job<dyn TransactionWork> {
         self.state.has_written = self.usage.writes > 0;
 
         if result.is_ok() {
+            // A job that has only read one stored entry has nothing to validate, so it ends now.
             let is_finished = view.detach_single_read(&self.usage);
             return is_finished.then_some(AttemptOutcome::Committed);
         }

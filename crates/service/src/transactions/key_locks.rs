@@ -4,6 +4,15 @@
 //!
 //! Queues chosen by a key's hash would not be enough, because transactions with several keys must
 //! wait for each other if they share any one of them.
+//!
+//! A *job* is one transaction. It acquires all of its keys at once and never overtakes an earlier
+//! job that shares a key. A method that returns jobs has already locked their keys, so the caller
+//! must run each returned list as a *bundle* and then call `unlock`. For example, while `a` is
+//! held, a job for `a` and `b` waits, and so does a later job for only `b`. Unlocking `a` returns
+//! both jobs in one list.
+//!
+//! A *plain write* is a write outside a transaction. It takes no locks, and only waits for the
+//! current holders of its keys (`releases_of`).
 
 use std::{
     collections::VecDeque,
@@ -112,6 +121,7 @@ impl<J: LockRequest> KeyLocks<J> {
     }
 
     /// Moves the overdue jobs to `withdrawn`, and returns the jobs that can start without them.
+    /// Returns `None` if the queue is empty, which ends the watch that `begin_watch` has started.
     pub(super) fn withdraw(
         &self,
         mut is_overdue: impl FnMut(&mut J) -> bool,

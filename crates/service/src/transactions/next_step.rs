@@ -1,4 +1,8 @@
 //! The scheduler's decisions, as one function without side effects.
+//!
+//! A *job* is one transaction, and a *bundle* is a list of jobs that hold their key locks and share
+//! one commit. In each *attempt*, the bundle reads the keys, runs the jobs and tries to commit.
+//! `next_step` then maps each job's `AttemptOutcome` to a `NextStep`.
 
 use kvstore_storage::RejectionReason;
 
@@ -43,14 +47,18 @@ pub(super) enum AttemptOutcome {
     Committed,
     /// A key that the bundle read has changed.
     Conflict,
-    /// Another job has left the bundle, and the batch contained its writes.
+    /// The batch is unusable, so the job must run again. Either another job has left the bundle
+    /// while the batch contained its writes, or possibly stale reads had no write to validate them.
     Invalidated,
+    /// The job must wait for a read, or its bundle ran out of time before the job began.
     NeedsThread,
+    /// The job has exceeded the time limit for one run.
     TooSlow,
     /// Another job holds or awaits a key that this one used without declaring it.
     MissingLocks,
     /// The jobs cannot share a commit or a thread.
     CannotShare,
+    /// The job has passed its deadline for waiting and retrying.
     Overdue,
     /// An error that concerns only this job.
     Failed(ServiceError),

@@ -7,6 +7,14 @@
 //!
 //! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
 //! entries that hold its elements.
+//!
+//! A caller takes these steps:
+//!
+//! 1. `Service::view` creates an empty view, and `load_view` reads the named keys into it.
+//! 2. `read_inline` runs the read's closure on the async worker, which must not block.
+//! 3. If that returns `Unfinished`, `finish_read` runs the closure on a blocking thread.
+//!
+//! The closure can run several times, and only its last result counts.
 
 use std::sync::Arc;
 
@@ -59,7 +67,8 @@ impl Session<'_> {
             view.begin_read();
             let result = read(view);
 
-            // A read is interrupted if it needs data that is not in memory.
+            // A read is interrupted if it needs data that is not in memory. `fetch_awaited_part`
+            // declines after `AWAITED_PARTS_MAX` parts, which limits these repetitions.
             let was_interrupted = view.interruption.take().is_some();
             if was_interrupted {
                 drop(result);

@@ -7,6 +7,10 @@
 //!
 //! Waiting is useless if the clients do other work between their commands. It lasts at most as long
 //! as the commit did, and after a wait that reaches this limit, no bundle waits for many commits.
+//!
+//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. The count is
+//! kept in quarters of a job, so that it stays an integer. For example, a bundle of 8 jobs adds 24
+//! quarters in `expect`. Each `record_arrival` subtracts 4, so the sixth arrival ends the wait.
 
 use std::{
     sync::{

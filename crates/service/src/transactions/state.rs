@@ -1,4 +1,8 @@
 //! The state that all transactions of a node share.
+//!
+//! This state also acts as the *write gate*, at which a write outside a transaction waits for the
+//! transactions that hold its keys. A cluster leader can *lend* key locks to a follower that runs a
+//! transaction itself. That follower's batch then passes the gate without waiting.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},

@@ -4,6 +4,11 @@
 //!
 //! A *job* is one transaction, and the jobs of a *bundle* run one after another on the same view. A
 //! *part* is a hidden entry that holds elements of a paged collection.
+//!
+//! Each key has one *slot*, which holds the stored entry and the pending write. A read returns the
+//! pending write if there is one, so a job sees the writes of the earlier jobs in its bundle.
+//! Otherwise, the read makes the entry's revision or presence a condition of the commit. *Declared*
+//! keys are loaded before the jobs run, and any other key is read on first use.
 
 mod clock;
 mod cost;

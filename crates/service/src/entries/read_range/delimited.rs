@@ -3,6 +3,11 @@
 //!
 //! Each common prefix is skipped with a single seek, regardless of how many keys it covers. A page
 //! therefore takes several store reads and is not a consistent snapshot.
+//!
+//! For example, with the delimiter `/`, the keys `a/1`, `a/2` and `b` yield the common prefix `a/`
+//! and the entry `b`. In a forward listing, the cursor after that prefix is `a/` followed by one
+//! `char::MAX`, which keeps it short. Before the next read, `expand_cursor` pads that cursor to the
+//! maximum key length, so that the read skips every key under `a/`.
 
 use std::time::Instant;
 

@@ -1,4 +1,11 @@
 //! Limits the size of a view's values, and charges the memory budget for the data in the view.
+//!
+//! A *view* holds the reads and pending writes of one or more transactions (*jobs*), with one
+//! *slot* for each key. Its memory is charged in three ways:
+//!
+//! - Admission control has already reserved memory for the slots of an ordinary request.
+//! - A value above `INLINE_VALUE_BYTES_MAX` carries its own reservation.
+//! - Further slots and their small values add up in `unreserved_bytes`, and are reserved together.
 
 use bytes::Bytes;
 use kvstore_storage::{RejectionReason, Reservation, StoreError};
@@ -21,7 +28,8 @@ impl TransactionView {
             return Ok(reservation);
         }
 
-        // The memory of the other jobs in the view may be the cause.
+        // The memory of the other jobs in the view may be the cause, so the jobs of a shared view
+        // must run again separately.
         self.needs_own_commit = true;
 
         let limit = self.resources.budget.limit() / 2;

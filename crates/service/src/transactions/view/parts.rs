@@ -4,6 +4,14 @@
 //!
 //! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
 //! entries that hold its elements.
+//!
+//! The way in which a part is read depends on the store:
+//!
+//! - A local store (`reads_locally`) has its own cache. The view caches only the parts that it has
+//!   prefetched or awaited.
+//! - A remote store needs a round trip for each read, so the view caches parts in `parts.fetched`.
+//! - A remote store without `common_snapshot` can show a new head before its parts. As an exception
+//!   to the rule above, each part that is read then gets a slot and its own condition.
 
 use std::{sync::Arc, time::Instant};
 

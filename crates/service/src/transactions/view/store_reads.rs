@@ -1,4 +1,12 @@
 //! The reads that a transaction makes while it runs: undeclared keys and listings.
+//!
+//! A transaction's closure is synchronous, so it can only wait for the store by blocking. On a
+//! blocking thread, the view has a `runtime` and does so. On an async worker, a read that would
+//! have to wait *interrupts* the transaction, which is rolled back and runs again on a thread.
+//!
+//! A linearizable read on a cluster node first waits for a *read barrier*, which makes the node's
+//! data current. The view's later reads can then use `Consistency::Stale` without missing a write
+//! that was acknowledged before the transaction arrived.
 
 use std::sync::Arc;
 

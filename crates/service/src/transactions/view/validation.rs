@@ -2,6 +2,11 @@
 //!
 //! The *parts* of a paged collection hold its elements. They are valid for as long as the *head*,
 //! the entry under the collection's key, is unchanged.
+//!
+//! A transaction validates its reads through the conditions of its batch (`into_commit`). A read
+//! that takes no locks has no batch, so it reads the heads again and compares their revisions
+//! (`validate_parts`). Both fail if a key is *torn*, which means that the view already knows that
+//! its read of the key is unusable, for example because the key changed between two reads.
 
 use kvstore_types::{Entry, Item, Key, Mutation, Projection, WriteBatch, limits::READ_KEYS_MAX};
 
