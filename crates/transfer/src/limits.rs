@@ -1,4 +1,8 @@
 //! Size and count limits for import and export.
+//!
+//! An *item* is one entry of an import, and a *batch* is a group of items that is sent in one
+//! request. The elements of a large collection are sent in append requests, which count as batches
+//! too. The `REDIS_` limits apply to imports from a Redis server or a Redis dump.
 
 use kvstore_types::limits::{BODY_BYTES_MAX_DEFAULT, HASH_DOCUMENT_KB_MAX_DEFAULT};
 
@@ -64,15 +68,18 @@ pub(crate) const REDIS_LIST_ATTEMPTS_MAX: u32 = 3;
 /// If the clock of Redis differs from the local one by more than this, an import copies TTLs
 /// instead of expiry times.
 pub(crate) const REDIS_CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
-/// A Redis collection is imported as one entry up to this size and number of elements. These are
-/// the limits at which the server starts to store a collection in pages.
+/// A Redis collection up to this size is imported *inline*, which means as the value of one entry.
+/// The server stores a larger collection in separate pages.
 pub(crate) const REDIS_INLINE_BYTES_MAX: usize = 4 << 10;
+/// The maximum number of elements in an inline collection other than a hash.
 pub(crate) const REDIS_INLINE_ELEMENTS_MAX: usize = 128;
+/// The maximum size of an inline hash, which applies instead of the two limits above.
 pub(crate) const REDIS_INLINE_HASH_BYTES_MAX: usize = HASH_DOCUMENT_KB_MAX_DEFAULT << 10;
 /// The scanned members of a sorted set are sorted in runs that use this much memory.
 pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;
-/// The higher limit for a line that an export has marked. JSON can make a value six times as
-/// large, so this is the size of the largest response that an export can read.
+/// The limit that replaces `IMPORT_LINE_BYTES_MAX` for a line that an export has marked with
+/// `"large":true`. JSON can make a value six times as large, so this is the size of the largest
+/// response that an export can read.
 pub(crate) const LARGE_LINE_BYTES_MAX: usize = kvstore_types::limits::CLIENT_ANSWER_BYTES_MAX;
 /// A request with more JSON than this is divided, or sends its only value as raw bytes.
 pub(crate) const REQUEST_JSON_BYTES_MAX: usize = 2 * IMPORT_BATCH_BYTES_MAX;

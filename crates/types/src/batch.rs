@@ -1,5 +1,19 @@
 //! Defines `WriteBatch`, which represents every write. A single put or delete is a batch with one
 //! item.
+//!
+//! Besides its items, a batch can carry information for the store that commits it:
+//!
+//! - *Listed headers* spare the store from reading again the entries that it has just listed.
+//! - *Receipts* are the responses to forwarded requests, which a cluster logs with the writes.
+//! - A *hold* asks the store to postpone its next commit until the writer's next batch, the
+//!   *successor*, is queued. This lets a busy key take part in every commit.
+//!
+//! A hold travels in three steps:
+//!
+//! 1. The writer announces a successor with `with_successor`.
+//! 2. The store calls `set_hold` when it commits the batch.
+//! 3. The writer passes the result of `take_hold` to the successor's `with_successor`. The store
+//!    releases that hold when the successor is queued.
 
 use crate::{
     Edit, Expiry, ForwardId, Header, IdempotencyKey, Key, Page, Patch, Receipt, RequestHash,

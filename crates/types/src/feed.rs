@@ -1,5 +1,9 @@
 //! Types for the change feed, which lists changes to keys in commit order, and for the cursors that
 //! track a reader's position in it.
+//!
+//! The feed is read from a store's log of numbered *records*, each of which can hold several
+//! changes. A cursor can point into a record. For example, `record: 7` with `changes: 2` means that
+//! the reader has seen all records up to 7, and the first two changes of the next record.
 
 use std::{fmt, str::FromStr};
 

@@ -1,5 +1,10 @@
 //! Idempotency records, which let a retried request receive its original response. A record does
 //! not store the written values, because the response can be rebuilt from the retried request.
+//!
+//! A *replay* rebuilds that response from the record and the retried batch. The record therefore
+//! holds only what the batch cannot provide, such as versions, kept expiry times and the results of
+//! increments. Those results form the *memo*. A record uses the long format only if it has a memo
+//! or a kept expiry time.
 
 use bytes::Bytes;
 

@@ -1,5 +1,14 @@
 //! Limits of the data model, and limits shared by several crates. For a configurable limit, this
 //! module defines the default.
+//!
+//! The comments use these terms:
+//!
+//! - A *batch* is a list of writes, called *items*, that is applied atomically.
+//! - A *page* is one response of a key listing. A *paged* collection is something else: a
+//!   collection whose elements are stored in several pieces instead of in one value.
+//! - The *store clock* timestamps writes and expires entries. It follows the system clock.
+//! - The *log* records the committed writes. The change feed reads it, and the *archive* keeps a
+//!   copy of it in S3 or a directory for point-in-time restores.
 
 /// The maximum number of characters (Unicode scalar values) in a key.
 pub const KEY_CHARS_MAX: usize = 255;

@@ -1,5 +1,13 @@
 //! Defines `RestoreBatch`, which imports entries with their original metadata into a store that has
 //! received no other writes.
+//!
+//! Restore batches form a chain. Each batch names the revision that it expects the store to have,
+//! and its outcome has the revision that the next batch must expect. Any other write advances the
+//! store's revision and breaks the chain.
+//!
+//! A batch raises the store's revision and timestamp to the highest ones among its entries, so that
+//! later writes get higher ones. For example, restoring entries with the revisions 40 and 7 moves
+//! an empty store to revision 40. A second batch with the revision 12 leaves the store at 40.
 
 use std::collections::HashMap;
 

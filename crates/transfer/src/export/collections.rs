@@ -1,5 +1,10 @@
 //! Reads a large collection page by page and converts it to lines with an `append` field.
 //!
+//! An *attempt* is one pass over the collection from its first page. The first line of an attempt
+//! has the `replace` flag, which makes an import discard the key's previous value. The caller calls
+//! `next` until the status is no longer `Unfinished`. After `EXPORT_COLLECTION_ATTEMPTS_MAX`
+//! abandoned attempts, the status is `Omitted` and `has_given_up` returns true.
+//!
 //! If a list or sorted set changes between two pages, or if a set or hash is replaced, or if the key
 //! gets another type, the export starts that collection again. It also does so if a hash gets its
 //! first field TTL, because the server then rejects the cursor.
@@ -249,6 +254,7 @@ impl<'a> CollectionReader<'a> {
         }
     }
 
+    /// Reads the page at `cursor`, or the first page. Returns `None` if the key does not exist.
     async fn read_page(
         &mut self,
         cursor: Option<&str>,

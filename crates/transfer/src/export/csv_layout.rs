@@ -2,7 +2,14 @@
 //! field.
 //!
 //! The last column, `guard`, contains the hints that an import needs to undo CSV escapes and a
-//! spreadsheet's reformatting of numbers (see the `table` module).
+//! spreadsheet's reformatting of numbers (see the `table` module). An escape is an apostrophe that
+//! keeps a spreadsheet from interpreting text. The hints are separated by spaces:
+//!
+//! - `key`, `value` or `content_type`: that cell starts with an escape.
+//! - The same names with `-inner`: that cell has escapes after its start.
+//! - `value:12.50`: the exact text of a number that its cell may not preserve.
+//! - `key-length:3` or `value-length:40000`: the original length in UTF-16 units.
+//! - A JSON object: the exact values of the document fields that their cells cannot represent.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use csv::{QuoteStyle, Terminator, WriterBuilder};

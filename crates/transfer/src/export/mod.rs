@@ -8,6 +8,13 @@
 //! Large collections are written after all other entries (`collections.rs`). This order matters
 //! because an import loads large collections with append requests. After the first append, the
 //! server can no longer restore entries with their metadata.
+//!
+//! An export runs up to three passes:
+//!
+//! 1. With `--columns`, it lists the range to collect the field names for the CSV header.
+//! 2. It lists the range and writes the entries, but *defers* each large collection by saving its
+//!    key in a queue.
+//! 3. It reads and writes the deferred collections.
 
 mod collections;
 mod columns;

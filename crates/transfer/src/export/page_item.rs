@@ -47,10 +47,11 @@ pub(super) struct PagedHashDetector {
 
 impl PagedHashDetector {
     pub(super) const fn new(format: &ExportEntryFormat) -> Self {
-        // With metadata, there is a trade-off. A restore keeps the metadata but cannot create a
-        // paged hash, and appends do the opposite. A restore is preferred while the hash is small
-        // enough for a later write to make it paged again. Without metadata, any large object is
-        // checked.
+        // An import has two ways to store a hash. A restore request keeps the metadata but cannot
+        // create a paged hash, whereas append requests create a paged hash but lose the metadata.
+        // An export with metadata therefore treats a hash as an ordinary document while the hash is
+        // small enough for a later write to make it paged again. Without metadata, any large object
+        // is checked.
         let has_metadata = matches!(format, ExportEntryFormat::WithMetadata);
         let ordinary_fields_max = if has_metadata { HASH_CONVERTED_FIELDS_MAX } else { 0 };
 

@@ -1,5 +1,11 @@
 //! Fetches the pages of a key range and passes them to a writer, while reporting progress and
 //! saving checkpoints. It then does the same for the pages of the large collections.
+//!
+//! The *sink* is the writer's state, which moves to a blocking thread for each write. It *defers*
+//! large collections by queuing their keys, and `write_collections` works through that queue. A
+//! *busy* key is a collection that changed during every attempt to read it. A busy key goes to the
+//! end of the queue, so the export writes all other keys before it fails, and a resumed export
+//! tries the busy key again.
 
 use std::{
     sync::Arc,

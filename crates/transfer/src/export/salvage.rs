@@ -7,6 +7,9 @@
 //! The keys in a gap are unknown, so the search guesses start keys for a listing. Each guess is a
 //! fixed beginning, called the stem, followed by one character. A guess is a *readable start* if a
 //! listing from it succeeds.
+//!
+//! Collections need no guessing, because the cursor `@N` addresses the element at position N. The
+//! search for the next readable element is therefore a search over positions.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -198,6 +201,7 @@ impl Salvage {
     /// stem to `user:2` to find `user:24`.
     async fn first_key_after_gap(&self, query: &PageQuery) -> Result<Option<Key>, ClientError> {
         let mut stem = range_position(query).to_owned();
+        // Each search for a character to append to `stem` starts above `failed`.
         let mut failed = BELOW_ALL_CHARACTERS;
 
         // Shorten the stem until some character after it is a readable start.
@@ -209,8 +213,9 @@ impl Salvage {
             failed = last_character;
         };
 
-        // If a search has passed characters that fail, the gap may end among the keys that continue
-        // with the last of them. Extend the stem with that character and search again.
+        // If `last_failed` differs from `failed`, the search has tried characters that fail, and
+        // the gap may end among the keys that start with the stem and `last_failed`. Extend the
+        // stem with that character and search again. The maximum key length bounds this loop.
         while gap_end.last_failed != failed {
             stem.push(gap_end.last_failed);
             failed = BELOW_ALL_CHARACTERS;

@@ -3,6 +3,15 @@
 //! The output is written in self-contained chunks. Each chunk ends at a line boundary and, if the
 //! file is compressed, is a complete gzip member or zstd frame. The checkpoint only covers complete
 //! chunks, so the file can be truncated to the checkpoint and resumed.
+//!
+//! The caller uses a sink in three steps:
+//!
+//! 1. It calls `write` for each page of the listing. An entry that must follow all ordinary entries
+//!    is *deferred*: its key or its finished line goes to a queue in a file (`DeferredKeys`).
+//! 2. It takes each item from that queue with `next_deferred`. It passes finished lines to
+//!    `write_deferred_lines`. For a key, it reads the collection and passes each page to
+//!    `write_collection`.
+//! 3. It calls `finish`.
 
 use std::{
     collections::HashMap,
@@ -62,7 +71,9 @@ pub(super) enum CollectionStatus {
 /// the collection is complete.
 #[derive(Default)]
 struct CollectionProgress {
+    /// The number of bytes that the collection has added to the output so far.
     file_bytes: u64,
+    /// The offset in the queue of deferred items just after the current item.
     deferred_next: u64,
 }
 

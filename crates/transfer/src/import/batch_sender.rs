@@ -1,5 +1,14 @@
 //! Receives batches from the reader thread and sends several of them concurrently. Batches that
 //! share a key are sent sequentially, so that the later of two lines with the same key wins.
+//!
+//! Batches get sequence numbers in input order, but can finish in any order. The saved state only
+//! advances over the *stored prefix*, which ends at the first batch that is not stored yet. For
+//! example, if batches 0, 2 and 3 are stored, the state ends after batch 0, and batches 2 and 3
+//! wait in `completed_early` for batch 1. A resumed import would send batches 1 to 3 again.
+//!
+//! A batch is *large* if it exceeds `IMPORT_SMALL_BATCH_BYTES_MAX`, and large batches have a lower
+//! concurrency limit. A batch that restores metadata or exceeds `REQUEST_JSON_BYTES_MAX` starts
+//! only when no other batch is in flight.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -54,10 +63,14 @@ pub(super) struct BatchSender {
     /// The collections that are being skipped. Unlike the copy in `state`, which ends at the last
     /// batch that is known to be stored, this covers every batch that has been started.
     collections: SkippedCollections,
+    /// The sequence number of the next batch to start.
     next_sequence: u64,
+    /// The sequence number of the first batch after the stored prefix.
     first_unstored_sequence: u64,
     invalid_count: u64,
+    /// The number of bytes read from the input file at the end of the stored prefix.
     bytes_read: u64,
+    /// The first failure of a batch. Once it is set, no further batch starts.
     failure: Option<anyhow::Error>,
 }
 
@@ -297,6 +310,8 @@ impl BatchSender {
         if let Ok(sent) = &result {
             self.report_rejections(&batch, sent);
             if sent.needs_resend {
+                // Save the rejected lines before sending the batch without them, so that a resumed
+                // import leaves out the same lines.
                 self.state.skip_lines(&batch.range, sent.rejected.iter().map(|(line, _)| *line));
                 self.save()?;
                 self.send(sequence, batch);

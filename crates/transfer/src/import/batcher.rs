@@ -3,6 +3,13 @@
 //!
 //! Batch boundaries depend only on the input, so an import that resumes from the end of a batch
 //! produces the same subsequent batches.
+//!
+//! A source calls `push` for each line, and `end` is called once at the end. A "line" can also be
+//! an array item or a CSV row. Ordinary entries collect in the *pending* batch until it is full. An
+//! *append* line holds some elements of a collection, and is sent as a batch of its own.
+//!
+//! Every line advances the input offset, even if it is blank, expired or skipped. A batch can
+//! therefore have no items, and only carry its range of the input and the updated totals.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,14 @@
 //! Detects the format of an input. The first object is read completely before a decision is made,
 //! so the format is never guessed from a single field. This also prevents a truncated object, or
 //! the first of many rows, from being imported as a map of keys to values.
+//!
+//! JSON input has one of these shapes, unless it is an export of etcd or Consul:
+//!
+//! - An *item* is an entry in kvstore's own form, such as `{"key": "a", "value": 1}`. A *batch* is
+//!   an object that holds such entries in the array `items`.
+//! - A *row* is any other object, such as `{"id": "a", "age": 1}`, whose key field `--key` names. A
+//!   *page* is an object that holds an array of rows.
+//! - A *map* is a single object whose field names are the keys, such as `{"a": 1, "b": 2}`.
 
 use std::{
     io::{BufRead, Read},
@@ -32,7 +40,8 @@ pub enum ImportFormat {
     Csv,
 }
 
-/// A detected format, with the parameters that its reader needs.
+/// A detected format, with the parameters that its reader needs. `Lines` means items, one on each
+/// line or in a JSON array. `IndentedItems` means items that can each span several lines.
 pub(super) enum DetectedFormat {
     Lines,
     IndentedItems,
@@ -54,6 +63,7 @@ pub(super) fn detect_format(
 ) -> anyhow::Result<DetectedFormat> {
     let is_format_settled = args.key.is_none()
         && matches!(format, Some(ImportFormat::Etcd | ImportFormat::Consul | ImportFormat::Ndjson));
+    // `first_byte` stays `None` if the options alone determine the format.
     let mut first_byte = None;
     if !is_format_settled {
         first_byte = input.look_ahead(|reader| Ok(JsonReader::new(reader)?.peek()?))?;

@@ -1,4 +1,14 @@
 //! Reads items from NDJSON or from a JSON array.
+//!
+//! Each line is tried in three forms, in this order:
+//!
+//! 1. A kvstore item with `key` and `value`. An item that an export marked as a paged hash can
+//!    become an append, so that the server stores its fields in pages again.
+//! 2. An append line, which adds elements to a collection.
+//! 3. An item of another program, which is translated to a kvstore item.
+//!
+//! The parse mode is `Lines::Entries` if the import restores metadata. Otherwise, it is
+//! `Lines::Puts` with the current time, which determines whether an entry has expired.
 
 use std::{fmt::Display, sync::LazyLock};
 
@@ -88,7 +98,7 @@ impl ConsulCheck {
 }
 
 /// Parses a line as a kvstore item, or else as an item of another supported program. Also returns a
-/// description of any data that is lost.
+/// description of any data that is lost. The JSON of a returned item is stored in `json`.
 pub(super) fn parse_line<'a>(
     line: &[u8],
     parse_mode: Lines,

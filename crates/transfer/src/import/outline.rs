@@ -1,5 +1,13 @@
 //! Summarizes the structure of the first JSON object in an input, with just enough detail for
-//! format detection.
+//! format detection. The object may turn out to be one of these:
+//!
+//! - An item, which is one entry, such as `{"key": "a", "value": 1}`.
+//! - A batch, whose only field is the array `items`.
+//! - A response of etcd.
+//! - A page of an API response, which has one array of objects. Those objects are the rows.
+//! - A map, whose field names are the keys, such as `{"a": 1, "b": 2}`.
+//!
+//! The predicates can overlap, and the caller decides which one takes precedence.
 
 use super::{
     json_reader::{JsonReadError, JsonReader},

@@ -1,5 +1,10 @@
 //! Splits an input into lines, or into the items of a JSON array, and limits the length of each
 //! record.
+//!
+//! After `next` has returned a record, `text` is the part to parse. `raw` also has the bytes around
+//! that part, such as a byte order mark, an opening bracket or a comma. The batcher needs those
+//! bytes, because a resumed import relies on the offset and the hash of the input. Bytes that are
+//! too many to keep in `raw` are passed to `Batcher::advance` directly.
 
 use std::io::{self, BufRead};
 

@@ -3,6 +3,16 @@
 //!
 //! A *restore* is an import with `--with-metadata`. Its items are sent with the store's last
 //! applied revision as a precondition. All other requests are sent with an idempotency key.
+//!
+//! A batch of items starts as one *part*, and each part is one request. The response determines the
+//! next step:
+//!
+//! - If the part is too large, its halves are sent in order.
+//! - If the server rejects some items, it stores none of the part. With `--skip-invalid`, the part
+//!   is sent again without those items. A restore first returns them to the caller to be saved.
+//!
+//! Both steps produce smaller parts, so the process ends. A batch that appends to a collection has
+//! no parts and is sent with `send_append`.
 
 use std::{
     borrow::Cow,
@@ -198,7 +208,8 @@ impl RetryingSender {
     }
 
     /// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
-    /// elements of the earlier lines.
+    /// elements of the earlier lines. With `AppendPlan::Omit`, nothing is sent, because the
+    /// collection is already being skipped.
     pub(super) async fn send_append(
         &self,
         batch: &ImportBatch,

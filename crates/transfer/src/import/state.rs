@@ -3,6 +3,10 @@
 //!
 //! Batches after the saved offset may have been stored too. They are resent with the same
 //! idempotency keys, so they are not applied twice.
+//!
+//! Each batch covers a byte range of the input. The state keeps only two of these ranges: `head` is
+//! the first stored batch, and `tail` is the last batch up to which everything is stored. A resumed
+//! import compares the hashes of both ranges with the input, and continues at the end of `tail`.
 
 use std::{io, path::Path};
 

@@ -1,5 +1,9 @@
 //! Recognizes the output of other tools that is a valid map of keys to values, but whose fields are
 //! probably not the entries that the user wants. It may still be such a map, so it causes no error.
+//!
+//! An *envelope* is an object around all the data, such as `{"data": {"a": 1}}`. A *wrapper* is an
+//! object around one value, as in `{"a": {"value": 1}}`. For each field of the map, the caller
+//! calls `record_name` and then, unless the value is an array, `record_value`.
 
 use crate::json::RawFields;
 
@@ -7,6 +11,7 @@ use crate::json::RawFields;
 struct Envelope {
     /// The fields that identify the object.
     names: &'static [&'static str],
+    /// An object with more fields than this is not taken for this envelope.
     fields_max: usize,
     description: &'static str,
 }
@@ -76,8 +81,9 @@ impl MapShape {
     }
 
     pub(super) fn record_value(&mut self, json: &str) {
-        // After the first ordinary value, the others need not be parsed. `fields` already counts
-        // the field of this value.
+        // An ordinary value is neither a wrapper nor null. One such value rules out the warning
+        // about wrappers, so later values need not be parsed. The 1 stands for the current field,
+        // which `fields` already counts.
         let has_ordinary_value = self.wrappers + self.nulls + 1 != self.fields;
         if has_ordinary_value {
             return;

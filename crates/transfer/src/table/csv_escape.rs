@@ -3,6 +3,10 @@
 //!
 //! A spreadsheet may split rows at a different separator than the file uses, so formulas are also
 //! escaped after every possible separator (OWASP, "CSV Injection").
+//!
+//! For example, `=a,=b` becomes `'=a,'=b`. The first apostrophe is the *leading* escape, and the
+//! second is an *inner* escape. A formula that already has apostrophes gets one more, so removing
+//! one apostrophe restores the original text.
 
 use super::parse_boolean;
 

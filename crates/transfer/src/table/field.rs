@@ -1,5 +1,15 @@
 //! Converts between document fields and CSV cells. If a cell cannot represent a field exactly, the
 //! row's `guard` column contains a hint with the original JSON.
+//!
+//! ```text
+//! field    cell     hint     reason for the hint
+//! 12.5     12.5     none
+//! 12.50    12.50    12.50    a spreadsheet may save the cell as 12.5
+//! "12.5"   12.5     "12.5"   the cell would be imported as a number
+//! null     (empty)  null     an empty cell means that the field is absent
+//! ```
+//!
+//! An import uses a hint's value only if the cell still matches it, so a user's edits are kept.
 
 use serde_json::value::RawValue;
 

@@ -4,6 +4,10 @@
 //! `12,5`. A number such as `1.250` is ambiguous, because the point could also mark thousands. The
 //! import therefore first reads ahead to look for an unambiguous number. This pass is called the
 //! probe. An ambiguous number determines the separator only if the probe finds no unambiguous one.
+//!
+//! The caller passes cells to `parse` during the probe, calls `end_probe`, and then parses all
+//! cells from the beginning. Once the separator is decided, a number with the other separator is an
+//! error. An ambiguous number can only decide in favor of the `default` separator.
 
 use std::cell::{Cell, OnceCell};
 

@@ -59,6 +59,7 @@ fn request(key: &RedisKey, kind: CollectionKind, from: PagePosition, count: usiz
 
 pub(super) struct RedisPage {
     pub(super) elements: Vec<RedisElement>,
+    /// The position of the next page, or `None` if this page is the last one.
     next: Option<PagePosition>,
 }
 
@@ -188,6 +189,8 @@ impl CollectionCopy<'_, '_> {
         let mut bytes = 0;
         let copied = match first_page {
             Ok(page) if self.kind == CollectionKind::List && page.next.is_some() => {
+                // The first page only provides the page size. The copy must read that page again,
+                // after it has recorded the length and the ends of the list.
                 self.copy_long_list(page.next_count(), &mut bytes)?
             }
             Ok(page) => self.copy_pages(page, &mut bytes)?,
@@ -284,6 +287,7 @@ impl CollectionCopy<'_, '_> {
                 Err(error) => return Ok(Err(error)),
             };
 
+            // A single `LRANGE` is atomic, so a list that fits in one page needs no comparison.
             let is_atomic = page.next.is_none();
             let copied = self.copy_pages(page, bytes)?;
             if copied.is_err() || is_atomic {

@@ -1,6 +1,10 @@
 //! Asks a running Redis server when the fields of a hash expire.
 //!
-//! The import asks even if INFO reports no field TTLs, because a field can get one at any time.
+//! A *deadline* is the time at which a field expires, in Unix milliseconds. For each page of
+//! fields, the caller sends the command from `request` and passes the reply to `apply`.
+//!
+//! The import asks even if INFO reports no field TTLs, because a field can get one at any time. In
+//! that case, however, a failed request is tolerated and the fields are copied without TTLs.
 
 use redis::{Cmd, Value, cmd};
 

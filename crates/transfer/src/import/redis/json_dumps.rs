@@ -1,5 +1,9 @@
-//! Reads the JSON files of two dump tools. redis-dump writes one object for each key, and
-//! redis-dump-load writes one object with a field for each key.
+//! Reads the JSON files of two dump tools, which have different layouts:
+//!
+//! - redis-dump writes one *item* for each key, such as
+//!   `{"db": 0, "key": "a", "type": "string", "value": "x"}`.
+//! - redis-dump-load writes one *map* with a field for each key, such as
+//!   `{"a": {"type": "string", "value": "x"}}`. The object around each value is a *wrapper*.
 
 use anyhow::anyhow;
 use kvstore_client::Lines;
@@ -91,8 +95,9 @@ pub(crate) enum JsonDumpLayout {
     Map,
 }
 
-/// Returns the layout if the input is a dump. A map is read to its end, because an ordinary map may
-/// have some values that look the same. Returns an error for the similar dump of another tool.
+/// Returns the layout if the input is a dump, and `None` for any other input, including invalid
+/// JSON. A map is read to its end, because an ordinary map may have some values that look the same.
+/// Returns an error for the similar dump of another tool.
 pub(super) fn detect(json: &mut JsonReader<'_>) -> Option<anyhow::Result<JsonDumpLayout>> {
     if json.peek().ok()? == Some(b'[') {
         json.open(b'[').ok()?;

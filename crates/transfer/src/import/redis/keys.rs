@@ -1,5 +1,11 @@
 //! Copies one page of scanned keys from a running Redis server. Strings are fetched in bulk, and
 //! every other key is fetched according to its type.
+//!
+//! 1. `copy_strings` finds the strings with STRLEN and fetches them with MGET.
+//! 2. `copy_others` handles the *other* keys, which are all keys that the first step has left over.
+//!    These can include strings. It runs TYPE, and then fetches each value or first page.
+//!
+//! Redis keeps serving writes, so a key can vanish or change its type between any two commands.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

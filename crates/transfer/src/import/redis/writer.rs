@@ -1,5 +1,13 @@
 //! Stores Redis keys in the form that the Redis port uses. Strings and small collections become
 //! batch items. A larger collection or a hash with field TTLs becomes a series of appends.
+//!
+//! A source passes a collection as `begin`, any number of `element` and `group_record` calls, and
+//! `end`. The writer buffers the elements and sends an append whenever the buffer is full. The
+//! first append replaces the key, and the later ones extend it. If nothing has been sent by `end`,
+//! a small collection is stored *inline* instead, as the value of one batch item.
+//!
+//! Before `end`, a source can call `restart` to pass the elements again from the beginning. It
+//! calls `abandon` instead of `end` if it cannot read the collection.
 
 use std::io::Write as _;
 
@@ -62,6 +70,7 @@ struct OpenCollection {
     elements: Vec<RedisElement>,
     bytes: usize,
     groups: Vec<GroupRecord>,
+    /// The ID of the last stream entry that has arrived, or `0-0` if there is none.
     last_id: StreamEntryId,
     /// Whether the next append replaces the key.
     replaces: bool,

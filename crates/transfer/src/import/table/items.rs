@@ -1,4 +1,15 @@
 //! Assigns a meaning to each CSV column and converts rows to items.
+//!
+//! The kind of the header determines where a row's value comes from:
+//!
+//! - `Entries`: the `value` cell holds the whole value.
+//! - `Rows`: the named columns are *field columns*, whose cells become the fields of a document.
+//! - `Columns`: the file comes from `export --columns`. A row uses either its field columns or its
+//!   `kv:value` cell.
+//!
+//! A *reserved* column, such as `ttl`, describes the item instead of holding a document field. An
+//! export writes *hints* to the reserved column `guard`. They record the escapes and the exact
+//! values that the other cells cannot show, such as `value:12.50` for a cell saved as `12.5`.
 
 use anyhow::{Context, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -44,6 +55,7 @@ pub(super) struct RowItem {
 pub(super) struct ColumnLayout<'a> {
     header: &'a CsvHeader,
     pub(super) numbers: NumberReader,
+    /// The index of this reserved column, if the file has it. The same applies to the next five.
     value: Option<usize>,
     encoding: Option<usize>,
     content_type: Option<usize>,
@@ -61,8 +73,10 @@ pub(super) struct ColumnLayout<'a> {
 }
 
 struct FieldColumn {
+    /// The index of the column.
     at: usize,
     name: String,
+    /// Whether `--numbers` names the column, so that its cells become numbers instead of strings.
     has_numbers: bool,
 }
 

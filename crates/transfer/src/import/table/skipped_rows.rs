@@ -41,7 +41,8 @@ impl<'a> SkippedRows<'a> {
     ) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
         let header_row = self.header.rows_before + 1;
-        // The batcher counts the invalid rows itself, so they are subtracted from its row offset.
+        // The batcher numbers a row by adding its own count of pushed rows to the offset from
+        // `count_as_rows`. Only the invalid rows are pushed here, so the offset must exclude them.
         let mut invalid = 0;
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {

@@ -1,4 +1,12 @@
 //! Decompresses LZF, which Redis uses for strings in RDB files.
+//!
+//! The input is a sequence of literals and back-references, which each start with a control byte:
+//!
+//! ```text
+//! 000LLLLL <bytes>            a literal of L + 1 bytes
+//! LLLDDDDD DDDDDDDD           repeats L + 2 bytes, starting D + 1 bytes before the output's end
+//! 111DDDDD LLLLLLLL DDDDDDDD  the same, but repeats L + 9 bytes
+//! ```
 
 /// A control byte has a length code in its three high bits. Its low bits hold the length of a
 /// literal, or the high bits of a back-reference's distance.

@@ -1,4 +1,16 @@
 //! Decodes listpacks, ziplists and intsets, which pack many elements into one RDB string.
+//!
+//! The formats have these layouts. Numbers in parentheses are sizes in bytes.
+//!
+//! ```text
+//! listpack  total size (4), count (2), entries, END
+//!   entry   encoding, data, size of the encoding and the data
+//! ziplist   total size (4), offset of the last entry (4), count (2), entries, END
+//!   entry   size of the previous entry (1 or 5), encoding, data
+//! intset    width (4), count (4), integers of that width
+//! ```
+//!
+//! The entry sizes let Redis walk backward. This decoder only walks forward, so it skips them.
 
 use std::borrow::Cow;
 

@@ -1,5 +1,16 @@
 //! Reads a stream from an RDB file. Each revision of the stream format adds data: counters (2),
 //! consumer activity (3), idempotent producers (4) and released entries (5). Producers are skipped.
+//!
+//! A stream consists of its nodes, its length, its last ID, its counters, its consumer groups and
+//! its producers, in that order. A *node* is a base ID and a listpack, which is a packed sequence
+//! of strings and integers:
+//!
+//! ```text
+//! header  live count, deleted count, number of shared names, shared names, 0
+//! entry   flags, ID relative to the base (two integers), fields, number of listpack entries
+//! fields  with FLAG_SHARED_FIELDS: one value for each shared name
+//!         otherwise: a count, and then a name and a value for each field
+//! ```
 
 use std::{borrow::Cow, collections::BTreeMap, rc::Rc};
 
