@@ -23,7 +23,7 @@ const METRIC_TYPES: [&str; 3] = ["counter", "gauge", "histogram"];
 const SECTIONS: &[(&str, &[&str])] = &[
     ("Requests", &["kvstore_in_flight_", "kvstore_refusals_", "kvstore_request", "kvstore_shed_"]),
     ("Redis protocol", &["kvstore_redis_"]),
-    ("Collections", &["kvstore_collector_"]),
+    ("Collections", &["kvstore_collector_", "kvstore_expired_fields_"]),
     ("Connections and TLS", &["kvstore_connections", "kvstore_tls_"]),
     ("Change feed", &["kvstore_changes_", "kvstore_listeners"]),
     (
