@@ -24,8 +24,8 @@ pub enum ServiceError {
     },
     /// The result of a patch could only be stored as a JSON document, which has no field TTLs.
     #[error(
-        "the patch would remove the TTLs of a hash's fields; only set strings or remove fields, and \
-         change at most a few hundred fields at a time"
+        "the patch would remove the TTLs of a hash's fields; only set strings without NUL or remove \
+         fields, and change at most a few thousand fields at a time"
     )]
     PatchDropsFieldTtls,
     /// An absolute expiry time has passed only because the store clock is ahead.

@@ -314,6 +314,11 @@ fn patch_hash(
     patch: &Patch,
 ) -> Result<Result<PatchedHash, PatchError>, ViewError> {
     let hash = Collection::open(view, key, CollectionKind::Hash)?;
+    if hash.has_only_expired_fields(view)? {
+        // The key has ended with its last field, so new fields must not inherit its TTL.
+        return Ok(Err(PatchError::Absent));
+    }
+
     let Some(current) = hash.document(view)? else {
         let bytes = hash.head.document_bytes().ok_or_else(|| hash.corruption())?;
         return Ok(Err(PatchError::TooLarge { bytes: bytes as usize }));

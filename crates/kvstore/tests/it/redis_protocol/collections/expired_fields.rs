@@ -27,6 +27,7 @@ const LENGTHS: [usize; 2] = [2, 300];
 test_each_backend!(
     fields_that_expire_after_a_crash_are_reclaimed,
     patch_keeps_the_ttls_of_other_fields_or_is_rejected,
+    patch_does_not_revive_a_hash_whose_fields_have_expired,
 );
 
 /// Returns the `FIELDS` argument for the first elements of a hash.
@@ -142,7 +143,8 @@ fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
         succeed(&mut wire, &format!("DEL h; {}", add("hash", "h", 0..length)));
         succeed(&mut wire, &format!("HPEXPIREAT h {FAR_MS} {}", first_fields(3)));
 
-        let many: serde_json::Map<_, _> = (0..2_000).map(|n| (n.to_string(), "v".into())).collect();
+        let many: serde_json::Map<_, _> =
+            (0..12_000).map(|n| (n.to_string(), "v".into())).collect();
         for patch in [
             json!({"merge": {"number": 1}}),
             json!({"merge": {"nested": {"a": "b"}}}),
@@ -164,5 +166,19 @@ fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
         call(&server, "PATCH kv/h/", &json!({"merge": {element(0): null}}));
         call(&server, "PATCH kv/h/", &json!({"merge": {"number": 1}}));
         assert_eq!(get(&server, "kv/h/")["value"]["number"], 1);
+    }
+}
+
+/// The patch normally arrives before the hash is reclaimed, and must get the same response as after.
+fn patch_does_not_revive_a_hash_whose_fields_have_expired(backend: Backend) {
+    let (server, _storage) = backend.start(&LISTEN);
+    let mut wire = RespClient::connect(&server);
+
+    for length in LENGTHS {
+        succeed(&mut wire, &format!("MULTI; {}; EXEC", expiring("h", length, 20)));
+        eventually("the fields expire", || wire.query("HLEN h") == ":0");
+
+        let response = request(&server, "PATCH kv/h/", "", &json!({"merge": {"new": "1"}}));
+        assert!(response.contains(" 404 "), "{response}");
     }
 }
