@@ -110,12 +110,13 @@ impl DiscardPlan {
             )));
         }
 
-        let kept: HashSet<_> =
+        // All histories borrow their objects from `scan`, so an address identifies an object.
+        let used_by_others: HashSet<_> =
             others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
-        let (shared, exclusive): (Vec<_>, Vec<_>) =
-            target.objects().partition(|object| kept.contains(&ptr::from_ref(*object)));
-        // A shared object stays untouched if another history needs all of its records.
-        let partly_needed = shared
+        let (in_other_histories, exclusive): (Vec<_>, Vec<_>) =
+            target.objects().partition(|object| used_by_others.contains(&ptr::from_ref(*object)));
+        // An object stays untouched if another history needs all of its records.
+        let partly_needed = in_other_histories
             .into_iter()
             .map(|object| (object, last_needed_record(object, &others)))
             .filter(|(object, last_needed)| *last_needed < object.last.number);
@@ -157,6 +158,9 @@ async fn first_exclusive_revision(
     if is_contained_in_another {
         return Ok(None);
     }
+
+    // Each other history has the revisions before its first missing one. The history that branches
+    // off last therefore determines where the exclusive revisions begin.
     Ok(first_missing.into_iter().flatten().max())
 }
 

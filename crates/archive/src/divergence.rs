@@ -120,8 +120,10 @@ impl<'a> Ancestry<'a> {
     ) -> Option<(u64, &'o ArchiveObject)> {
         let own_history = self.history?;
         let shared = other.objects().filter_map(|object| {
-            // `last_record_in` returns 0 for an object whose writer is not part of the history, and
-            // less than the object's last record if the history branches off inside the object.
+            // Each history contains the object's records up to some number, so both histories share
+            // the records up to the lower number. For example, if the object has the records 51 to
+            // 100 and the store branches off after 80, the last shared record is 80. For an object
+            // whose writer is not part of a history, `last_record_in` returns 0.
             let own_last = own_history.last_record_in(object).number.min(self.record);
             let shared_last = own_last.min(other.last_record_in(object).number);
             (shared_last >= object.first()).then_some((shared_last, object))

@@ -12,6 +12,10 @@
 //! Retention deletes expired objects, and runs as part of both kinds of scan. Periodic scans are
 //! more frequent while uploads fail, because the object store may be full and retention may free
 //! some space.
+//!
+//! Two tokens end the work. `cancel` interrupts the current step. `context.finish` is canceled when
+//! the server begins to shut down, after which no scan starts, and a snapshot starts only if there
+//! is no usable one.
 
 use std::{
     sync::Arc,
@@ -244,8 +248,9 @@ impl PeriodicScans {
 async fn confirm_snapshot(context: &ArchiverContext, store: &Arc<str>) -> Result<(), ArchiveError> {
     rescan(context, store, RetentionMode::Run).await?;
 
-    let exists = context.status.lock().base.is_some();
-    if exists {
+    // The scan updates `base`, which is set only if a snapshot and the log after it were found.
+    let has_usable_snapshot = context.status.lock().base.is_some();
+    if has_usable_snapshot {
         Ok(())
     } else {
         Err(ArchiveError::Missing("the snapshot that was just stored, or the log after it,".into()))
@@ -258,7 +263,7 @@ fn snapshot_trigger(
     store: &Arc<str>,
     allows_size_trigger: bool,
 ) -> Option<SnapshotTrigger> {
-    let (end, position) = context.source.last_applied();
+    let (last_record, position) = context.source.last_applied();
     let now = context.options.clock.wall();
     let status = context.status.lock();
 
@@ -275,7 +280,7 @@ fn snapshot_trigger(
     // Only a snapshot records the system clock. If that clock was set back, a new snapshot is
     // needed so that a later restore can warn about it.
     let has_new_setback = is_set_back(now, position.stamp) && !shows_setback(&base.newest);
-    let has_new_records = end.number > base.newest.last.number;
+    let has_new_records = last_record.number > base.newest.last.number;
     let is_outdated = has_new_records && (is_old || has_new_setback);
 
     let has_maximum_log = status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;

@@ -18,6 +18,10 @@
 //! feed. The *threshold* is the free disk space below which the node rejects new data. Each closed
 //! file is judged by `later_bytes`, the size of all newer files: with a limit of 100 MiB, a file is
 //! kept until 100 MiB of log follow it.
+//!
+//! Every `end` in this module is exclusive. Log indexes start at 0, so an end is also a number of
+//! entries. `mutant::is_enabled` switches on a deliberate bug, which lets tests prove that they
+//! would detect that bug.
 
 use std::{
     sync::Arc,
@@ -54,6 +58,7 @@ struct RetentionInputs {
     /// The number of entries that have been flushed to SST files.
     persisted: u64,
     change_retention: ChangeRetention,
+    /// For each follower, the first entry that it lacks and how long it has been idle.
     log_demands: Vec<LogDemand>,
     archive: Option<RetainedLog>,
     /// The size of the storage engine's files.
@@ -73,6 +78,7 @@ impl RetentionInputs {
         }
 
         // Files are purged oldest first, so this one must go if the older ones free too little.
+        // `earlier_bytes` is the total size of those older files.
         let must_free = file.earlier_bytes < self.shortfall_bytes;
         if must_free {
             return false;

@@ -1,4 +1,15 @@
 //! Handles requests from other cluster nodes.
+//!
+//! Before a Raft message reaches Raft, the `check_` methods look for lost or conflicting data:
+//!
+//! - `check_log_end` is the *rollback check*. It fails if this node's log ends before `known_end`,
+//!   an entry that the sender knows this node once had on disk.
+//! - `check_leader` fails if the leader lacks this node's last committed entry.
+//! - `check_entries` rejects entries that would overwrite committed ones.
+//! - `check_candidate` rejects a candidate that lacks committed entries.
+//!
+//! The first two checks also raise the *divergence alarm*, after which this node rejects requests
+//! until an operator repairs it.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -36,7 +47,8 @@ const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 #[async_trait]
 impl<E: Replica> PeerRequestHandler for LocalMember<E> {
     async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String> {
-        // A `TRACKED` message wraps another request, and adds the ID for that request's receipt.
+        // A `TRACKED` message wraps another request and adds an ID, under which the leader logs
+        // that request's *receipt*, a copy of its replies.
         let (kind, body, id) = if kind == TRACKED {
             let TrackedRequest { kind, body, id } =
                 messages::decode_tracked(body).map_err(malformed_request)?;
@@ -57,6 +69,8 @@ impl<E: Replica> PeerRequestHandler for LocalMember<E> {
                 Ok(encode_write_reply(&answer, self.engine.applied().number))
             }
             FORWARD.. => Ok(self.handle_forwarded_request(kind, body, id).await),
+            // The sender's tracked requests up to `last` are rejected from now on. The reply is a
+            // number of log entries that contain all receipts of those requests.
             REVOKE => {
                 let last = messages::decode_forward_id(&body).map_err(malformed_request)?;
                 Ok(encode_entry_count(self.revoke(last).await))

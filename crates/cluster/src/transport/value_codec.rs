@@ -11,6 +11,16 @@ use crate::raft::codec::decode_utf8;
 
 pub(crate) type DecodeResult<T> = Result<T, DecodeError>;
 
+// The tags of a patch's edit.
+const EDIT_KEEP: u8 = 0;
+const EDIT_INCREMENT: u8 = 1;
+const EDIT_MERGE: u8 = 2;
+const EDIT_INCREMENT_FOR: u8 = 3;
+
+// The tags of a patch's expiry.
+const EXPIRY_KEEP: u8 = 0;
+const EXPIRY_SET: u8 = 1;
+
 /// Reads a message body from front to back. Decoded values are slices of the body, not copies.
 pub(crate) struct BodyReader<'a> {
     bytes: &'a Bytes,
@@ -91,26 +101,26 @@ pub(crate) fn take_ttl(body: &mut BodyReader<'_>) -> DecodeResult<Option<Ttl>> {
 
 pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max }: &Patch) {
     match edit {
-        Edit::Keep => out.push(0),
+        Edit::Keep => out.push(EDIT_KEEP),
         Edit::Increment(delta) => {
-            out.push(1);
+            out.push(EDIT_INCREMENT);
             out.extend_from_slice(&delta.to_le_bytes());
         }
         Edit::Merge(patch) => {
-            out.push(2);
+            out.push(EDIT_MERGE);
             out.put_bytes(patch.as_bytes());
         }
         Edit::IncrementFor { by: delta, initial_ttl } => {
-            out.push(3);
+            out.push(EDIT_INCREMENT_FOR);
             out.extend_from_slice(&delta.to_le_bytes());
             out.put_varint(initial_ttl.code());
         }
     }
 
     match expiry {
-        Expiry::Keep => out.push(0),
+        Expiry::Keep => out.push(EXPIRY_KEEP),
         Expiry::Set(ttl) => {
-            out.push(1);
+            out.push(EXPIRY_SET);
             out.put_varint(ttl.map_or(0, Ttl::code));
         }
     }
@@ -120,10 +130,10 @@ pub(crate) fn put_patch(out: &mut Vec<u8>, Patch { edit, expiry, value_bytes_max
 
 pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> DecodeResult<Patch> {
     let edit = match body.tag()? {
-        0 => Edit::Keep,
-        1 => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
-        2 => Edit::Merge(body.string()?.to_owned()),
-        3 => Edit::IncrementFor {
+        EDIT_KEEP => Edit::Keep,
+        EDIT_INCREMENT => Edit::Increment(i64::from_le_bytes(body.rest.take_array()?)),
+        EDIT_MERGE => Edit::Merge(body.string()?.to_owned()),
+        EDIT_INCREMENT_FOR => Edit::IncrementFor {
             by: i64::from_le_bytes(body.rest.take_array()?),
             initial_ttl: take_ttl(body)?.ok_or(DecodeError::OutOfRange)?,
         },
@@ -131,14 +141,15 @@ pub(crate) fn take_patch(body: &mut BodyReader<'_>) -> DecodeResult<Patch> {
     };
 
     let expiry = match body.tag()? {
-        0 => Expiry::Keep,
-        1 => Expiry::Set(take_ttl(body)?),
+        EXPIRY_KEEP => Expiry::Keep,
+        EXPIRY_SET => Expiry::Set(take_ttl(body)?),
         _ => return Err(DecodeError::OutOfRange),
     };
 
     Ok(Patch { edit, expiry, value_bytes_max: body.size()? })
 }
 
+/// Writes a tag and a size. Only `TooLarge` has a size, so the other errors write 0 in its place.
 pub(crate) fn put_patch_conflict(out: &mut Vec<u8>, reason: PatchError) {
     let (tag, bytes) = match reason {
         PatchError::Absent => (0, 0),

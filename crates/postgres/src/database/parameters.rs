@@ -17,7 +17,8 @@ pub(super) struct RowArrays<'a> {
     pub(super) keys: Vec<&'a str>,
     values: Vec<Option<&'a [u8]>>,
     /// The value length, version, revision, prior revision, creation time and update time, in the
-    /// order of the statements' parameters.
+    /// order of the statements' parameters. The *prior* revision is that of the row being replaced,
+    /// or 0 if there is none.
     integer_columns: [Vec<i64>; 6],
     expires: Vec<Option<i64>>,
     media_types: Vec<Option<Cow<'a, str>>>,
@@ -57,6 +58,8 @@ impl<'a> RowArrays<'a> {
     /// columns of the second row, and so on.
     pub(super) fn parameters_by_row(&self) -> Vec<(&(dyn ToSql + Sync), Type)> {
         let mut parameters: Vec<(&(dyn ToSql + Sync), Type)> = Vec::new();
+        // Each row contributes the key, the value, the six integers, the expiry and the media type.
+        // `as _` converts each reference to `&dyn ToSql`.
 
         let rows = self.keys.iter().zip(&self.values).zip(&self.expires).zip(&self.media_types);
         for (row_index, (((key, value), expires), media_type)) in rows.enumerate() {
@@ -97,6 +100,7 @@ pub(super) struct RecordArrays<'a> {
     pub(super) keys: Vec<&'a str>,
     records: Vec<Vec<u8>>,
     stamps: Vec<i64>,
+    /// The timestamp of each record being replaced, or the epoch if there is none.
     prior_stamps: Vec<i64>,
 }
 

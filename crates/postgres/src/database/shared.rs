@@ -148,10 +148,14 @@ impl PostgresState {
         result
     }
 
-    /// Saves the time `at`, which must be in the past, so that entries that expired by then stay
-    /// expired. A concurrent writer may still treat such an entry as live. If that writer has
-    /// already locked the row, the reader's share lock waits for it. Otherwise the writer sees the
-    /// saved time before it commits, and starts over.
+    /// Advances the *saved time* to `at`, which must be in the past. The saved time is stored in
+    /// the database, and the store clock of every node is never earlier (see `time.rs`). An entry
+    /// that expired by `at` therefore stays expired, even if the database's clock is set back.
+    ///
+    /// A concurrent writer may still treat such an entry as live. If that writer has already locked
+    /// the entry's row, the reader that reports the expiry waits for the writer, because the reader
+    /// takes a share lock. Otherwise the writer sees the saved time before it commits, and starts
+    /// over.
     ///
     /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
     /// further statement saves the latest of their times. The timeout includes this wait, because
@@ -169,7 +173,9 @@ impl PostgresState {
                 return Ok(());
             }
 
-            // An earlier caller may have taken this caller's request and then failed to save it.
+            // `requested` is the latest time that any waiting caller needs, and the swap resets it.
+            // An earlier caller may have reset it and then failed to save, so `at` is included
+            // again.
             let latest_requested = self.time.requested.swap(0, Ordering::AcqRel);
             let micros = latest_requested.max(at.as_micros());
             self.retry_lock_timeouts(|| async {

@@ -180,7 +180,9 @@ pub(super) fn payloads(
     map_range(context, collection, range, direction, |element| [Reply::Bulk(element.payload)])
 }
 
-/// Returns the payloads in a range of ranks as an array. A short range is encoded directly.
+/// Returns the payloads in a range of ranks as an array. A short range of a paged collection is
+/// written directly in the wire format, which avoids one `Reply` for each element. That attempt is
+/// discarded if a payload is stored outside its page.
 pub(super) fn payload_array(
     context: &mut CommandContext<'_>,
     collection: &Collection,
@@ -293,7 +295,8 @@ pub(super) fn parse_millis(argument: &[u8]) -> Result<Option<Duration>, CommandE
 }
 
 fn timeout_from_millis(millis: i64) -> Result<Option<Duration>, CommandError> {
-    // Redis rejects a timeout whose end overflows its clock.
+    // Redis rejects a timeout whose end overflows its clock. 2^41 stands in for the current Unix
+    // time in milliseconds.
     const MILLIS_MAX: i64 = i64::MAX - (1 << 41);
     match millis {
         ..0 => Err(CommandError::text("ERR timeout is negative")),

@@ -2,6 +2,9 @@
 //!
 //! An *index* is a position as the client gives it, and counts from the end if it is negative. A
 //! *rank* is a position counted from 0 at the left end.
+//!
+//! `Collection::find` calls its closure with the rank of each element that equals a payload, and
+//! continues while the closure returns `true`.
 
 use std::ops::Range;
 
@@ -23,6 +26,9 @@ use crate::{
     },
     protocol::reply::Reply,
 };
+
+/// The sort key of every element of a list, because only the rank determines the order.
+const NO_SORT_KEY: u128 = 0;
 
 /// One end of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,7 +69,7 @@ fn push_to(
     payload: Bytes,
 ) -> Result<(), CommandError> {
     let rank = if end == ListEnd::Left { 0 } else { list.len() };
-    Ok(list.insert(context.view, rank, Element::new(0, payload))?)
+    Ok(list.insert(context.view, rank, Element::new(NO_SORT_KEY, payload))?)
 }
 
 fn pop_from(
@@ -247,7 +253,7 @@ pub(super) fn lset(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
         let rank =
             rank_of_index(list, index)?.ok_or(CommandError::text("ERR index out of range"))?;
-        list.splice(context.view, rank..rank + 1, Element::new(0, payload.clone()))?;
+        list.splice(context.view, rank..rank + 1, Element::new(NO_SORT_KEY, payload.clone()))?;
         Ok(Reply::OK)
     })
 }
@@ -271,7 +277,7 @@ pub(super) fn linsert(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
             return Ok(Reply::Integer(if list.exists() { -1 } else { 0 }));
         };
 
-        list.insert(context.view, rank + offset, Element::new(0, payload.clone()))?;
+        list.insert(context.view, rank + offset, Element::new(NO_SORT_KEY, payload.clone()))?;
         Ok(list.len().into())
     })
 }
@@ -381,6 +387,7 @@ pub(super) fn lpos(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
         state.meter.add(&node.reply_budget, size_of::<Reply>())?;
         ranks.push(Reply::from(rank));
+        // `ranks` is not empty here, so `COUNT 0` never has enough and reports all matches.
         let has_enough = ranks.len() as u64 == count.unwrap_or(1);
         Ok::<_, CommandError>(!has_enough)
     })?;

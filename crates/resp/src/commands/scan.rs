@@ -48,6 +48,7 @@ pub(super) enum ScanTarget {
 /// The options of `SCAN` and of the scans of collections.
 pub(super) struct ScanOptions<'a> {
     pub(super) pattern: Glob<'a>,
+    /// The value of `COUNT`, or 0 if it is absent. Each scan raises this to its own minimum.
     pub(super) count: usize,
     pub(super) type_name: Option<String>,
     /// `NOVALUES` clears this.
@@ -132,7 +133,9 @@ pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut matches = MatchingNames::new(options.pattern, context);
     scan_pages(context, &mut listing, &options, &mut matches)?;
 
-    // If the long names fill the reply, the scan continues earlier than the listing would.
+    // A name that is too long for a key is stored separately, so `matches` still has to read such
+    // names. If they exceed the size limit, the scan continues after the last key whose name was
+    // read, which is earlier than the listing's own cursor.
     let last_in_full_reply = matches.add_long_names(context, SCAN_NAME_BYTES_MAX)?;
     let last_key = last_in_full_reply.or(listing.into_cursor());
     let next = match last_key {
@@ -165,6 +168,8 @@ fn scan_pages(
                     options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content));
                 if is_wanted { matches.add(key) } else { Ok(()) }
             })?;
+
+        // A page can have fewer keys than were requested, so a nearly used quota counts as enough.
         let has_enough = remaining < SCAN_KEYS_MIN / 2;
         if !has_read_page || has_enough {
             break;
@@ -184,6 +189,7 @@ pub(super) fn keys(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
     let mut matches = MatchingNames::new(pattern, context);
     while visit_page(context, &mut listing, KEYS_ONLY, |key, _| matches.add(key))? {
+        // `KEYS` has no cursor, so all long names of the page are read at once.
         matches.add_long_names(context, usize::MAX)?;
         matches.charge(context)?;
     }

@@ -264,6 +264,7 @@ fn filter(
 ) -> CommandResult {
     let CommandContext { view, state, node, deadline, .. } = context;
     let must_be_member = membership == Membership::InAll;
+    // `Collection::filter` prepares each other set for one membership test per member of `set`.
     let others = others.iter().map(|other| other.filter(view, set.len()));
     let others = others.collect::<Result<Vec<_>, _>>()?;
 

@@ -146,6 +146,8 @@ impl RespConnection<'_> {
 
         let mut queued = join_wait_queues(node, &call, self.client.database, kind, key_count);
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        // The first attempt that is admitted sets this to 0, so the rate limit counts the command
+        // only once. The very first attempt needs neither a turn nor a permit.
         let mut commands_to_admit = 1;
         let mut turn = None;
         let mut permit = None;
@@ -263,9 +265,11 @@ impl RespConnection<'_> {
     /// preferred, because job queue workers reconnect after a close but exit on an error. The reply
     /// is chosen if a close could make the client resend an earlier write of its pipeline.
     fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
-        // One separately received command counts as the end of a pipeline here, because workers
-        // often block directly after a pipeline of writes.
-        self.withhold_error_after_single_commands(1);
+        // Workers often block directly after a pipeline of writes. One command that arrived
+        // separately, after the preceding reply, therefore counts as the end of that pipeline. Even
+        // an error that is returned below can then still be replaced by a close before it is sent.
+        let separate_commands_min = 1;
+        self.withhold_error_after_single_commands(separate_commands_min);
         if !self.pipeline.may_have_written() {
             self.report_unavailable();
             return Err(error.into_disconnect());
@@ -304,6 +308,8 @@ impl RespConnection<'_> {
             withdrawn.cancel();
             pending().await
         };
+        // The executor's check for a disconnect always says no, because `watch_client` handles
+        // that.
         let results = tokio::select! {
             biased;
             results = executor.next(&|| false) => results.unwrap_or_default(),
@@ -339,7 +345,8 @@ impl RespConnection<'_> {
         }
 
         let keys = unresolved.iter().map(|(key, _)| (key.clone(), ReadRequirement::Value));
-        let mut view = session.view(caller, 0);
+        let key_capacity = 0;
+        let mut view = session.view(caller, key_capacity);
         let may_split = false;
         session.load_view(&mut view, keys.collect(), Consistency::Linearizable, may_split).await?;
 

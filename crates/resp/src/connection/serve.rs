@@ -114,6 +114,8 @@ impl ListenerProtocol for RespServer {
         allowed_requests: AllowedRequests,
         closer: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send {
+        // The Redis protocol has no health probes, so a slot for probes means that the node is
+        // full.
         if allowed_requests == AllowedRequests::Probes {
             return Either::Left(Box::pin(async move {
                 let _permit = permit;
@@ -136,6 +138,9 @@ impl ListenerProtocol for RespServer {
                     }
                     serving.as_mut().poll(cx)
                 });
+
+                // The last argument is called when the drain starts. It does nothing, because the
+                // main loop checks `closer` itself.
                 let CloseReason::Protocol(Ok(())) =
                     closer.drive(&permit, &tracker, &mut unless_killed, |_| ()).await
                 else {
@@ -150,6 +155,7 @@ impl ListenerProtocol for RespServer {
             if closer.is_draining() && pipeline.may_have_written() && !pipeline.has_ended() {
                 Box::pin(close_when_silent(&mut socket.stream, PIPELINE_PAUSE)).await;
             } else {
+                // With an empty response, `reject` only closes the connection gracefully.
                 Box::pin(closer.reject(&mut socket.stream, b"")).await;
             }
         }))
@@ -251,12 +257,14 @@ impl RespConnection<'_> {
         self.subscriptions.is_some() || self.monitor.is_some()
     }
 
+    /// Returns whether the connection may be closed to make room for another one. That excludes an
+    /// open `MULTI` (`queue`), a `WATCH` and `CLIENT NO-EVICT`.
     fn may_be_evicted(&self) -> bool {
         self.queue.is_none() && self.watched.is_none() && !self.client.no_evict
     }
 
     /// Waits for the rest of a command. A subscriber or a monitor also waits for its next message
-    /// or line.
+    /// or line. Those two waits end with `PermissionDenied` if the caller's token is revoked.
     async fn wait(
         &mut self,
         tracker: &RequestTracker,
@@ -304,7 +312,8 @@ impl RespConnection<'_> {
                 self.socket.report_drop(DropReason::MemoryFull);
                 self.close_with_error(RejectionReason::MemoryFull.into()).await
             }
-            // A client that has only stopped sending still gets its replies.
+            // A client that has only stopped sending still gets its replies. A *barrier* holds back
+            // a subscriber's replies until the messages that were published earlier have been sent.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && self.has_barriers() => {
                 self.is_closing = true;
                 self.wait_for_barriers().await

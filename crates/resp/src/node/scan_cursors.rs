@@ -16,6 +16,9 @@
 //! | Older than this process | The scan restarts. |
 //! | Already rejected once | The scan restarts, so that no saved cursor fails forever. |
 //! | Any other | The client gets an error. |
+//!
+//! The error is thus reserved for a scan that has restarted before and has then lost a cursor that
+//! was issued while this process was running. Typically, another node has issued that cursor.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -35,6 +38,10 @@ const FIRST_MARKED: u64 = CURSOR_LIMIT - TICKS * MARKED_PER_TICK;
 const MARKED_PER_TICK: u64 = 1_000_000;
 const TICKS: u64 = 10_000_000;
 const TICK_MICROS: u64 = 100_000;
+
+/// The size that is passed to `LruCache::insert` for the caches that limit only their number of
+/// entries. Only `open` also limits its bytes.
+const UNCOUNTED_BYTES: usize = 0;
 
 /// The point at which a scan continues.
 #[derive(Default)]
@@ -87,7 +94,7 @@ impl ScanCursors {
         let needs_error =
             is_marked && !self.was_rejected(cursor) && age_of_marked(cursor, now) < uptime;
         if needs_error {
-            self.rejected.insert(cursor, (), 0);
+            self.rejected.insert(cursor, (), UNCOUNTED_BYTES);
             return None;
         }
         Some(ScanPosition { after: None, has_restarted: true })
@@ -111,7 +118,7 @@ impl ScanCursors {
             self.resolve(oldest);
         }
         issued.push_back(cursor);
-        self.by_connection.insert(connection, issued, 0);
+        self.by_connection.insert(connection, issued, UNCOUNTED_BYTES);
 
         let bytes = key.as_bytes().len();
         self.open.insert(cursor, key, bytes);
@@ -135,10 +142,10 @@ impl ScanCursors {
         }
     }
 
-    /// Returns the key of a cursor, and marks the cursor as used.
+    /// Returns the key of a cursor, and moves the cursor from `open` to `spare`.
     fn resolve(&mut self, cursor: u64) -> Option<Key> {
         if let Some(key) = self.open.remove(&cursor) {
-            self.spare.insert(cursor, key, 0);
+            self.spare.insert(cursor, key, UNCOUNTED_BYTES);
         }
         self.spare.get(&cursor)
     }

@@ -32,6 +32,9 @@ use super::{
 };
 use crate::{TransactionView, ViewError};
 
+/// The sort key of an element that has no position yet. It contains no deadline.
+const UNASSIGNED_SORT_KEY: u128 = 0;
+
 /// Whether and when a hash's field expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -169,7 +172,7 @@ impl Collection {
             }
         }
 
-        let mut element = Element::packed(0, &[field, value]);
+        let mut element = Element::packed(UNASSIGNED_SORT_KEY, &[field, value]);
         self.prepare_for_field(view, &element)?;
 
         let old_key = self.sort_key_of(view, field)?;
@@ -202,7 +205,7 @@ impl Collection {
         field: &[u8],
         value: &[u8],
     ) -> Result<(), ViewError> {
-        self.copy_field(view, Element::packed(0, &[field, value]))
+        self.copy_field(view, Element::packed(UNASSIGNED_SORT_KEY, &[field, value]))
     }
 
     /// Changes the TTL of a field, if the field exists.
@@ -358,6 +361,8 @@ impl Collection {
             return Ok((self.rank_of(view, deadline.end_sort_key())?, deadline.first_sort_key()));
         };
 
+        // In a tree, the sort key is the deadline followed by the high bits of the field's hash.
+        // Fields with equal sort keys are ordered by their whole hashes.
         let field_hash = field_hash();
         let sort_key = deadline.sort_key(field_hash);
         Ok((self.paged(view, head).rank_by_hash(sort_key, field_hash)?, sort_key))
@@ -413,7 +418,8 @@ impl Collection {
         let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
         let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };
 
-        // A write that can still commit has read this head, and its clock is not behind the head's.
+        // A write that can still commit has read this head, so its clock is at least the head's
+        // `updated_at`. If the deadline had passed by then, that write sees the field as expired.
         if deadline.has_passed(head.header.updated_at) {
             return Ok(());
         }

@@ -13,6 +13,9 @@
 //! consumer    name, seen time, active time, table of the IDs of its pending entries
 //! pending     record ID of the consumer, delivery time, number of deliveries
 //! ```
+//!
+//! A *table* is sorted by ID. `set(id, Some(value))` stores a row, `set(id, None)` removes the row,
+//! and both return the previous value. Likewise, `write_record(id, None)` deletes a record.
 
 #![allow(clippy::missing_errors_doc, reason = "every method fails as `ViewError` describes")]
 
@@ -33,6 +36,9 @@ use crate::{
 
 /// The ID that stands for the stream as the parent of all groups.
 pub(super) const STREAM: u128 = 0;
+/// The start and the count with which `children` returns a whole directory.
+const LOWEST_ID: u128 = 0;
+const ALL_CHILDREN: u64 = u64::MAX;
 
 #[derive(Debug, Default)]
 pub struct ConsumerGroup {
@@ -111,7 +117,8 @@ impl StreamGroups<'_> {
         // These reservations limit the list while it grows.
         let mut reservations = Vec::new();
 
-        for id in self.children(parent, 0, u64::MAX)? {
+        for id in self.children(parent, LOWEST_ID, ALL_CHILDREN)? {
+            // The records of both groups and consumers start with the name.
             let name = self.read_record(id, |record| {
                 (&mut &record[..]).take_bytes().map(Bytes::copy_from_slice)
             })?;
@@ -172,7 +179,7 @@ impl StreamGroups<'_> {
     }
 
     pub fn delete_group(&mut self, mut group: ConsumerGroup) -> Result<(), ViewError> {
-        for id in self.children(group.id, 0, u64::MAX)? {
+        for id in self.children(group.id, LOWEST_ID, ALL_CHILDREN)? {
             let mut consumer = self.read_consumer(id)?.ok_or_else(|| self.inconsistency())?;
             self.table(&mut consumer.pending).clear()?;
             self.remove_child(group.id, id)?;
@@ -225,6 +232,7 @@ impl StreamGroups<'_> {
         group: &mut ConsumerGroup,
         id: u128,
     ) -> Result<Option<PendingEntry>, ViewError> {
+        // `pending` returns the first entry at or after `id`, which may be a different entry.
         Ok(self.pending((group, None), id, 1)?.pop().filter(|entry| entry.id == id))
     }
 
@@ -269,6 +277,7 @@ impl StreamGroups<'_> {
         self.take_from_owner(&self.decode_pending(id, &previous)?, consumer).map(|()| true)
     }
 
+    /// Returns up to `count` record IDs of a parent's children, starting at the ID `from`.
     pub(super) fn children(
         &mut self,
         parent: u128,
@@ -365,7 +374,7 @@ impl StreamGroups<'_> {
 }
 
 /// Returns the record ID of the directory of a parent's children. The parent's own record already
-/// has the parent's ID.
+/// has the parent's ID, so the directory uses the bitwise complement of that ID.
 const fn directory_id(parent: u128) -> u128 {
     !parent
 }

@@ -13,8 +13,18 @@
 //! place of `last_part`. A version without consumer groups cannot decode that head, so it neither
 //! rewrites it without the groups nor collects its trees.
 //!
-//! The head of a hash with field TTLs ends with `reminder`, and may be inline. It is only ever written
-//! by the server, and a version without field TTLs cannot decode it either.
+//! The head of a hash with field TTLs ends with `reminder`, the time in milliseconds before which
+//! no field expires. Such a head may be inline. Only the server writes it, and a version without
+//! field TTLs cannot decode it either.
+//!
+//! These optional fields follow the fields above, in this order:
+//!
+//! ```text
+//! paged set or hash   "last_member":<the highest insertion counter>
+//! stream              "last_id":"5-0"
+//! consumer groups     "groups":[<count>,"<tree>",<last part>,<entries added>,"<max deleted ID>"]
+//! field TTLs          "reminder":<time>
+//! ```
 
 use std::{collections::HashSet, io::Write as _};
 
@@ -34,11 +44,15 @@ use crate::limits::{INLINE_ELEMENTS_MAX, INLINE_HEAD_BYTES_MAX};
 
 const PAGED_START: &str = "{\"tree\":\"";
 const REMINDER_START: &str = ",\"reminder\":";
+/// The sequence number of a stream ID that has only milliseconds, so that `5` means `5-0`.
+const DEFAULT_SEQUENCE: u64 = 0;
 
 #[derive(Debug, Clone)]
 pub(super) struct CollectionHead {
     pub(super) body: HeadBody,
-    /// The highest stream ID or insertion counter that has been used.
+    /// The highest sort key that has been assigned. For a stream, this is an ID. For a set or a
+    /// hash, this is an *insertion counter*, which numbers the members in the order of their
+    /// arrival. Lists and sorted sets do not use this field.
     pub(super) last_key: u128,
     pub(super) groups: Option<GroupsHead>,
     pub(super) reminder: ReminderState,
@@ -208,7 +222,8 @@ impl CollectionHead {
 
     /// Every version has written paged heads in the layout of [`Self::encode`].
     fn decode_paged(kind: CollectionKind, mut json: &[u8]) -> Option<Self> {
-        // Each step removes its text from the front of `rest`.
+        // Each step removes its text from the front of `rest`. The caller has already removed
+        // `PAGED_START`, so the tree ID has no prefix.
         let rest = &mut json;
         let tree = TreeId::parse(take_string(rest, b"")?)?;
         let length = take_number(rest, b",\"length\":")?;
@@ -218,7 +233,8 @@ impl CollectionHead {
 
         let last_key = match kind {
             CollectionKind::Stream => {
-                parse_stream_id(take_string(rest, b",\"last_id\":\"")?.as_bytes(), 0)?
+                let id = take_string(rest, b",\"last_id\":\"")?;
+                parse_stream_id(id.as_bytes(), DEFAULT_SEQUENCE)?
             }
             CollectionKind::Set | CollectionKind::Hash => {
                 take_number(rest, b",\"last_member\":")?.into()
@@ -243,8 +259,9 @@ impl CollectionHead {
         (*rest == b"}").then_some(Self { body, last_key, groups, reminder })
     }
 
-    /// Opens an inline head without decoding its elements, if it has the layout of [`Self::encode`].
-    /// `known` must be the elements of this head.
+    /// Finds the boundaries of an inline head's elements without decoding the elements. Returns
+    /// `None` unless the head has the layout of [`Self::encode`]. A caller that already has the
+    /// elements of this head passes them as `known`, which saves the search.
     pub(super) fn split(
         kind: CollectionKind,
         bytes: &Bytes,
@@ -270,7 +287,8 @@ impl CollectionHead {
         };
         let last_key = match (kind, rest) {
             (CollectionKind::Stream, _) => {
-                parse_stream_id(rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?, 0)?
+                let id = rest.strip_prefix(b",\"last_id\":\"")?.strip_suffix(b"\"}")?;
+                parse_stream_id(id, DEFAULT_SEQUENCE)?
             }
             // An inline head stores no insertion counters, so its elements are numbered from 1.
             (CollectionKind::Set | CollectionKind::Hash, b"}") => length as u128,
@@ -373,7 +391,8 @@ impl GroupsHead {
         let tree = TreeId::parse(take_string(rest, b",\"")?)?;
         let last_part = take_number(rest, b",")?;
         let entries_added = take_number(rest, b",")?;
-        let max_deleted_id = parse_stream_id(take_string(rest, b",\"")?.as_bytes(), 0)?;
+        let max_deleted_text = take_string(rest, b",\"")?;
+        let max_deleted_id = parse_stream_id(max_deleted_text.as_bytes(), DEFAULT_SEQUENCE)?;
         *rest = rest.strip_prefix(b"]")?;
 
         let counters = StreamCounters { entries_added, max_deleted_id };
@@ -442,7 +461,7 @@ fn parse_inline(kind: CollectionKind, bytes: &[u8]) -> Result<(Vec<Element>, u12
 fn last_id(kind: CollectionKind, text: Option<&str>) -> Result<u128, &'static str> {
     match (kind, text) {
         (CollectionKind::Stream, text) => text
-            .and_then(|text| parse_stream_id(text.as_bytes(), 0))
+            .and_then(|text| parse_stream_id(text.as_bytes(), DEFAULT_SEQUENCE))
             .ok_or("a stream needs a valid last_id"),
         (_, Some(_)) => Err("only a stream has a last_id"),
         (_, None) => Ok(0),

@@ -38,6 +38,7 @@ impl Collection {
         match self.saved_form(view)? {
             SavedForm::Nothing => view.delete(&self.key),
             SavedForm::Head(bytes) => {
+                // Cache the positions of the inline elements for the transaction's next command.
                 view.parts.split_heads.insert(&bytes, &self.head);
                 self.put(view, bytes, self.kind.media_type())
             }
@@ -83,7 +84,7 @@ impl Collection {
         Ok(SavedForm::Head(bytes))
     }
 
-    /// Returns whether this is a hash that exists only because it has not been reclaimed yet.
+    /// Returns whether this is a hash whose fields have all expired but are still stored.
     #[inline]
     pub(super) fn has_only_expired_fields(
         &self,
@@ -122,6 +123,7 @@ impl Collection {
     /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
     /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
     fn update_reminder(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
+        // A pending reminder is due no later than any field, so no other reminder is needed.
         if self.head.reminder.pending(view.now()).is_some() {
             return Ok(());
         }
@@ -131,10 +133,11 @@ impl Collection {
             return Ok(());
         };
 
-        // While expired fields wait to be reclaimed, their reminder still exists.
-        let is_waiting = self.head.reminder == ReminderState::Written(earliest)
+        // If the written reminder is for the earliest deadline and that deadline has passed, the
+        // background task has not removed the field yet. That reminder therefore still exists.
+        let has_due_reminder = self.head.reminder == ReminderState::Written(earliest)
             && earliest.has_passed(view.now());
-        if !is_waiting {
+        if !has_due_reminder {
             write_reminder(view, &self.key, earliest)?;
             self.head.reminder = ReminderState::Written(earliest);
         }

@@ -318,7 +318,8 @@ impl Batcher {
             ParsedLine::Expired { key } => {
                 self.totals.expired += 1;
                 self.check_repetition(&key, KEY_REPEATED);
-                self.pending.record_key(key, None);
+                let item_index = None;
+                self.pending.record_key(key, item_index);
             }
             ParsedLine::Blank => {}
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
@@ -435,7 +436,9 @@ impl Batcher {
         let previous_key = self.collection.replace(request.key.clone());
         let is_first_line = match previous_key {
             Some(previous_key) => previous_key != request.key,
-            // No earlier append is known, but a resumed import may be continuing a collection.
+            // No append precedes this line in this run, or its collection has been ended. The line
+            // then starts a collection if it replaces the key or if no batch has been sent at all.
+            // Otherwise, a resumed import is continuing a collection that was already counted.
             None => request.options.replace || self.batch_start == 0,
         };
         if is_first_line && request.options.replace {
@@ -446,7 +449,8 @@ impl Batcher {
 
         self.count_collection(&request, is_first_line);
         if !request.has_expired {
-            self.pending.record_key(request.key.clone(), None);
+            let item_index = None;
+            self.pending.record_key(request.key.clone(), item_index);
             self.pending.lines.push(self.next_line());
             self.pending.append = Some(request);
         }

@@ -136,6 +136,9 @@ fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> boo
 }
 
 /// Skips the revisions that lost writes may have used, because clients may have seen them.
+///
+/// `skip_revisions(position, margin)` continues `margin` revisions after the current revision or
+/// after `position`, whichever is higher. The default position thus skips only the margin.
 fn skip_lost_revisions<T: StorageEngine>(
     database: &DatabaseGeneration<T>,
     directory: &DataDirectory,

@@ -7,6 +7,9 @@
 //! from the next one. For example, `record: 7, changes: 3` resumes at index 3 of record 8. The
 //! count includes the changes that did not match the query.
 //!
+//! An *incarnation* identifies one run of a log writer. Each record names its own incarnation and
+//! that of its predecessor, which tells apart records that have the same number.
+//!
 //! `Purged` means that the cursor's next record is gone or belongs to another history.
 //! `WouldBlock` means that the log files are needed, but the read tier does not allow the disk.
 
@@ -98,6 +101,9 @@ impl<'a> FeedPageBuilder<'a> {
         let Some(changes_read) = self.add_changes(&record.keys, &indexes)? else {
             return Ok(record.end(from.store));
         };
+
+        // The page ends inside the record. The cursor's `record` therefore stays unchanged, but its
+        // `run` must name the partially read record (see `is_next`).
         Ok(FeedCursor { run: record.id.incarnation, changes: changes_read as u64, ..*from })
     }
 
@@ -150,6 +156,7 @@ impl<'a> FeedPageBuilder<'a> {
         let found = records.record_after(from, &mut wants_values)?;
         let MatchedHeaders { mut changes, indexes, .. } = matched?;
 
+        // The closure skips a record that does not follow the cursor, but reports no error for it.
         let (raw, next) = found.ok_or(EngineError::Purged)?;
         if !is_next(from, raw.id, raw.predecessor_incarnation) {
             return Err(EngineError::Purged);

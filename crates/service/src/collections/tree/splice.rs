@@ -1,5 +1,10 @@
 //! Changes a counted B+tree, and keeps it balanced.
 //!
+//! A page consists of *cells*. A leaf has level 0 and one cell for each element. An inner page has
+//! one cell for each child, which includes the number of elements below that child. `len()` counts
+//! a page's cells, whereas `count()` counts all elements below the page. An element's *rank* is its
+//! position, counted from 0. Writing `None` to a page number deletes that page.
+//!
 //! A page splits in the middle, except that an insert at either end of the tree starts a new page,
 //! which keeps a queue's pages full. A page below a quarter of its size merges with a neighbor if
 //! both fit. The pages at either end do not merge, because a queue is about to empty or fill them.
@@ -144,7 +149,9 @@ impl CountedTree {
             child_end += child.count;
             change.replaced.end += 1;
 
-            // The new cell goes into the first child.
+            // The range is made relative to the child. For example, if two children have 10
+            // elements each, the range 8..13 becomes 8..10 in the first child and 0..3 in the
+            // second one. `cell.take()` gives the new cell to the first child that is edited.
             let start_in_child = range.start.saturating_sub(child_start);
             let end_in_child = range.end.min(child_end) - child_start;
             let child_edit = PageEdit {

@@ -32,7 +32,8 @@ impl<'a> SkippedRows<'a> {
 
     /// Checks the text above the header. A row there that looks like data is reported as invalid
     /// instead of being skipped as a title. The user may have sorted the header in among the data
-    /// rows, or the detected header may really be a data row.
+    /// rows, or the detected header may really be a data row. `cells_min` is the number of cells
+    /// that a row needs to reach the key column and all other required columns.
     pub(super) fn check_preamble(
         &mut self,
         preamble: &[u8],
@@ -41,17 +42,18 @@ impl<'a> SkippedRows<'a> {
     ) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
         let header_row = self.header.rows_before + 1;
-        // The batcher numbers a row by adding its own count of pushed rows to the offset from
-        // `count_as_rows`. Only the invalid rows are pushed here, so the offset must exclude them.
-        let mut invalid = 0;
+        // The batcher numbers its next row as `offset + pushed rows + 1`, where `count_as_rows`
+        // sets the offset. Only invalid rows are pushed here, so the offset is the number of other
+        // rows. For example, if rows 2 and 5 are invalid, row 5 needs the offset 3.
+        let mut pushed_rows = 0;
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
             let cells = self.preamble_cells(line)?;
             let is_comment = line.starts_with("# ");
             if self.looks_like_data(&cells, cells_min) && !is_comment {
                 let rows_above = row - 1;
-                batcher.count_as_rows(rows_above - invalid);
-                invalid += 1;
+                batcher.count_as_rows(rows_above - pushed_rows);
+                pushed_rows += 1;
                 let reason =
                     format!("it looks like data, but it is above the header in row {header_row}");
                 batcher.push(SourceRecord::from_entry(ParsedLine::Invalid(reason), None))?;
@@ -60,7 +62,7 @@ impl<'a> SkippedRows<'a> {
             }
         }
 
-        batcher.count_as_rows(header_row - invalid);
+        batcher.count_as_rows(header_row - pushed_rows);
         Ok(())
     }
 
@@ -77,9 +79,10 @@ impl<'a> SkippedRows<'a> {
             return Ok(true);
         }
 
-        // Most rows can be ruled out by one cell, without copying them.
-        let key = normalize(cells.get(self.header.key).map_or("", String::as_str));
-        if !self.names.contains(&key) {
+        // In a repeated header, the cell in the key column is a column name. That test rules out
+        // most rows without copying their other cells.
+        let key_cell = normalize(cells.get(self.header.key).map_or("", String::as_str));
+        if !self.names.contains(&key_cell) {
             return Ok(false);
         }
 
@@ -122,8 +125,8 @@ impl<'a> SkippedRows<'a> {
         let filled = filled(cells);
 
         // A spreadsheet pads a title with empty cells, so a data row must fill more than half of
-        // the columns. In an export, two cells are enough, because the optional columns are usually
-        // empty.
+        // the columns. `CsvKind::Rows` means arbitrary columns. The other kinds are key-value files
+        // and exports, where two cells are enough, because the optional columns are usually empty.
         let filled_min = if self.header.kind == CsvKind::Rows { named / 2 + 1 } else { 2 };
         cells.len() >= cells_min && (filled_min..=self.header.names.len()).contains(&filled)
     }
