@@ -96,6 +96,8 @@ fn rely_on_saved_progress(context: &ArchiverContext) {
     }
 }
 
+/// Finds the cursor, releases the log before the cursor, and initializes the archiver's status.
+/// In that status, `caught_up_at` is the time before which all log has been archived.
 async fn try_resume(
     context: &ArchiverContext,
     store: &Arc<str>,
@@ -107,6 +109,7 @@ async fn try_resume(
     context.source.retain_after(cursor.record.number);
 
     let comparison = HistoryComparison::compare(context, &scan, cursor.record).await?;
+    // This lock holds the objects that the archive should contain, which are replaced below.
     let mut expected = context.expected.lock().await;
 
     // Measure the lag from the first unarchived write. If it were measured from startup, a server
@@ -125,7 +128,8 @@ async fn try_resume(
     status.log_problem = None;
     *expected = comparison.update_status(context, store, &scan, cursor.record, &mut status);
 
-    // Without a usable snapshot, the lag starts at the last point in time that can be restored.
+    // A base is a snapshot from which the latest state can be restored. Without a base, the writes
+    // have been unprotected since the last point in time that can still be restored.
     if status.base.is_none()
         && let Some(time) = restorable_until(&scan, cursor.record)
     {
@@ -311,6 +315,8 @@ fn last_object_before_gap<'a>(
     source: &dyn ArchiveSource,
     log_end: RecordId,
 ) -> Option<&'a ArchiveObject> {
+    // `inherited_until` gives the restore point for an origin store, and `None` if none is known,
+    // as for this store's own name.
     let own_ends = incarnation_ends
         .iter()
         .copied()

@@ -23,6 +23,9 @@ impl<E: Replica> LocalMember<E> {
         let mut jitter = Duration::ZERO;
         let mut last_attempt = None;
 
+        // Each message from a leader refreshes the vote. A vote is committed once a quorum has
+        // granted it, so a committed vote means that the last known election produced a leader.
+        // The loop ends when Raft has stopped.
         while let Ok((last_heard, had_leader)) = self
             .raft
             .with_raft_state(|raft| (raft.vote_last_modified(), raft.vote_ref().committed))
@@ -38,6 +41,8 @@ impl<E: Replica> LocalMember<E> {
                 jitter = random_duration(timeout);
             }
 
+            // Eligibility is ordered from best to worst. The worst, `Excluded`, means that the node
+            // was removed or has diverged.
             let eligibility = self.eligibility();
             let may_campaign = eligibility < LeaderEligibility::Excluded;
             self.switch_openraft_timer(may_campaign);
@@ -77,7 +82,8 @@ fn silence_max(timeout: Duration, had_leader: bool, eligibility: LeaderEligibili
 
     // An impaired node lets the others try first, but still campaigns because its log may be the
     // only one that can win.
-    if eligibility > LeaderEligibility::Eligible {
+    let is_impaired = eligibility > LeaderEligibility::Eligible;
+    if is_impaired {
         wait += timeout * 2;
     }
     wait

@@ -72,6 +72,8 @@ impl SubmissionResult for Option<Bytes> {
         })
     }
 
+    /// A receipt is the copy of a response that the leader logs when it commits the request. The
+    /// sender finds the receipt in its own log if the reply has been lost.
     fn from_receipt(response: Bytes) -> Result<Self, DecodeError> {
         Ok(Some(response))
     }
@@ -96,7 +98,8 @@ impl<E: Replica> LocalMember<E> {
         };
 
         // `None` tells the caller that nothing was applied and that it must handle the request
-        // itself. That is the case on the leader, and if the request cannot be forwarded.
+        // itself. That is the case on the leader, where the closure runs instead of a remote call.
+        // It is also the case if the leader is too old or there is no memory for forwarding.
         let result = self.submit(request, || async {
             if self.is_leader() { WriteReply::Done(Ok(None)) } else { WriteReply::NotLeader }
         });
@@ -111,7 +114,8 @@ impl<E: Replica> LocalMember<E> {
     /// See [`kvstore_storage::ClusterNode::broadcast`].
     pub(crate) async fn broadcast(&self, body: Bytes) -> Vec<Bytes> {
         let members = self.membership();
-        // The version of a node that is down is unknown, so that node causes no delay.
+        // `RECEIPTS_VERSION` is also the first message version with broadcasts. The version of a
+        // node that is down is unknown, so that node is skipped and causes no delay.
         let recipients = members.nodes().filter(|(id, node)| {
             **id != self.id
                 && self
@@ -183,7 +187,8 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Returns whether this node serves as the leader, in the request's term if it has an ID.
+    /// Returns whether this node serves as the leader. A request with an ID may only be committed
+    /// in the Raft term that the ID names, so this node must then be the leader of that term.
     fn is_leader_for(&self, id: Option<ForwardId>) -> bool {
         self.local_writer().is_some() && id.is_none_or(|id| id.term == self.log.leader_term())
     }
@@ -203,6 +208,7 @@ impl<E: Replica> LocalMember<E> {
     }
 }
 
+/// Returns the message kind of the requests with this topic.
 const fn kind(topic: ForwardTopic) -> u8 {
     FORWARD + topic as u8
 }

@@ -128,15 +128,22 @@ const fn add_micros(time: Timestamp, micros: i64) -> Timestamp {
 }
 
 impl ClockDiscipline {
-    /// Evaluates the system clock at startup and returns the initial time of the store clock. The
-    /// store clock normally starts no earlier than the last write. It starts earlier only if the
-    /// previous run ended during probation and the system clock has since been set back.
+    /// Evaluates the system clock at startup and returns the initial time of the store clock.
+    /// `last` is the position of the last write, and `last.stamp` is the time of that write. The
+    /// system clock is in one of four cases:
+    ///
+    /// - It is far behind the last write, and the previous run ended during probation. The clock
+    ///   was wrong, so the store clock moves back, but not before the confirmed time.
+    /// - It is behind the last write in any other way. The store clock starts at that write.
+    /// - It is far ahead of the confirmed time. The store clock follows, on probation.
+    /// - It is near the confirmed time. The store clock follows without probation.
     pub(crate) fn start(
         clock: Arc<dyn Clock>,
         last: Position,
         record: ClockRecord,
     ) -> (Self, Timestamp) {
         let system_time = clock.wall();
+        // Outside probation, the time of the last write is the confirmed time.
         let confirmed = record.confirmed.unwrap_or(last.stamp);
         let was_on_probation = record.confirmed.is_some();
         let is_set_back = micros_between(system_time, last.stamp) > JUMP_THRESHOLD_MICROS;
@@ -182,7 +189,9 @@ impl ClockDiscipline {
     }
 
     /// Returns whether the probation began before the latest jump or startup. In that case,
-    /// [`Self::may_remove`] also protects entries that were written during probation.
+    /// `may_remove` also protects entries that were written earlier in the probation. A rewind must
+    /// then recognize the entries from the wrong clock by their timestamps, so that the expired
+    /// ones among them are deleted and do not become visible again.
     pub(crate) fn has_continued_probation(&self) -> bool {
         self.probation.is_some_and(|probation| probation.is_continued)
     }
@@ -271,6 +280,8 @@ impl ClockDiscipline {
         match step {
             ClockStep::Follow(to) => {
                 next.probation = Some(ClockProbation {
+                    // An ongoing probation keeps its confirmed time. A new probation starts from
+                    // the store's time before the jump.
                     confirmed: self.confirmed(self.clock.now().max(last.stamp)),
                     remaining_micros: PROBATION_MICROS,
                     revision_before: last.revision,

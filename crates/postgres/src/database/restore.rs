@@ -49,7 +49,8 @@ static LOCK_TABLE: LazyLock<String> = LazyLock::new(|| {
 
 impl PostgresState {
     /// Restores a batch. Nothing is written after `until`, because by then the other nodes may
-    /// assume that this node can no longer write.
+    /// assume that this node can no longer write. If a Redis cache is in front of the store,
+    /// `guard` keeps the batch's keys out of that cache during the restore.
     pub(super) async fn restore(
         &self,
         batch: &RestoreBatch,
@@ -89,6 +90,8 @@ impl PostgresState {
         let result = with_response_timeout(lock_and_read(&pooled, batch)).await;
         let response = pooled.check_result(result)?;
 
+        // `server` identifies the current run of the database server. The guard's protection holds
+        // only for the run in which the guard was created.
         let server = rows::number(&response.clock, CLOCK_SERVER).map_err(AttemptFailure::Final)?;
         let is_late = until < BootInstant::now();
         if is_late || guard.is_some_and(|guard| !guard.is_valid_for(server)) {
@@ -140,6 +143,7 @@ struct LockedState {
     /// Whether the batch expects revision 0 and the table has never held a row.
     is_unused: bool,
     now: Timestamp,
+    /// The time on the database's clock, in microseconds, after which nothing may be written.
     latest_arrival: i64,
 }
 
@@ -152,7 +156,9 @@ impl LockedState {
             .collect();
         let last_used = if self.is_unused { Revision(0) } else { self.last_revision };
 
-        let mut evaluation = evaluate_restore(batch, &current, last_used, self.now, self.now);
+        // The database's clock serves as both the store's last timestamp and the proposed time.
+        let last_stamp = self.now;
+        let mut evaluation = evaluate_restore(batch, &current, last_used, last_stamp, self.now);
         if let RestoreOutcome::Restored { applied } = &mut evaluation.outcome {
             // The caller passes `applied` as the expected revision of its next batch. It must
             // therefore match the sequence, which may be ahead of the restored revisions and never
@@ -234,6 +240,8 @@ async fn write_rows(
     .await;
 
     let written = pooled.check_result(result)?;
+    // The statement skips every row after `latest_arrival`, and any row whose revision is no longer
+    // `prior`. A lower count therefore means that the restore is incomplete and must not commit.
     if written != rows.len() as u64 {
         return Err(QueryError::Store(RejectionReason::Contention.into()));
     }

@@ -134,7 +134,8 @@ impl Sweeper {
         Ok(has_more_rows || has_more_records)
     }
 
-    /// Returns the first expiry time from `search_from` on, if it has passed.
+    /// Returns the first expiry time from `search_from` on, if it has passed. Here and below,
+    /// `retried!` runs a statement on a pooled connection and repeats it after a broken connection.
     async fn first_due(&self, now: Timestamp) -> Result<Option<Timestamp>, StoreError> {
         let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.first_expiry, &[&self.search_from]))?;
         let first_expiry = rows::column::<Option<i64>>(&row, 0)?.map(Timestamp::from_micros);
@@ -149,6 +150,8 @@ impl Sweeper {
             // Reset the counter first, so that a failing query is not repeated in every round.
             self.rounds_until_size_check = ROUNDS_PER_SIZE_CHECK;
 
+            // The row has two columns: the timestamp of the newest record beyond the size limit,
+            // which is null if all records fit, and the total size of the records.
             let size_limit = bigint(self.idempotency_bytes);
             let row = retried!(self.shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&size_limit]))?;
             self.size_cutoff = rows::column::<Option<i64>>(&row, 0)?.unwrap_or(i64::MIN);
@@ -165,8 +168,8 @@ impl Sweeper {
 }
 
 impl PostgresState {
-    /// Reclaims some of the rows that expired from `first` to `now`, and returns whether there may
-    /// be more.
+    /// Reclaims some of the rows that expired from `first` (in microseconds) to `now`, and returns
+    /// whether there may be more. A table that Citus has distributed uses one connection.
     async fn reclaim_rows(
         &self,
         first: i64,
@@ -224,14 +227,17 @@ impl PostgresState {
     /// Reclaims rows with one statement, which skips the rows that other sessions have locked.
     async fn reclaim_unlocked(&self, first: i64, now: Timestamp) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
-        let until = tombstone_expiry(now);
-        let parameters: [&(dyn ToSql + Sync); 4] = [&now.as_micros(), &limit, &until, &first];
+        let tombstones_until = tombstone_expiry(now);
+        let parameters: [&(dyn ToSql + Sync); 4] =
+            [&now.as_micros(), &limit, &tombstones_until, &first];
 
         let row = retried!(self, pooled => pooled.with_index_scans(
             TransactionKind::Write,
             pooled.query_one(&pooled.statements.reclaim, &parameters),
         ))?;
-        Ok(Reclaimed { rows: rows::count(&row, 0)?, entries: rows::count(&row, 1)? })
+        let due_count = rows::count(&row, 0)?;
+        let expired_count = rows::count(&row, 1)?;
+        Ok(Reclaimed { rows: due_count, entries: expired_count })
     }
 
     /// Citus cannot lock rows in several shards with a SELECT. The rows are therefore read without

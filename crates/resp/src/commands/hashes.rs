@@ -1,5 +1,10 @@
 //! The hash commands, except those for field TTLs. A hash is stored either as a JSON object or as a
-//! collection, so [`read`] takes one closure for each of these forms, in that order.
+//! collection, so `read` takes one closure for each of these forms, in that order. The first
+//! closure also receives a `builder`, which turns the object's fields and values into replies.
+//!
+//! `update` and `store` take one closure for both forms. Their third argument lists the strings
+//! that the command may add, which bound the growth of a JSON object. Passing all arguments of the
+//! command gives a safe upper bound. `store` is for commands that are sure to add those strings.
 
 use std::ops::Range;
 
@@ -46,6 +51,8 @@ fn collection_columns(
     hash: &Collection,
     columns: Range<usize>,
 ) -> Result<Vec<Reply>, CommandError> {
+    // The expired fields occupy one range of positions (ranks), so the reply consists of the fields
+    // before and after that range.
     let expired = hash.expired_ranks(context.view)?;
     if expired.is_empty() {
         return columns_of_ranks(context, hash, 0..hash.len(), &columns);
@@ -192,8 +199,12 @@ pub(super) fn hvals(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
 
 pub(super) fn hdel(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], fields) = split(arguments)?;
+    // `count_where` takes each item as an array, which here holds only the field.
     let (fields, _) = fields.as_chunks::<1>();
-    update(context, name, &[], |hash| count_where(hash, fields, |hash, [field]| hash.remove(field)))
+    let nothing_added = &[];
+    update(context, name, nothing_added, |hash| {
+        count_where(hash, fields, |hash, [field]| hash.remove(field))
+    })
 }
 
 pub(super) fn hexists(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {

@@ -41,6 +41,7 @@ pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
     Ok(Reply::count(node.channels.count_receivers(name, &channel, &mut state.counted, deadline)?))
 }
 
+/// Returns whether a `PUBSUB` call is `CHANNELS` or `SHARDCHANNELS`, which can be slow.
 pub(super) fn lists_channels(arguments: &[Bytes]) -> bool {
     arguments.first().is_some_and(|name| keyword(name).ends_with("channels"))
 }

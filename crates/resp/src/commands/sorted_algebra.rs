@@ -34,8 +34,11 @@ pub(super) enum SetOperator {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SetOutput {
+    /// The reply lists the members, as for `ZINTER`.
     Members,
+    /// The members are stored under a destination key, as for `ZINTERSTORE`.
     Store,
+    /// The reply is the cardinality, which is the number of members, as for `ZINTERCARD`.
     Card,
 }
 
@@ -58,6 +61,8 @@ struct Combination {
     limit: u64,
 }
 
+/// Implements `ZUNION`, `ZINTER`, `ZDIFF` and their variants. `name` is the command's name, and the
+/// arguments are `[destination] numkeys key... [options]`.
 pub(super) fn combine(
     context: &mut CommandContext<'_>,
     name: &str,
@@ -81,6 +86,7 @@ pub(super) fn combine(
     combination.parse_options(options)?;
 
     let (count, scores) = combination.compute(context)?;
+    // A sort key is an integer that orders like its score, so this sorts by score and then by name.
     let mut sorted =
         Vec::from_iter(scores.into_iter().map(|(member, score)| (score_key(score), member)));
     sorted.sort_unstable();
@@ -152,7 +158,8 @@ impl Combination {
         Ok(())
     }
 
-    /// Returns the count for `SetOutput::Card`, or else the members with their scores.
+    /// Returns the number of members, which only `SetOutput::Card` uses, and the members with their
+    /// scores, which that output leaves empty.
     fn compute(
         &mut self,
         context: &mut CommandContext<'_>,
@@ -178,6 +185,7 @@ impl Combination {
                 let score = sum(0.0, source.score(element.sort_key));
                 let Some(score) = self.apply_filters(view, filters, &element.payload, score)?
                 else {
+                    // The member is not in the result. Returning `true` continues the visit.
                     return Ok(true);
                 };
 
@@ -189,6 +197,7 @@ impl Combination {
                     context.state.meter.add(&context.node.reply_budget, bytes)?;
                     scores.insert(detached(element.payload), score);
                 }
+                // `count` is at least 1 here, so a limit of 0 never stops the visit.
                 Ok::<_, CommandError>(count != self.limit)
             })?;
         }

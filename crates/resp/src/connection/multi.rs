@@ -49,8 +49,9 @@ impl RespConnection<'_> {
         Ok(Reply::OK)
     }
 
-    /// Queues a command for `EXEC`. `outlives_run` means that the `EXEC` is not among the commands
-    /// that are being executed now, so the client decides how long the command stays in memory.
+    /// Queues a command for `EXEC`. A *run* is a group of pipelined commands that are executed
+    /// together. `outlives_run` means that the `EXEC` is not in the current run, so the client
+    /// decides how long the command stays in memory.
     pub(crate) fn enqueue(&mut self, call: CommandCall, outlives_run: bool) -> CommandResult {
         if call.spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
@@ -141,11 +142,13 @@ impl RespConnection<'_> {
     ) -> CommandError {
         self.abort();
 
+        // A text error is a mistake in the command itself. Any other error comes from the server,
+        // such as a limit or an overload, and the client cannot have foreseen that error.
         let text = if let CommandError::Text(text) = &error { Some(text) } else { None };
         let is_from_server = text.is_none();
         match request.action() {
-            // The client may already have sent its transaction, which must not run without the
-            // check.
+            // The client may already have sent its block, which must not run while the keys are
+            // not watched.
             Some(ConnectionAction::Watch) if is_from_server => self.watched().has_failed = true,
             Some(ConnectionAction::Exec) => {
                 let _ = self.discard();

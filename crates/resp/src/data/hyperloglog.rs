@@ -83,23 +83,31 @@ impl HyperLogLog {
             }
         }
 
-        // The names `m` and `z` are those of the paper.
+        // The names `m` and `z` are those of the paper. `empty` and `full` count the registers with
+        // rank 0 and the highest rank. The fold weights the count of each rank k with 2^-k.
         let m = REGISTERS as f64;
         let [empty, ref middle @ .., full] = histogram.map(f64::from);
         let z = middle.iter().rfold(m * tau((m - full) / m), |z, count| (z + count) / 2.0);
-        (0.5 / std::f64::consts::LN_2 * m * m / (z + m * sigma(empty / m))).round() as u64
+        let z = z + m * sigma(empty / m);
+        let alpha = 0.5 / std::f64::consts::LN_2;
+        (alpha * m * m / z).round() as u64
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         self.encode_sparse().unwrap_or_else(|| self.encode_dense())
     }
 
+    /// Unpacks four registers `a` to `d` from each three bytes, shown here with the high bit first:
+    ///
+    /// ```text
+    /// bbaaaaaa ccccbbbb ddddddcc
+    /// ```
     fn merge_dense(&mut self, packed: &[u8]) {
         let (quads, _) = self.registers.as_chunks_mut::<4>();
         let (triples, _) = packed.as_chunks();
 
-        for (registers, &[a, b, c]) in quads.iter_mut().zip(triples) {
-            let ranks = [a, a >> 6 | b << 2, b >> 4 | c << 4, c >> 2];
+        for (registers, &[first, second, third]) in quads.iter_mut().zip(triples) {
+            let ranks = [first, first >> 6 | second << 2, second >> 4 | third << 4, third >> 2];
             for (register, rank) in registers.iter_mut().zip(ranks) {
                 *register = (rank & RANK_MASK).max(*register);
             }
@@ -115,8 +123,11 @@ impl HyperLogLog {
 
         while let Some(code) = runs.next() {
             let (rank, length_minus_one) = match code {
+                // `00nnnnnn` is a short run of zeros.
                 ..LONG_ZEROS => (0, code.into()),
+                // `01nnnnnn nnnnnnnn` is a long run of zeros.
                 LONG_ZEROS..RANK_RUN => (0, u16::from_be_bytes([code & !LONG_ZEROS, runs.next()?])),
+                // `1vvvvvnn` is a run of the rank v + 1.
                 RANK_RUN.. => ((code >> 2 & 0b1_1111) + 1, (code & 0b11).into()),
             };
 
@@ -129,6 +140,7 @@ impl HyperLogLog {
         rest.is_empty().then_some(())
     }
 
+    /// Packs the registers in the layout that `merge_dense` shows.
     fn encode_dense(&self) -> Vec<u8> {
         let (quads, _) = self.registers.as_chunks();
         let packed: Vec<[u8; 3]> = quads
@@ -150,9 +162,11 @@ impl HyperLogLog {
             match *run.first()? {
                 0 if length_minus_one < usize::from(LONG_ZEROS) => out.push(length_minus_one as u8),
                 0 => {
-                    out.extend((u16::from(LONG_ZEROS) << 8 | length_minus_one as u16).to_be_bytes())
+                    let code = u16::from(LONG_ZEROS) << 8 | length_minus_one as u16;
+                    out.extend(code.to_be_bytes());
                 }
                 rank @ ..=SPARSE_RANK_MAX => {
+                    // One `1vvvvvnn` byte covers at most four registers.
                     let parts = run.chunks(RANK_RUN_LENGTH_MAX);
                     out.extend(
                         parts.map(|part| RANK_RUN | (rank - 1) << 2 | (part.len() as u8 - 1)),

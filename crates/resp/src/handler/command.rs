@@ -144,7 +144,8 @@ impl CommandSpec {
         arguments: &'a [Bytes],
     ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         // The keys are every `step`th of the `count` arguments that follow the first `skipped`
-        // ones.
+        // ones. For example, `MSET a 1 b 2` has `(0, 2, usize::MAX)`, and `EVAL script 1 a x` has
+        // `(2, 1, 1)`. The destination of `FirstAndCounted` is added separately below.
         let (skipped, step, count) = match self.keys {
             KeyPositions::None => (0, 1, 0),
             KeyPositions::First => (0, 1, 1),
@@ -268,7 +269,8 @@ impl CommandTable {
     }
 }
 
-/// Returns a name in lowercase as a number, with its length.
+/// Returns a name in lowercase as a number, with its length. The length distinguishes a name from
+/// the same name with trailing zero bytes. A name of more than 16 bytes yields `None`.
 fn pack(name: &[u8]) -> Option<(u128, usize)> {
     let mut padded = [0; 16];
     padded.get_mut(..name.len())?.copy_from_slice(name);
@@ -355,7 +357,8 @@ impl CommandContext<'_> {
         }
     }
 
-    /// Stores a long name with its key if the transaction writes that key.
+    /// A long Redis name is shortened to form its key. This makes the commit store the original
+    /// name too, if the transaction writes that key.
     pub(crate) fn keep_name(
         &mut self,
         database: DatabaseNumber,
@@ -427,7 +430,8 @@ impl CommandContext<'_> {
     }
 
     /// Records that a command uses the state of this node. Fails if the transaction has been
-    /// forwarded and the command needs the node of its client.
+    /// forwarded and the command needs the node of its client. The leader then declines the
+    /// transaction, and the follower must run the transaction itself.
     fn claim_node(&mut self, spec: &CommandSpec) -> Result<(), CommandError> {
         match self.state.origin {
             CommandOrigin::Client => self.state.uses_node = true,

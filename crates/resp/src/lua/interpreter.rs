@@ -8,6 +8,9 @@
 //! - A command fails with a *fatal* error, which the script must not catch. The callback records
 //!   that error outside the interpreter.
 //! - The runner itself fails, because the script has run out of time or memory or needs a thread.
+//!
+//! `ScriptQuota::enforce` runs Lua code under a hard memory limit. `ScriptQuota::suspend` lifts
+//! that limit while a native function, which is written in Rust, runs.
 
 use std::{
     cell::{Cell, RefCell},
@@ -128,9 +131,12 @@ impl Interpreter {
             | StdLib::DEBUG
             | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        // This quota is a placeholder, which `run` replaces for each script.
         let quota = ScriptQuota { deadline: Instant::now(), heap_bytes: 0, is_on_thread: true };
         let quota = Rc::new(Cell::new(quota));
 
+        // Run the three chunks of `LIBRARY` in order. The last one receives the `struct` library
+        // and the native functions, and returns the environment of all scripts and the runner.
         let natives = native_functions(&lua, &quota)?;
         let [interruptible, structs, library] = LIBRARY
             .each_ref()
@@ -166,8 +172,8 @@ impl Interpreter {
             return Err(ScriptInterruption::Failed(TIMED_OUT));
         }
 
-        // The runner function in `library.luau` returns the script's own errors as values, so an
-        // error with no recorded cause comes from a failed allocation.
+        // The only cause that is recorded in the app data is `NeedsThread`. The runner returns the
+        // script's own errors as values, so an error with no cause comes from a failed allocation.
         let recorded_cause = self.lua.remove_app_data();
         Err(recorded_cause.unwrap_or(ScriptInterruption::OutOfMemory))
     }
@@ -189,9 +195,12 @@ impl Interpreter {
         Ok(function)
     }
 
-    /// Calls the script. If a command is rejected or hits a limit, the error is stored in `fatal`
-    /// and the script is aborted. This prevents the script from catching the error with `pcall` and
-    /// continuing as if the command's key did not exist.
+    /// Calls the script. The inner result is the script's reply or its own error, and the outer
+    /// error means that the script was stopped.
+    ///
+    /// If a command is rejected or hits a limit, the error is stored in `fatal` and the script is
+    /// aborted. This prevents the script from catching the error with `pcall` and continuing as if
+    /// the command's key did not exist.
     fn call(
         &self,
         invocation: &ScriptInvocation<'_>,
@@ -226,7 +235,10 @@ impl Interpreter {
             COMMAND.set(&mut command, || quota.enforce(lua, || self.runner.call(inputs)))?;
 
         match (has_succeeded, &result) {
-            (Some(true), _) => Ok(LuaValueExporter::new(quota, budget).reply(&result, 0)),
+            (Some(true), _) => {
+                let depth = 0;
+                Ok(LuaValueExporter::new(quota, budget).reply(&result, depth))
+            }
             (Some(false), Value::String(text)) => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();

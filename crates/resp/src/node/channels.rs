@@ -109,11 +109,10 @@ pub(crate) struct Channels {
     pub(super) notification_task: Mutex<Weak<NotificationTask>>,
     budget: Budget,
     last_id: AtomicU64,
-    /// The number of the last log record whose messages have been put in the mailboxes. Connections
-    /// wait for `delivered` to reach a record number, and `awaited` is the highest of those
-    /// numbers. While no delivery task is running, `delivered` is `u64::MAX`, so that no connection
-    /// waits.
+    /// The number of the last log record whose messages have been put in the mailboxes. While no
+    /// delivery task is running, this is `u64::MAX`, so that no connection waits.
     delivered: watch::Sender<u64>,
+    /// The highest record number that a connection has waited for `delivered` to reach.
     awaited: watch::Sender<u64>,
 }
 
@@ -307,6 +306,7 @@ impl Channels {
         let _ = self.delivered.subscribe().wait_for(|delivered| *delivered >= record).await;
     }
 
+    /// Disconnects the subscriptions that receive their keyspace notifications from `task`.
     pub(super) fn disconnect_subscribers_of(&self, task: &Weak<NotificationTask>) {
         for subscription in self.registry.lock().all() {
             if subscription.notifications.get().map(Arc::as_ptr) == Some(task.as_ptr()) {
@@ -339,6 +339,8 @@ impl Channels {
         Ok(all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect())
     }
 
+    /// Matches patterns that may take long. `PUBLISH` has one deadline for all patterns and fails
+    /// after that deadline. The delivery must not fail, so it limits each pattern separately.
     fn match_slow_patterns(
         &self,
         mut patterns: Vec<Bytes>,
@@ -427,6 +429,7 @@ impl Channels {
             *last_needed = Instant::now();
         }
 
+        // The feed continues after a page or a retryable error. `Ok(None)` means that it has ended.
         let can_continue = page.as_ref().map_or_else(ServiceError::is_retryable, Option::is_some);
         let is_needed = has_subscribers || last_needed.elapsed() <= WATCH_LINGER;
         if can_continue && is_needed {

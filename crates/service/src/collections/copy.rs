@@ -1,4 +1,8 @@
 //! Copies elements to a new tree, for `COPY` and for trims that keep few elements.
+//!
+//! The *head* of a collection is the value under its key. The *body* of the head holds the elements
+//! of a small collection, or refers to the *tree* of pages that stores a *paged* collection. A
+//! *rank* is the position of an element, counted from 0.
 
 use std::ops::Range;
 
@@ -35,6 +39,7 @@ impl Collection {
             return Ok(false);
         }
 
+        // Only the elements are taken from the copy, so the rest of the head stays unchanged.
         self.head.body = self.copy(view, self.key.clone(), kept)?.head.body;
         self.is_changed = true;
         Ok(true)
@@ -49,11 +54,14 @@ impl Collection {
             return Err(ViewError::TooManyKeys);
         }
 
-        let mut copy = self.copy(view, to, std::slice::from_ref(&(0..self.len())))?;
+        let all_ranks = 0..self.len();
+        let mut copy = self.copy(view, to, std::slice::from_ref(&all_ranks))?;
 
+        // Only a stream has consumer groups. Without groups, the cursor is `None` from the start.
         let mut cursor = self.head.groups.map(|_| GroupCursor::START);
         while let Some(from) = cursor {
-            let (records, next) = self.groups(view).export(from, usize::MAX)?;
+            let no_limit = usize::MAX;
+            let (records, next) = self.groups(view).export(from, no_limit)?;
             copy.groups(view).import(&records)?;
             cursor = next;
         }
@@ -110,6 +118,8 @@ impl Collection {
             })?;
         }
 
+        // `last_key` is the highest stream ID or insertion counter ever used. The element that had
+        // that key may not have been copied, but the copy must not use the key again.
         copy.head.last_key = copy.head.last_key.max(self.head.last_key);
         copy.is_changed = true;
         Ok(copy)

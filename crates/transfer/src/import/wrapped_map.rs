@@ -82,9 +82,10 @@ impl MapShape {
 
     pub(super) fn record_value(&mut self, json: &str) {
         // An ordinary value is neither a wrapper nor null. One such value rules out the warning
-        // about wrappers, so later values need not be parsed. The 1 stands for the current field,
-        // which `fields` already counts.
-        let has_ordinary_value = self.wrappers + self.nulls + 1 != self.fields;
+        // about wrappers, so later values need not be parsed. `record_name` has already counted the
+        // current field.
+        let classified_with_current = self.wrappers + self.nulls + 1;
+        let has_ordinary_value = classified_with_current != self.fields;
         if has_ordinary_value {
             return;
         }

@@ -25,11 +25,14 @@ use crate::{
     protocol::reply::Reply,
 };
 
+/// The subcommands with their numbers of words. A negative number is a minimum, as in Redis.
 pub(crate) const XINFO: Subcommands =
     Subcommands { command: "xinfo", arities: &[("stream", -3), ("groups", 3), ("consumers", 4)] };
 
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const FULL_COUNT: u64 = 10;
+/// `XPENDING` appends nothing to the `NOGROUP` error of `find_group`.
+const NO_ERROR_SUFFIX: &str = "";
 
 pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([key, group], options) = split(arguments)?;
@@ -39,7 +42,7 @@ pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let query = PendingQuery::parse(options)?;
 
     let stream = &mut open(context, key, Stream)?;
-    let mut group = find_group(context, stream, [key, group], "")?;
+    let mut group = find_group(context, stream, [key, group], NO_ERROR_SUFFIX)?;
     let mut consumer = None;
     if let Some(name) = query.consumer {
         consumer = stream.groups(context.view).consumer(&group, name)?;
@@ -80,7 +83,10 @@ pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     let ([subcommand], arguments) = split(arguments)?;
     // An arity also counts the names of the command and the subcommand.
     XINFO.check(subcommand, arguments.len() + 2)?;
-    let [key, after_key @ ..] = arguments else { return XINFO.other(subcommand, 0) };
+    let [key, after_key @ ..] = arguments else {
+        // Only `HELP` is valid without a key, and `other` replies to that subcommand.
+        return XINFO.other(subcommand, arguments.len());
+    };
 
     let stream = &mut open(context, key, Stream)?;
     if !stream.exists() {
@@ -166,7 +172,7 @@ impl Detail {
 
 fn pending_summary(context: &mut CommandContext<'_>, key: &[u8], name: &[u8]) -> CommandResult {
     let stream = &mut open(context, key, Stream)?;
-    let mut group = find_group(context, stream, [key, name], "")?;
+    let mut group = find_group(context, stream, [key, name], NO_ERROR_SUFFIX)?;
     let count = group.pending_count();
 
     let mut groups = stream.groups(context.view);
@@ -241,6 +247,7 @@ fn describe_groups(
     detail: Detail,
 ) -> CommandResult {
     let mut rows = Vec::new();
+    // `names` lists the consumers of a given group, and lists the groups themselves for `None`.
     for name in stream.groups(context.view).names(None)? {
         let Some(mut group) = stream.groups(context.view).group(&name)? else { continue };
         let row = describe_group(context, stream, name, &mut group, detail)?;
@@ -283,13 +290,15 @@ fn describe_group(
     ]))
 }
 
-/// Returns the number of entries that a group has not read yet, if it is known.
+/// Returns the number of entries that a group has not read yet. This is the number of entries that
+/// were ever added, minus the number up to the group's last delivered ID. The result is `None` if
+/// the second number is unknown, for example because `XDEL` has left a gap ahead of the group.
 fn lag(
     context: &mut CommandContext<'_>,
     stream: &Collection,
     group: &ConsumerGroup,
 ) -> Result<Option<i64>, CommandError> {
-    let position = entries_up_to(context, stream, group.last_delivered_id, group.entries_read)?;
+    let read_count = entries_up_to(context, stream, group.last_delivered_id, group.entries_read)?;
 
     // If the group is before the first entry and `XDEL` has left no gap, every stored entry is
     // unread. Entries that were trimmed before the group read them are not part of its lag.
@@ -298,7 +307,7 @@ fn lag(
         return Ok(Some(stream.len().cast_signed()));
     }
 
-    Ok(position.map(|read| stream.counters().entries_added.wrapping_sub(read).cast_signed()))
+    Ok(read_count.map(|read| stream.counters().entries_added.wrapping_sub(read).cast_signed()))
 }
 
 /// Returns a consumer's row of `XINFO CONSUMERS`.
@@ -364,7 +373,8 @@ fn pending_rows(
     mut consumer: Option<&mut Consumer>,
     count: u64,
 ) -> CommandResult {
-    let mut scan = PendingScan::new(Some(0));
+    let lowest_id = 0;
+    let mut scan = PendingScan::new(Some(lowest_id));
     let mut rows = Vec::new();
 
     while (rows.len() as u64) < count
@@ -381,6 +391,7 @@ fn pending_rows(
     Ok(Reply::Array(rows))
 }
 
+/// Charges the memory of a reply to the reply budget, and returns the reply.
 fn charged(context: &mut CommandContext<'_>, reply: Reply) -> CommandResult {
     context.charge(reply.memory_bytes()).map(|()| reply)
 }

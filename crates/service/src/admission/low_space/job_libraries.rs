@@ -38,6 +38,7 @@ pub(super) fn recognize(
         return None;
     }
 
+    // `kind` is the type of a collection, and is `None` for a plain value or a missing key.
     let are_collections = changes.iter().all(|change| change.after.kind.is_some());
     if changes.iter().any(is_needed_by_celery) || (are_collections && puts_job_back(batch, now)) {
         Some(LibraryWrite::KeepsJob)
@@ -68,8 +69,10 @@ fn is_worker_record(changes: &[KeyChange]) -> bool {
         }
         _ => false,
     };
-    // BullMQ takes a lease in the same script that registers its active jobs.
+    // BullMQ takes a lease in the same script that registers its active jobs. A lease is a
+    // conditional write of a small value that expires soon.
     let is_registration = changes.iter().all(|change| change.after.is_small_set || change.is_lease);
+    // A result is stored with an expiry, and is announced by a Pub/Sub message in the same batch.
     let is_published_result = changes.iter().all(|change| change.expires)
         && changes.iter().any(|change| change.is_message);
 
@@ -84,6 +87,7 @@ fn is_sorted_set(change: &KeyChange) -> bool {
 /// event, and it updates the job's hash unless the progress is the same as before.
 fn is_progress_report(batch: &WriteBatch, changes: &[KeyChange]) -> bool {
     // Besides the stream or the log, the batch must write or check a second key: the job's hash.
+    // A part is a hidden entry with elements of a large collection, and does not count as a key.
     let key_count = batch.items().iter().filter(|item| !is_part(item.key.as_str())).count();
     let uses_job = key_count > 1;
     uses_job
@@ -104,8 +108,16 @@ fn updates_hash(change: &KeyChange) -> bool {
     change.after.is_hash && change.before.length > 0
 }
 
-/// Returns whether the batch writes a Celery retry, or Sidekiq jobs of which none is new. Its values
-/// are pages, single elements, or small collections, whose JSON escapes the quotes in the jobs.
+/// Returns whether the batch writes a Celery retry, or Sidekiq jobs of which none is new.
+///
+/// The jobs are found by a text search, because a written value can be a single job, a binary page
+/// of many jobs, or a small collection whose JSON escapes the quotes in the jobs. The search
+/// relies on these fields:
+///
+/// ```text
+/// Sidekiq  "jid":"...","created_at":1700000000.5   put back if the newest job is old
+/// Celery   "delivery_tag":"...","retries":1        put back if a retry count is above 0
+/// ```
 fn puts_job_back(batch: &WriteBatch, now: Timestamp) -> bool {
     let mut texts = batch.items().iter().filter_map(|item| match &item.mutation {
         Mutation::Put { value, .. } | Mutation::Update { value } => searchable_text(&value.bytes),

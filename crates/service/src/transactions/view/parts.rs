@@ -1,9 +1,10 @@
-//! A transaction's access to the parts of collections. The caller has checked the permission for
-//! the head, and the head's revision guards the parts, so they get no conditions and no locks. A
-//! part occupies a slot only if it is written.
+//! A transaction's access to the parts of collections. The *head* of a paged collection is the
+//! entry under its key, and its *parts* are the hidden entries that hold its elements.
 //!
-//! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
-//! entries that hold its elements.
+//! The *view* holds a transaction's reads and pending writes, with one *slot* for each key. The
+//! caller has checked the permission for the head. The head's revision *guards* the parts, which
+//! means that an unchanged head proves that the parts are unchanged. Parts therefore get no commit
+//! conditions and no locks, and a part occupies a slot only if it is written.
 //!
 //! The way in which a part is read depends on the store:
 //!
@@ -135,6 +136,7 @@ impl TransactionView {
             return Ok(slot.change.value().map(|value| value.bytes.clone()));
         }
 
+        // The part gets no condition of its own, so the revision of its head must be validated.
         self.parts.needs_validation = true;
         if let Some(cached) = self.parts.fetched.values.get(key) {
             return Ok(cached.clone());
@@ -156,7 +158,8 @@ impl TransactionView {
     }
 
     /// Waits for the part that has interrupted a read, so that the read can run again on its async
-    /// worker. Returns `false` if the read needs a thread instead.
+    /// worker. Returns `false` if the read needs a thread instead: no part was the cause, the read
+    /// has already waited too often, or the part is too large for the cache.
     pub(in crate::transactions) async fn fetch_awaited_part(&mut self) -> Result<bool, StoreError> {
         let Some(key) = self.parts.awaited.take() else { return Ok(false) };
         if self.parts.slow_reads > AWAITED_PARTS_MAX {
@@ -234,7 +237,8 @@ impl TransactionView {
 
     /// Makes sure that most of the cache is free, so that a series of fetches stays in it.
     pub(crate) fn trim_part_cache(&mut self) {
-        if self.parts.fetched.total_bytes > PART_CACHE_BYTES_MAX / 4 {
+        let is_mostly_free = self.parts.fetched.total_bytes <= PART_CACHE_BYTES_MAX / 4;
+        if !is_mostly_free {
             self.parts.fetched = PartCache::default();
         }
     }
@@ -306,7 +310,8 @@ impl TransactionView {
 
     /// Counts an access to a part. Fails if the job must move to a thread or has run out of time.
     pub(crate) fn check_time(&mut self) -> Result<(), ViewError> {
-        // A job that uses parts must wait for the validation of its bundle.
+        // A bundle is a list of transactions (jobs) that share one commit. A job that uses parts
+        // may see the pending writes of earlier jobs, and must wait for the bundle's validation.
         self.usage.may_see_others = true;
 
         self.parts.accesses = self.parts.accesses.wrapping_add(1);

@@ -7,6 +7,11 @@
 //! A linearizable read on a cluster node first waits for a *read barrier*, which makes the node's
 //! data current. The view's later reads can then use `Consistency::Stale` without missing a write
 //! that was acknowledged before the transaction arrived.
+//!
+//! A *bundle* is a list of transactions (*jobs*) that share one commit. Their *view* has one *slot*
+//! for each key, with the stored entry and any pending write. A key is *declared* if it is named
+//! before the jobs run. A *part* is a hidden entry with elements of a large collection, whose
+//! *head* is the entry under the collection's key.
 
 use std::sync::Arc;
 
@@ -105,6 +110,7 @@ impl TransactionView {
             }
         }
 
+        // A page covers the keys after the query's cursor, up to and including the next cursor.
         for slot in &self.slots {
             let key = &slot.key;
             let is_on_page = query.range.contains(key)
@@ -165,13 +171,15 @@ impl TransactionView {
             return self.read_from_snapshot(&*snapshot, key);
         }
 
-        // A stale read that has not finished at once needs the disk, and polling it would queue it.
-        // A linearizable read may still finish without waiting.
+        // Try to get the result without waiting, which only a local store can provide. A stale read
+        // that has not finished at once needs the disk, and polling it would queue it. A
+        // linearizable read may still finish without waiting.
         let mut read = self.resources.store.start_read(key, projection, self.consistency);
+        // `Left` holds a finished result, and `Right` holds a future that must still be polled.
         let is_finished = matches!(read, StartedRead::Left(_));
         let needs_disk = self.consistency == Consistency::Stale && !is_finished;
-        let ready =
-            if self.reads_locally && !needs_disk { (&mut read).now_or_never() } else { None };
+        let may_poll = self.reads_locally && !needs_disk;
+        let ready = if may_poll { (&mut read).now_or_never() } else { None };
 
         let entry = match ready {
             Some(Ok(entry)) if self.is_on_thread() || is_small(entry.as_ref()) => entry,
@@ -240,6 +248,8 @@ impl TransactionView {
             slot.stored = entry.into();
         }
 
+        // Dependencies are ordered from weak to strong, and the strongest one determines the
+        // slot's condition in the commit.
         slot.dependency = slot.dependency.max(dependency);
         Ok(slot.entry().map(TransactionValue::from_entry))
     }
