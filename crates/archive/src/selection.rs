@@ -6,6 +6,10 @@
 //! The *target* is the last record to restore. It is *reachable* if a snapshot at or before it is
 //! followed by contiguous log up to the target.
 //!
+//! Two histories *conflict* if it is unclear which one is current, for example because both were
+//! written at the same time. A record's *position* is its revision and timestamp. The name of a log
+//! object gives only its lowest position (`lowest`) and the position of its last record.
+//!
 //! A restore uses this module in three steps:
 //!
 //! 1. `select` finds the target. If the choice between histories is ambiguous, selection fails and
@@ -234,6 +238,11 @@ fn select_at<'a>(
 
 /// Fails if the user could mean `other`, the record that `at` selects in an older history, instead
 /// of `target`.
+///
+/// For example, history A has the revisions 1 to 100. A store is restored to revision 60 and starts
+/// the newer history B. A request for revision 80 selects 60 in B and 80 in A. The request is
+/// ambiguous, because A's record is closer and B lacks that record. A request for revision 50 is
+/// not ambiguous, because B contains the record that A would restore.
 fn require_unambiguous<'a>(
     target: &RestoreEndRecord<'a>,
     other: &RestoreEndRecord<'a>,
@@ -303,7 +312,8 @@ fn last_in_object_at<'a>(
     at: PointInTime,
     positions: &LogObjectPositions,
 ) -> Result<Option<RestoreEndRecord<'a>>, SelectionError<'a>> {
-    // If the object's last record qualifies, the name of the object is enough to select it.
+    // A history can branch off in the middle of an object, so `last` may precede `object.last`. If
+    // the object's own last record qualifies, the name of the object is enough to select it.
     let last = history.last_record_in(object);
     if last == object.last && at.includes(object.position) {
         return Ok(Some(RestoreEndRecord::end_of(history, object)));
@@ -422,8 +432,8 @@ fn plan_from<'a>(
     let mut log = Vec::new();
     for object in objects.filter(|object| object.is_log() && !is_avoided(object, avoided)) {
         let last = history.last_record_in(object).number.min(goal.number);
-        // Compare record IDs instead of numbers, so that records are never applied to the state of
-        // another branch.
+        // The object must start directly after `reached` or contain it. Compare record IDs instead
+        // of numbers, so that records are never applied to the state of another branch.
         let continues = object.before() == Some(reached) || object.covers(reached);
         if continues && last > reached.number {
             reached = RecordId { number: last, ..object.last };

@@ -1,4 +1,7 @@
 //! Parses and validates the JSON body of a PUT request.
+//!
+//! Each validation error names its place in the body with a JSON pointer. A parameter `at` is that
+//! pointer, such as `/items/3` in a batch, or a closure that builds the pointer only for an error.
 
 use std::borrow::Cow;
 
@@ -14,6 +17,9 @@ use super::{
     ttl_input::TtlInput,
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
+
+/// The JSON pointer to the whole body.
+const ROOT: &str = "";
 
 /// The hint for a client that sent a JSON document without the `value` wrapper.
 const MISSING_WRAPPER_HINT: &str =
@@ -120,6 +126,7 @@ pub(crate) fn parse_put(body: &[u8], key: &Key) -> Result<ParsedPutBody, ApiProb
         }
     };
 
+    // The fields are at the top level, so `String::new` supplies the empty pointer as `at`.
     let value = validate_value(
         input.value,
         input.encoding.as_deref(),
@@ -151,7 +158,7 @@ pub(crate) fn is_put_body(body: &[u8], key: &Key) -> bool {
     let Ok(text) = json::text(body) else { return false };
     let mut errors = ValidationErrors::default();
     let known = ["value", "encoding", "content_type", "ttl"];
-    let Some([.., ttl]) = json::fields(text, "", &known, &mut errors) else { return false };
+    let Some([.., ttl]) = json::fields(text, ROOT, &known, &mut errors) else { return false };
 
     let has_null_ttl = ttl.is_some_and(|raw| raw.get() == "null");
     let has_other_fields = errors.count() > 0;
@@ -186,9 +193,9 @@ fn parse_put_by_field<'a>(
 ) -> Option<(ValueInput<'a>, EntryMetadata)> {
     let known = ["value", "encoding", "content_type", "ttl", "key"];
     let Some((fields, metadata_fields)) =
-        json::field_groups(text, "", &known, &EntryMetadata::FIELDS, errors)
+        json::field_groups(text, ROOT, &known, &EntryMetadata::FIELDS, errors)
     else {
-        errors.push("", MISSING_WRAPPER_HINT);
+        errors.push(ROOT, MISSING_WRAPPER_HINT);
         return None;
     };
     let [value, encoding, content_type, ttl, body_key] = fields;
@@ -203,8 +210,8 @@ fn parse_put_by_field<'a>(
         );
     }
 
-    let metadata = EntryMetadata::read("", metadata_fields, errors);
-    let input = ValueInput::read("", [value, encoding, content_type, ttl], errors);
+    let metadata = EntryMetadata::read(ROOT, metadata_fields, errors);
+    let input = ValueInput::read(ROOT, [value, encoding, content_type, ttl], errors);
     Some((input, metadata))
 }
 

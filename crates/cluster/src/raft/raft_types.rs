@@ -15,6 +15,10 @@ use openraft::{
     vote::RaftLeaderId as _,
 };
 
+/// The estimated sizes of a record's encoded headers, for each change and for the fixed part.
+const CHANGE_BYTES_ESTIMATE: usize = 128;
+const FIXED_BYTES_ESTIMATE: usize = 64;
+
 openraft::declare_raft_types!(
     /// Terms and node IDs are integers, and the payload of an entry is a [`RaftProposal`].
     pub(crate) Types:
@@ -44,11 +48,13 @@ pub(crate) struct RaftProposal {
 
 impl RaftProposal {
     pub(crate) fn new(evaluated_on: Position, mut record: CommitRecord) -> Self {
-        // The log caches the proposal, and `keys` has capacity for every key that was checked.
+        // `record.keys` has capacity for every key that the group evaluated, even if the key did
+        // not change. Free the excess, because the log keeps the proposal in its cache.
         record.keys.shrink_to_fit();
 
+        let change_count = record.keys.len() + record.idempotency_changes.len();
         let mut headers =
-            Vec::with_capacity(128 * (record.keys.len() + record.idempotency_changes.len()) + 64);
+            Vec::with_capacity(CHANGE_BYTES_ESTIMATE * change_count + FIXED_BYTES_ESTIMATE);
         record.encode_headers(&mut headers);
 
         Self { evaluated_on, headers: headers.into_boxed_slice().into(), record: Arc::new(record) }
@@ -84,7 +90,8 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(committed_leader(term), index)
 }
 
-/// Returns the leader ID that log entries of this term carry.
+/// Returns the leader ID that log entries of this term carry. That ID consists only of the term, so
+/// `voted_for` is a placeholder.
 pub(crate) fn committed_leader(term: u64) -> CommittedLeaderIdOf<Types> {
     LeaderId { term, voted_for: 0_u64 }.to_committed()
 }

@@ -6,6 +6,12 @@
 //! are stored by URL, and the node behind a URL can change, so a call checks the peer's ID first.
 //! Inbound connections are stored by node ID. A member's *URL* comes from the Raft membership, and
 //! its *address* is where `locate` last found it, which differs only if the member has moved.
+//!
+//! The dialing end of a connection *offers* to serve calls for one purpose over that connection.
+//! For example, if A cannot dial B, then B dials A once for each purpose (`offer_connections`), and
+//! A's `route` sends its calls over those inbound connections.
+//!
+//! `mutant::is_enabled` is only true in test builds that inject a deliberate bug.
 
 use std::{
     collections::HashMap,
@@ -171,10 +177,10 @@ impl Peers {
     /// Opens a connection for each purpose to a member that cannot dial this node. `locate` already
     /// opens the control connection.
     pub(crate) async fn offer_connections(&self, id: u64, url: &str) {
-        let url = self.address(id, url);
+        let address = self.address(id, url);
         let purposes =
             [ConnectionPurpose::Entries, ConnectionPurpose::Bulk, ConnectionPurpose::Writes];
-        join_all(purposes.map(|purpose| self.dial(&url, purpose))).await;
+        join_all(purposes.map(|purpose| self.dial(&address, purpose))).await;
     }
 
     /// Serves an inbound connection until it closes.
@@ -222,8 +228,8 @@ impl Peers {
         url: &str,
         purpose: ConnectionPurpose,
     ) -> Result<Arc<PeerConnection>, CallError> {
-        let url = self.address(id, url);
-        if let Some(connection) = self.open_outbound(&url, purpose)
+        let address = self.address(id, url);
+        if let Some(connection) = self.open_outbound(&address, purpose)
             && connection.peer.id == id
         {
             return Ok(connection);
@@ -236,7 +242,7 @@ impl Peers {
             return Ok(connection);
         }
 
-        let dialed = self.dial_node(id, &url, purpose).await;
+        let dialed = self.dial_node(id, &address, purpose).await;
         dialed.or_else(|error| self.inbound_or_control(id, purpose).ok_or(error))
     }
 

@@ -6,6 +6,9 @@
 //! twice as many entries as were written since the previous pass, which lets the sweeper keep up
 //! with any write rate. After each pass it sleeps for as long as the pass took, so that client
 //! writes get at least half of the committer's time.
+//!
+//! After a large forward jump, the system clock is on *probation* (`clock_discipline.rs`). Entries
+//! that expired only because of the jump are kept during that time, in case the clock is set back.
 
 use std::{
     sync::{
@@ -156,7 +159,8 @@ impl<E: Engine> SweeperThread<E> {
             self.last = Some(last.clone());
         }
 
-        // While the system clock may be wrong, keep the entries that may not have really expired.
+        // During probation, keep the entries that may not have really expired. `confirmed` is the
+        // latest time that is known to have passed, and decides which idempotency records expire.
         let mut confirmed = now;
         if let Some(discipline) = &self.discipline {
             expired.retain(|entry| discipline.may_remove(entry));
@@ -175,6 +179,8 @@ impl<E: Engine> SweeperThread<E> {
         };
 
         metrics::record_reclaimed(entries);
+        // `Engine::reclaim` finds the expired idempotency records itself. If it has deleted as many
+        // as one call allows, more of them may remain.
         let may_have_more_records = idempotency_records >= RECLAIM_ITEMS_MAX;
         let is_finished = is_search_finished && !may_have_more_records;
         Some(Ok(if is_finished { SweepProgress::Finished } else { SweepProgress::More }))

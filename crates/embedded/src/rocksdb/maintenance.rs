@@ -149,6 +149,7 @@ impl Maintenance {
             return 0;
         }
 
+        // Only every `stride`-th key is looked up, so each sample stands for `stride` values.
         let stride = count.div_ceil(DELETED_VALUE_SAMPLES_MAX);
         let lengths = changes.replaced_large_values().step_by(stride).filter_map(|key| {
             let stored = db.get_pinned(key.as_bytes()).ok()??;
@@ -181,8 +182,9 @@ impl Drop for Maintenance {
     }
 }
 
-/// The sizes of values that were deleted before this startup are unknown, so this assumes that each
-/// one frees an average blob file.
+/// Estimates the blob space that deletions before this startup will free. The sizes of those values
+/// are unknown, so this assumes that each tombstone frees one blob file of average size. The
+/// estimate cannot exceed all blob files together.
 fn estimate_deleted_blob_bytes(db: &DB) -> u64 {
     let values = FileSet::read(db, VALUES);
     let blob_files = values.blobs.len().max(1) as u64;
@@ -226,6 +228,7 @@ fn reclaim(
             reporter.finish(result);
         }
 
+        // Space is low below twice the threshold at which the store rejects new data.
         let is_low_on_space = reclaimer.space.free_bytes() / 2 < reclaimer.space.threshold_bytes();
         let interval = if is_low_on_space { URGENT_ROUND } else { ROUND };
         let elapsed = last_round.elapsed();
@@ -236,11 +239,13 @@ fn reclaim(
         last_round = Instant::now();
         let write_rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
         let result = reclaimer.run_round(urgency(is_low_on_space, write_rate));
+        // A successful round returns whether it has relocated any blobs.
         has_relocated = result == Ok(true);
         record_round_health(&result);
 
         let has_room = result != Err(CompactionError::NoRoom);
         if !has_room {
+            // Give up the file that reserves disk space, because only a compaction can free more.
             reclaimer.release_reserve_below(RESERVE_GROWTH_FREE_BYTES_MIN);
         }
         if had_room && !has_room {

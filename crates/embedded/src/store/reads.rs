@@ -92,6 +92,7 @@ impl<E: Engine> EngineReader<E> {
         })
     }
 
+    /// Runs `read` on one of the `readers`. `size` estimates the memory that the result uses.
     async fn read_from_disk<T: Send + 'static>(
         &self,
         readers: &ReaderThreads,
@@ -112,6 +113,8 @@ impl<E: Engine> EngineReader<E> {
         now: Timestamp,
     ) -> StartedRead<'a> {
         let read = |tier| self.engine.get(key, projection, now, tier);
+        // The counters take the number of keys, which is 1 here, and the number of misses. A miss
+        // is a key that the entry cache lacks, even if the `Memory` tier then finds the key.
         let (from_memory, misses) = match read(ReadTier::Cache) {
             Err(EngineError::WouldBlock) => (self.read_hits.attempt(|| read(ReadTier::Memory)), 1),
             cached => (cached, 0),
@@ -204,6 +207,8 @@ impl<E: Engine> EngineReader<E> {
             until: Instant::now() + Duration::from_millis(CHANGES_SEARCH_MS_MAX),
         };
 
+        // After a wakeup, `matches` holds the positions of the matching records, so that the next
+        // read can skip all other records.
         let mut matches = MatchingRecords::default();
         loop {
             let mut page = match changes.read(&query, &matches, ReadTier::Memory) {
@@ -222,11 +227,12 @@ impl<E: Engine> EngineReader<E> {
                 return Ok(page);
             }
 
-            // Nothing has matched. Keep reading if more records follow, and otherwise wait for a
-            // match.
+            // Nothing has matched. `register_watcher` returns `None` if more records follow, and
+            // reading then continues. Otherwise, wait for a match.
             query.after = page.value.next;
             let Some(mut waiting) = changes.register_watcher(&query) else { continue };
             match waiting.wait_until(deadline).await {
+                // Nothing has matched up to `after`, and the read must not start before `read_at`.
                 Ok(WatcherWakeup { after, read_at }) => {
                     query.after = after;
                     if read_at > Instant::now() {

@@ -2,8 +2,11 @@
 //! together with their values if those are small. At most one page of data is therefore held in
 //! memory.
 //!
-//! The statement skips tombstones until the page's time limit. If it returns one, that time is over,
-//! and the page ends with the last returned row.
+//! A *tombstone* is the row of a deleted key. The statement skips tombstones until the page's time
+//! limit. If it returns one, that time is over, and the page ends with the last returned row.
+//!
+//! A writer may still be updating an entry that has only just expired. Before a page omits such
+//! entries, `confirm_expired` waits for their writers and returns the first one that has changed.
 //!
 //! One statement is not sufficient if a value is large, many rows have expired, or the table is
 //! sharded. The headers are then read first to determine where the page ends, and only the values
@@ -72,7 +75,8 @@ impl PostgresState {
         let rows = pooled.check_result(result)?;
         let needs_more = builder.add(rows, requested, &self.time).await?;
         if needs_more == NeedsMoreRows::Yes {
-            // End the page early instead of querying again. The caller continues from `next`.
+            // End the page early instead of querying again. `last` is the last key examined, and
+            // `next` is the cursor from which the caller continues.
             builder.next = builder.last.clone();
         }
 

@@ -1,4 +1,8 @@
 //! Metric handles of the cache, which are looked up only once.
+//!
+//! The *fence* is a record in the backing store that says whether cached entries may be used. A
+//! node closes the fence to suspend caching on all nodes. Each closing or opening starts a new
+//! *epoch*.
 
 use metrics::{Counter, Gauge, counter, gauge};
 
@@ -28,11 +32,15 @@ pub(super) struct CacheMetrics {
     pub(super) hits: Counter,
     pub(super) misses: Counter,
     pub(super) bypassed: Counter,
+    /// Entries that were added to Redis after a read of the backing store.
     pub(super) fills: Counter,
     pub(super) fills_rejected: Counter,
     pub(super) errors: Counter,
+    /// Hits that were compared with the backing store.
     pub(super) audited_hits: Counter,
+    /// Audited hits that differed from the backing store, which indicates a bug.
     pub(super) mismatches: Counter,
+    /// The number of times that this node has closed the fence.
     pub(super) closings: Counter,
     epoch: Gauge,
     state: Gauge,

@@ -1,10 +1,15 @@
 //! Defines `CachePayload`, the data cached in Redis for a key. It is either an entry or a record
 //! that the key is missing.
 //!
-//! Format 1 starts with the format byte, a CRC-32C of the key and all following bytes, the kind,
-//! the store's identity and the epoch. For an entry, these are followed by the header, the media
-//! type with a one-byte length if there is one, and the value. Everything is validated, because
-//! other programs may write to the same Redis.
+//! Format 1 has this layout, with the prefix's integers in little-endian order:
+//!
+//! ```text
+//! prefix   format (1 byte), checksum (4), kind (1), store identity (8), epoch (8)
+//! entry    header, media type with a one-byte length (only for TYPED), value
+//! ```
+//!
+//! The kind `ABSENT` has only the prefix. The checksum is a CRC-32C of the key and all bytes after
+//! the checksum. Everything is validated, because other programs may write to the same Redis.
 
 use bytes::Bytes;
 use kvstore_types::{Entry, Header, Key};
@@ -28,7 +33,8 @@ const METADATA_BYTES_ESTIMATE: usize = 64;
 pub(super) struct CachePayload {
     /// The identity of the store that the payload belongs to.
     pub(super) store: u64,
-    /// The epoch in which the fill started.
+    /// The epoch in which the node started to read this result for the cache. A new epoch begins
+    /// whenever caching is suspended or resumed.
     pub(super) epoch: u64,
     /// The entry with its value, or `None` if the key is missing.
     pub(super) entry: Option<Entry>,
@@ -67,6 +73,7 @@ pub(super) fn encode(
     if let Some((Entry { header, media_type, .. }, value)) = entry {
         header.encode(&mut out);
         if let Some(media_type) = media_type {
+            // A JSON media type gets the entry's revision as a parameter (see `json_tag.rs`).
             let tagged = tagged_media_type(media_type, header.revision);
             // A media type has at most 255 ASCII characters, so its length fits in a byte.
             out.push(tagged.len() as u8);

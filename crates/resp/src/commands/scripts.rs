@@ -28,6 +28,8 @@ use crate::{
     protocol::reply::Reply,
 };
 
+/// An arity counts all words of a call, including `SCRIPT` and the subcommand. As in Redis, a
+/// negative arity is a minimum, so -3 means at least three words.
 pub(super) const SCRIPT: Subcommands =
     Subcommands { command: "script", arities: &[("load", 3), ("exists", -3), ("flush", -2)] };
 
@@ -49,6 +51,7 @@ pub(super) fn check_server_permission(
     command: &str,
 ) -> Result<(), CommandError> {
     let caller = context.view.caller();
+    // The empty prefix covers all keys.
     let writes_all_keys =
         caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
     if caller.has(Permission::Admin) || writes_all_keys {
@@ -202,6 +205,7 @@ pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             Ok(Reply::OK)
         }
         ("flush", _) => Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
+        // `other` replies to `HELP`, and rejects an unknown subcommand or a wrong arity.
         _ => SCRIPT.other(subcommand, arguments.len()),
     }
 }

@@ -1,5 +1,8 @@
 //! The commands that change the state of a connection. Each is executed separately, rather than
 //! together with its neighbors in a pipeline.
+//!
+//! A *barrier* holds a subscriber's later replies back until the messages that were published
+//! before the barrier have been sent.
 
 use std::{io, sync::Arc};
 
@@ -16,7 +19,8 @@ use crate::{
 };
 
 impl RespConnection<'_> {
-    /// Executes a request and sends its replies. Returns `false` if it is not such a command.
+    /// Executes a request that changes the connection's state, and sends its replies. Returns
+    /// `false` if the caller must handle the request together with the other commands instead.
     pub(crate) async fn try_action(
         &mut self,
         session: &Session<'_>,
@@ -26,6 +30,7 @@ impl RespConnection<'_> {
         use ConnectionAction::{Discard, Exec, Multi, Ping, Quit, Reset, Unwatch};
         let Some(call) = request.call() else { return Ok(false) };
         let Some(action) = request.action() else { return Ok(false) };
+        // Between `MULTI` and `EXEC`, most commands are only queued.
         if self.queue.is_some() && call.spec.is_queued() {
             return Ok(false);
         }
@@ -33,7 +38,8 @@ impl RespConnection<'_> {
         // A subscriber gets these replies only after the messages that were published before them.
         // `RESET` and `QUIT` end the subscriptions, so they must wait until those have been sent.
         if matches!(action, Ping | Reset | Quit) {
-            self.add_barrier(Vec::new());
+            let ending_subscriptions = Vec::new();
+            self.add_barrier(ending_subscriptions);
         }
         if matches!(action, Reset | Quit) {
             self.wait_for_barriers().await?;
@@ -87,7 +93,8 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Sends the first result as the command's reply, and the others as further confirmations.
+    /// Sends the first result as the command's reply, and the others as further confirmations. For
+    /// example, `SUBSCRIBE a b` has one result for each channel.
     async fn send_action_results(
         &mut self,
         request: &RespRequest<'_>,
@@ -99,6 +106,7 @@ impl RespConnection<'_> {
         }
 
         for confirmation in results.flatten() {
+            // `defer` queues the confirmation behind a barrier, or returns it if there is none.
             if let Some(confirmation) = self.defer(confirmation) {
                 self.socket.send(confirmation, self.client.version).await?;
             }

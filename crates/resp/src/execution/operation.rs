@@ -77,6 +77,7 @@ impl Operation {
         context: &mut CommandContext<'_>,
         wire_bytes: &mut usize,
     ) -> CommandResult {
+        // Each script or `MULTI` block keeps its first result of `TIME`, so forget the last one's.
         context.state.time_micros = None;
         context.state.is_compound = match self {
             Self::Command(call) => call.spec.kind == CommandKind::Script,
@@ -157,6 +158,7 @@ pub(super) fn prefetch_members<'a>(
 
     let mut members: HashMap<Key, Vec<_>> = HashMap::default();
     for call in calls.take(PREFETCHED_COMMANDS_MAX) {
+        // `options.member` gives the index of the argument that names a member, and its use.
         if let Some((index, usage)) = call.spec.options.member
             && let Some(member) = call.arguments.get(index)
             && let Some((key, _)) = call.keys(context.client.database).next()
@@ -184,7 +186,8 @@ fn run_exec(
     watched: &KeyRevisions,
     wire_bytes: &mut usize,
 ) -> CommandResult {
-    // Earlier changes to hashes must affect `WATCH`, and must survive a rollback.
+    // `hashes` caches the edits of earlier commands. Write those edits to the view first, because
+    // they must affect `WATCH` and must survive a rollback.
     context.state.hashes.write_all(context.view)?;
     for (key, revision) in watched {
         if !context.view.is_unchanged(key, *revision)? {
@@ -242,6 +245,7 @@ fn run_call(
         return Err(REPLY_TOO_LARGE);
     }
 
+    // `reply_bytes` is the reply's size in memory, and `sent_bytes` is its size on the wire.
     let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
     let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
     let has_only_read = context.state.writes == writes_before;

@@ -9,6 +9,10 @@
 //! ```
 //!
 //! An *ordinary* error is a `CommandError::Text`, which affects only its own command.
+//!
+//! A *removal batch* removes one part of a large range from a collection. If the removal is
+//! incomplete, the response has a second result, which is an array with no or two indexes (see
+//! `RemovalBatch`).
 
 use bytes::Bytes;
 use kvstore_service::RejectionReason;
@@ -37,7 +41,8 @@ const FAILED: u8 = 2;
 const COMMITTED: u8 = 3;
 
 impl TransactionOutcome {
-    /// Returns `None` if the leader declines the request.
+    /// Encodes the response. Returns `None` if the leader declines the request, which leaves the
+    /// transaction to the node of the client.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
         let mut details = Vec::new();
@@ -93,7 +98,8 @@ impl TransactionOutcome {
         Ok(Self::PartlyRemoved(done, indexes))
     }
 
-    /// Returns the response that a transaction with this outcome will have if it commits.
+    /// Returns the response that a transaction with this outcome will have if it commits. The
+    /// caller attaches this *receipt* to the transaction's writes.
     pub(super) fn receipt(&self) -> Receipt {
         if let Self::Committed(done) = self
             && done.results.iter().flatten().map(Reply::wire_bytes).sum::<usize>()
@@ -122,6 +128,7 @@ fn take_results(body: &Bytes, rest: &mut &[u8]) -> Result<CommandResults, Decode
         if is_ok { take_reply(body, rest, 0).map(Ok) } else { take_error(rest).map(Err) }
     })?;
 
+    // The details follow the last result, so the errors can only be completed in a second pass.
     let mut done = CommandResults::default();
     done.results.extend(
         results.into_iter().map(|result| result.map_err(|error| with_details(error, rest))),
@@ -167,6 +174,8 @@ fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
     error.reason =
         RejectionReason::ALL.iter().copied().find(|reason| Some(reason.code().as_bytes()) == code);
 
+    // Without details, infer the kind of error. A `Text` error has no reason code, and never
+    // reports that its command may succeed individually.
     let looks_ordinary = error.reason.is_none() && !error.may_succeed_individually;
     if sent_is_ordinary.unwrap_or(looks_ordinary) {
         return error.text.into();
@@ -174,7 +183,9 @@ fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
     CommandError::Remote(Box::new(error))
 }
 
-/// Encodes a reply without choosing a protocol version.
+/// Encodes a reply without choosing a protocol version. A tag byte is followed by a list of replies
+/// or by length-prefixed bytes. The punctuation tags are those of RESP3, and the letters stand for
+/// the variants that RESP3 lacks.
 fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
     let (tag, items) = match reply {
         Reply::Array(items) => (b'*', items),
@@ -210,6 +221,7 @@ fn put_scalar(out: &mut Vec<u8>, reply: &Reply) {
 
 fn take_reply(body: &Bytes, rest: &mut &[u8], depth: usize) -> Result<Reply, DecodeError> {
     let tag = rest.take_u8()?;
+    // This bounds the recursion, and leaves room above the deepest table that a script may return.
     if depth > 2 * TABLE_DEPTH_MAX {
         return Err(INVALID);
     }

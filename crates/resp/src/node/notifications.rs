@@ -1,5 +1,15 @@
 //! Derives keyspace notifications from the change feed. The task that does so runs only while a
 //! subscription needs it.
+//!
+//! Redis's setting `notify-keyspace-events` has one letter for each flag. A *class* flag enables a
+//! kind of event, such as `g` for generic commands, `x` for expiries and `$` for strings. Two more
+//! flags select the channels. For example, deleting `a` in database 0 sends these messages:
+//!
+//! ```text
+//! flag   channel              payload
+//! K      __keyspace@0__:a     del
+//! E      __keyevent@0__:del   a
+//! ```
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +61,8 @@ impl Channels {
         for round in FIRST_ROUND.. {
             match watcher.next(FEED_WAIT).await {
                 Ok(Some(page)) => {
-                    // Wait for the subscriptions that may start within this page.
+                    // Wait for the subscriptions that may start within this page. Each one
+                    // holds this lock for reading while the subscription is being set up.
                     drop(self.subscribing.write().await);
                     if self.notify_of_all(&service, &page.events, round).await.is_err() {
                         break;
@@ -67,8 +78,9 @@ impl Channels {
             }
         }
 
-        // Events have been missed. The loop also catches a connection that got this task just
-        // before it failed. The task is aborted once its last subscriber is disconnected.
+        // Events have been missed, so the subscribers are disconnected to make them notice. The
+        // loop also catches a connection that got this task just before it failed. Subscriptions
+        // own the task, so the loop is aborted once the last subscriber is disconnected.
         let failed = std::mem::take(&mut *self.notification_task.lock());
         loop {
             self.disconnect_subscribers_of(&failed);
@@ -84,7 +96,8 @@ impl Channels {
     ) -> Result<(), ServiceError> {
         let keys: Vec<Key> = events.iter().map(|event| event.key().clone()).collect();
 
-        // One lookup may return the names of only the first keys.
+        // A shortened key is reported under its original Redis name. One lookup may return the
+        // names of only the first keys.
         let mut notified = 0;
         while notified < keys.len() {
             let (_, remaining_keys) = keys.split_at(notified);
@@ -97,6 +110,7 @@ impl Channels {
             };
 
             for (name, event) in names.into_iter().zip(events.iter().skip(notified)) {
+                // The access document holds the API tokens, and is not a Redis key.
                 if !event.key().is_of_access_document() {
                     self.notify_of(event, name, round).await;
                 }
@@ -140,7 +154,9 @@ impl Channels {
             ChangeEvent::Expired { .. } => Revision(u64::MAX),
         };
 
+        // `None` means no deadline, and without a deadline the lookup cannot fail.
         let mut receivers = self.receivers(&channel, event.key(), None).unwrap_or_default();
+        // Keep the subscriptions that asked for notifications and were active at this revision.
         receivers.retain(|subscription| {
             subscription.notifications.get().is_some() && subscription.covers(revision)
         });

@@ -61,7 +61,8 @@ impl Collection {
             return Err(ViewError::WrongType);
         }
 
-        // An earlier command of the transaction may already have found the elements of this head.
+        // Decoding a head includes finding where each inline element is. `split_heads` has that
+        // result if an earlier command of the transaction has decoded the same head.
         let known = view.parts.split_heads.get(&value.bytes);
         let reused =
             known.and_then(|elements| CollectionHead::split(kind, &value.bytes, Some(elements)));
@@ -153,6 +154,7 @@ impl Collection {
     /// Returns the ID for a new entry of a stream, or `None` if all IDs are used up.
     #[must_use]
     pub fn next_id(&self, view: &TransactionView) -> Option<u128> {
+        // An ID has the milliseconds in its upper 64 bits and a sequence number in the lower 64.
         let now_millis = view.now().as_micros().unsigned_abs() / 1_000;
         let first_id_of_now = u128::from(now_millis) << 64;
         Some(self.head.last_key.checked_add(1)?.max(first_id_of_now))
@@ -309,6 +311,7 @@ impl Collection {
             return Ok(());
         }
 
+        // If few elements remain, copying them to a new tree is cheaper than removing the others.
         let was_copied = self.try_keep_only(view, &[0..range.start, range.end..self.len()])?;
         if was_copied {
             return Ok(());
@@ -338,6 +341,7 @@ impl Collection {
         view: &'a mut TransactionView,
         head: PagedHead,
     ) -> PagedElements<'a> {
+        // `leaves_max` is the read-ahead of a scan, which starts at its minimum and then grows.
         PagedElements { view, key: &self.key, kind: self.kind, head, leaves_max: 0 }
     }
 
@@ -360,6 +364,7 @@ impl Collection {
     /// collections that outgrow their head become paged when they are saved.
     #[inline]
     pub(super) fn needs_tree_for(&self, range: &Range<u64>, element: &Element) -> bool {
+        // Only an insertion counts the existing elements, because a replacement also frees space.
         let inline_bytes = match &self.head.body {
             HeadBody::Inline(elements) if range.is_empty() => elements.text().len(),
             _ => 0,

@@ -5,6 +5,9 @@
 //!
 //! A group's position is read before its pending entries, which are read in the order of their IDs.
 //! An export of a busy stream can therefore cause a redelivery, but it cannot skip an entry.
+//!
+//! A cursor has the form `g<group>.<stage>.<from>` in hexadecimal. For example, `g5f.2.a1`
+//! continues with the consumers of the group `5f`, starting at the consumer ID `a1`.
 
 use std::fmt;
 
@@ -103,6 +106,7 @@ impl StreamGroups<'_> {
         }
 
         // Find the cursor's group, or the next group if the cursor's group does not exist.
+        // `children(parent, from, count)` lists IDs in order, and `STREAM` is the parent of groups.
         let Some(id) = self.children(STREAM, cursor.group, 1)?.pop() else { return Ok(None) };
         let mut group = self.read_group(id)?.ok_or_else(|| self.inconsistency())?;
 
@@ -159,7 +163,8 @@ impl StreamGroups<'_> {
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<u128>, ViewError> {
         let group_name = to_text(&group.name);
-        let entries = self.pending((group, None), from, wanted)?;
+        let only_consumer = None;
+        let entries = self.pending((group, only_consumer), from, wanted)?;
 
         for entry in &entries {
             records.push(GroupRecord::Pending {
@@ -220,7 +225,8 @@ fn to_text(name: &[u8]) -> String {
 }
 
 fn parse_id(id: &str) -> Result<u128, ViewError> {
-    parse_stream_id(id.as_bytes(), 0).ok_or_else(|| invalid("has an invalid ID"))
+    let default_sequence = 0;
+    parse_stream_id(id.as_bytes(), default_sequence).ok_or_else(|| invalid("has an invalid ID"))
 }
 
 fn invalid(problem: &str) -> ViewError {

@@ -7,6 +7,10 @@
 //! All records and pages of a stream's groups share one tree ID and one counter of page numbers.
 //! Both are kept in the stream's *head*, which is the value under its key.
 //!
+//! Each row is one *cell* of a leaf page: the 16-byte big-endian key, followed by the value. A
+//! row's *rank* is its position in key order, counted from 0. `seek` returns the rank of the first
+//! row whose key is not less than the given key.
+//!
 //! To change a table, read its record, edit the table through `StreamGroups::table`, write the
 //! record with the new root page, and finally save the stream.
 
@@ -27,6 +31,8 @@ use super::{
 use crate::{TransactionView, ViewError, limits::PREFETCHED_PARTS_MAX};
 
 const KEY_BYTES: usize = 16;
+/// The maximum size of a `u64` that is encoded as a varint.
+const VARINT_BYTES_MAX: usize = 10;
 /// A page must fit a few cells, even if a test asks for tiny pages.
 const PAGE_BYTES_MIN: usize = 160;
 
@@ -46,14 +52,16 @@ pub(super) struct SortedTable {
 }
 
 impl SortedTable {
-    /// Appends the table, which must be the last field of its record.
+    /// Appends the number of rows and the root page. The page has no length prefix, so the table
+    /// must be the last field of its record.
     pub(super) fn encode(&self, mut record: Vec<u8>) -> Bytes {
-        record.reserve_exact(self.root.len() + 10);
+        record.reserve_exact(self.root.len() + VARINT_BYTES_MAX);
         record.put_varint(self.length);
         record.extend_from_slice(&self.root);
         record.into()
     }
 
+    /// Decodes the table in `rest`, which must be the unread end of `record`.
     pub(super) fn decode(record: &Bytes, mut rest: &[u8]) -> Result<Self, DecodeError> {
         Ok(Self { length: rest.take_varint()?, root: record.slice_ref(rest), checked_root: None })
     }
@@ -151,6 +159,7 @@ impl OpenTable<'_, '_> {
         let mut rows = Vec::new();
 
         let from_end = false;
+        // Each call of `cells` reads a limited number of leaves, so a long range takes several.
         while !ranks.is_empty() {
             for cell in self.tree().cells(self, ranks.clone(), from_end, PREFETCHED_PARTS_MAX)? {
                 let key = cell.first_chunk().ok_or_else(|| self.inconsistency())?;

@@ -106,6 +106,8 @@ impl Session<'_> {
 
         *view = self.view(&view.caller, keys.len());
         view.insert_all(&keys, entries);
+        // A stale read is enough here, because this node's data is at least as recent as the data
+        // that the first attempt has seen.
         let has_read = true;
         view.allow_undeclared_reads(has_read);
         true
@@ -214,6 +216,8 @@ impl Session<'_> {
             }
         }
 
+        // In a cluster, a finished read has already waited for the read barrier. `has_read` lets
+        // later reads of other keys use this node's data without waiting again.
         let has_read = !distinct.is_empty();
         view.allow_undeclared_reads(has_read);
         Ok(())
@@ -288,6 +292,7 @@ impl Service {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
             let finished = read_on_thread(thread, view, read).await?;
+            // `torn` lists the keys for which the read could not get a consistent result.
             if finished.view.torn.is_empty() {
                 return Ok(finished.result);
             }
@@ -297,7 +302,8 @@ impl Service {
         }
 
         // Either the store has no snapshots, so only a transaction can keep the keys from changing,
-        // or the read needs a commit (`fence_earlier_writes`).
+        // or the read has called `fence_earlier_writes`. That call needs a commit, so it marks its
+        // key as torn outside a transaction.
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
         let manager = TransactionManager::new(self.clone());
         let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;

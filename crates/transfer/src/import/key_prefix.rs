@@ -1,4 +1,7 @@
 //! Implements `--prefix`, which prepends text to every key of an input.
+//!
+//! A Redis name that is too long for a key is stored under a *shortened* key, which contains a
+//! hash. `redis_name` then holds the original name, and is `None` for all other keys.
 
 use std::borrow::Cow;
 
@@ -28,7 +31,8 @@ impl KeyPrefix {
         let (database, _) = split_database(&self.0);
         let is_redis_key = redis_name.is_some() || database != 0;
         if !is_redis_key {
-            // An HTTP program would not find its key under a shortened name.
+            // This only checks that the prefixed key is valid without shortening, because an HTTP
+            // program would not find its key under a shortened name.
             Key::new(&[&self.0, key.as_str()].concat())
                 .map_err(|error| format!("with the prefix, {error}"))?;
         }
@@ -42,7 +46,8 @@ impl KeyPrefix {
         redis_name: &mut Option<String>,
     ) -> Result<(), String> {
         let named = NamedKey { key: key.clone(), redis_name: redis_name.take() };
-        let prefixed = named.with_prefix("", &self.0)?;
+        let removed_prefix = "";
+        let prefixed = named.with_prefix(removed_prefix, &self.0)?;
         *key = prefixed.key;
         *redis_name = prefixed.redis_name;
         Ok(())

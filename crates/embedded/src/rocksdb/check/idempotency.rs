@@ -1,5 +1,15 @@
 //! Checks idempotency records and their eviction queue. Each record must be queued, and each queue
 //! entry must have a record.
+//!
+//! Both kinds of rows share one column family, and the first byte of the key tells them apart:
+//!
+//! ```text
+//! row           key                               value
+//! record        'k', idempotency key              the encoded record
+//! queue entry   'q', timestamp, idempotency key   the size of both rows, as a u32
+//! ```
+//!
+//! Below, `key` is the whole key of a row, and `name` is the idempotency key within it.
 
 use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
@@ -35,6 +45,7 @@ impl IntegrityCheck<'_> {
         };
 
         self.check_revision(IDEMPOTENCY, key, record.revision);
+        // `self.limit` is the store's last position, which no stored timestamp may exceed.
         if record.stamp > self.limit.stamp {
             let stamp = record.stamp.as_micros();
             let last = self.limit.stamp.as_micros();
@@ -56,6 +67,7 @@ impl IntegrityCheck<'_> {
             return self.finding(IDEMPOTENCY, Some(key), "its key is not that of the queue");
         };
 
+        // In data format 1, a queue entry may lack the size.
         let is_format_1_entry = self.is_format_1 && value.is_empty();
         if value.len() != size_of::<u32>() && !is_format_1_entry {
             let message = format!("the record holds {} bytes and should hold 4", value.len());

@@ -1,4 +1,14 @@
 //! The table of a view's keys. Each key has one slot with its stored entry and its pending write.
+//!
+//! A *view* holds the reads and pending writes of a *bundle*, which is a list of *jobs*
+//! (transactions) that share one commit. A key is *declared* if a job names it before running.
+//!
+//! `slots` has the keys in the order in which they were added, and `slot_indexes` maps each key to
+//! its index. The map omits the first slot, so that a view of one key needs no map. `last_slot` is
+//! the index that was used last.
+//!
+//! The limits apply to the whole view, so other jobs may have used them up. A job that reaches a
+//! limit therefore sets `needs_own_commit`, which separates the jobs of the bundle.
 
 use kvstore_storage::ReservedRead;
 use kvstore_types::{
@@ -15,7 +25,8 @@ use crate::{
 };
 
 impl TransactionView {
-    /// Returns a declared key with these bytes if it is next in order, which saves building it again.
+    /// Returns the key with these bytes if it is in the slot that was used last or in the following
+    /// one. The caller then does not have to build and validate the key again.
     pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
         let key = self
             .key_at_if_equal(self.last_slot + 1, bytes)
@@ -66,8 +77,9 @@ impl TransactionView {
 
         let previous_job = std::mem::replace(&mut slot.last_job, self.job);
         let is_first_use = previous_job != self.job;
+        // Hidden entries, such as messages and the parts of collections, are not recorded as used.
         if is_first_use && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
-            // An earlier job of the bundle has used the key too, unless the number is 0.
+            // Jobs are numbered from 1, so 0 means that no earlier job has used the key.
             let is_shared = previous_job != 0;
             self.usage.may_see_others |= is_shared;
             self.usage.keys.push(key.clone());
