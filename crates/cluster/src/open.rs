@@ -79,6 +79,8 @@ pub fn open_cluster_with_timeout(
         ));
     }
 
+    // `applied` is the last record in the storage engine. If there is one although the Raft log
+    // has just been created, this is either the bootstrap start or the log was lost.
     if let Some(last) = entry_id(applied)
         && raft_log.is_new()
     {
@@ -238,6 +240,7 @@ pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(),
         return Err(OpenError::Other("this node has never been a member of a cluster".into()));
     };
 
+    // `origin` is the name under which the old cluster has been archived.
     let origin = cluster_name(log.feed.end().store);
     let meta = single_node_meta(&id, &url)?;
     convert_to_single_node_cluster(&*replica, meta, &config.data_dir)?;

@@ -159,9 +159,11 @@ async fn append(
     request: Request,
 ) -> Result<Response, ApiProblem> {
     let (parts, body) = request.into_parts();
+    // Like a batch, an append does not support `If-` headers.
     conditions::reject_on_batch(&parts.headers)?;
     let idempotency_key = idempotency_key(&parts.headers)?;
 
+    // An attachment is one element that follows the JSON document as raw bytes.
     let (received, attachment) = attachment::receive_document(api, &parts.headers, body).await?;
     let ParsedAppendBody { mut append, count } = parse_append(&received.bytes, key)?;
     let kind = append.kind;

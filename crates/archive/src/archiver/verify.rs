@@ -98,8 +98,9 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
         return;
     };
 
-    // Treat the latest state as not restorable, so that the shutdown reports a failure unless the
-    // following scan finds a usable snapshot or a new snapshot completes.
+    // `no_base_since` is set while no snapshot can serve as the base for restoring the latest
+    // state. Set it now, so that the shutdown reports a failure unless the following scan finds a
+    // usable snapshot or a new snapshot completes.
     context.status.lock().no_base_since.get_or_insert_with(Instant::now);
     if let Err(error) = assess_loss(context, store, change).await {
         context.status.lock().verification_problem = Some(error.to_string());
@@ -250,6 +251,9 @@ async fn compare(
             top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
     }
 
+    // `required` holds the needed objects that a deletion by age would remove first. `diverged`
+    // holds the last object of each history with writes that this store lacks. If such an object
+    // is gone, an operator has probably discarded that history.
     let required = match scope {
         VerificationScope::Full => expected.required.as_slice(),
         VerificationScope::OtherWriters => &[],
@@ -260,6 +264,7 @@ async fn compare(
         }
     }
 
+    // Of the other stores, only the one with the most recent upload is watched for new uploads.
     if let Some((other, next_record)) = &expected.other_log {
         let listed = archive.list_log_from(other, *next_record).await?;
         has_other_writer |= listed.iter().any(|object| expected.is_new(object));
@@ -283,6 +288,7 @@ async fn compare_own_log(
     store: &Arc<str>,
     expected: &mut ExpectedObjects,
 ) -> Result<ArchiveChange, ArchiveError> {
+    // `needed` is the record that the next older object of the chain must contain.
     // Verifications start after `resume`, which sets `archived`.
     let mut needed = context.status.lock().archived.unwrap_or_default();
     let listed = context.archive.list_log_from(store, expected.log_from).await?;

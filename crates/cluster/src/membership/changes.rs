@@ -175,6 +175,8 @@ impl<E: Replica> LocalMember<E> {
         self.check_current_majority().await?;
         self.add_learner(node.id, url).await?;
 
+        // The learner has caught up, but this leader is the node to be replaced. Its successor
+        // repeats the request and changes the voters.
         if replaces == Some(self.id) {
             return self
                 .delegate_to_successor(&MembershipChange::Add { url: url.to_owned(), replaces })
@@ -382,6 +384,7 @@ impl<E: Replica> LocalMember<E> {
         for id in voters.iter().filter(|id| **id != self.id) {
             let can_write = replies.iter().any(|reply| {
                 let node = &reply.node;
+                // Eligibility is ordered from best to worst.
                 let is_writable = node.eligibility < LeaderEligibility::CannotWrite;
                 let is_tolerated = Some(node.state) == tolerated;
                 node.id == *id && (is_writable || is_tolerated)

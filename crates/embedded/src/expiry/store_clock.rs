@@ -64,8 +64,8 @@ impl StoreClock {
             None => ClockRecord::default(),
         };
         let (discipline, initial_time) = ClockDiscipline::start(Arc::clone(&clock), last, saved);
-        // This is the timestamp of the last write, unless the clock has moved back behind that
-        // write.
+        // The store clock resumes after `stamp`. This is the timestamp of the last write, unless
+        // the discipline starts at an earlier time because it has found that timestamp to be wrong.
         let stamp = last.stamp.min(initial_time);
 
         let has_changed = discipline.record() != saved;
@@ -239,9 +239,11 @@ fn save_step(
 ) -> Result<ClockDiscipline, EngineError> {
     if let ClockStep::Rewind(to) = step {
         delete_expired(engine, now, |entry| {
-            // `may_remove` selects the writes since the latest jump. If the probation began
-            // earlier, older entries can also come from the wrong clock, which their timestamps
-            // reveal.
+            // Delete the expired entries that were written under the wrong clock. `may_remove`
+            // selects those written since the latest jump, and those that have really expired. A
+            // *continued* probation began before the latest jump or startup, so older entries can
+            // come from the wrong clock too. Their timestamps reveal that, because they are later
+            // than `to`.
             discipline.may_remove(entry)
                 || (discipline.has_continued_probation() && is_written_after(engine, entry, to))
         })?;

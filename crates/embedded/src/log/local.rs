@@ -91,6 +91,9 @@ impl CommitLog for LocalLog {
         &self.stats
     }
 
+    /// Deletes the files outside `retention`, and further ones to free `shortfall_bytes` of disk
+    /// space. `persisted` is the number of the last record that the storage engine has flushed.
+    /// Returns whether another flush would allow more files to be deleted.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         let mut wal = self.wal.lock();
         // A record may be deleted only if neither a replay nor the archive still needs it.

@@ -90,6 +90,9 @@ impl BlockCache {
         self.is_squeezed.store(is_squeezed, Ordering::Relaxed);
         self.resize(|size| size.limit_bytes = limit_bytes);
 
+        // Shrinking evicts scattered blocks, whose memory the allocator cannot return to the
+        // operating system. Once the blocks have shrunk considerably since their peak, drop the
+        // rest too, so that the entry cache really gets that memory.
         let block_bytes = self.block_bytes();
         let peak_bytes = self.peak_block_bytes.fetch_max(block_bytes, Ordering::Relaxed);
         let has_lost_many_blocks = peak_bytes > block_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR;
@@ -110,8 +113,9 @@ impl BlockCache {
 
     pub(super) fn set_key_filter_bytes(&self, bytes: u64) {
         self.resize(|size| {
-            // The limit grows with the filter, so that the cache keeps its blocks until the entry
-            // cache has made room.
+            // The capacity is the limit minus the filter, so a larger filter would evict blocks at
+            // once. The limit therefore grows with the filter, and the cache keeps its blocks until
+            // the entry cache has made room.
             let growth = bytes.saturating_sub(size.key_filter_bytes);
             size.limit_bytes = (size.limit_bytes + growth).min(self.bytes_max);
             size.key_filter_bytes = bytes;

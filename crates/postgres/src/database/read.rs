@@ -9,6 +9,10 @@
 //! 2. It takes a share lock on the row, which waits for a writer that has already locked the row.
 //! 3. It checks the row again. A single-key read uses the row that it finds. A read of several keys
 //!    starts over if a revision has changed.
+//!
+//! `retried!(self, pooled => ...)` runs a statement on a pooled connection, and repeats it once
+//! after a broken connection or a serialization failure. Each entry's row includes the database's
+//! clock in the column `ENTRY_CLOCK`, which `self.time.at` converts to the store clock.
 
 use std::{
     collections::HashMap,
@@ -140,9 +144,12 @@ impl PostgresState {
         ))
     }
 
-    /// Reads several keys. Small values are read with their headers. Larger values are read after
-    /// memory has been reserved for them, and only if the row still has the same revision as its
-    /// header. A retry reads them with their headers too, so that a busy key cannot starve it.
+    /// Reads several keys, in the transaction of `snapshot` if there is one.
+    ///
+    /// Values of up to `inline_max` bytes are read with their headers. Larger values are read by a
+    /// second query after memory has been reserved for them, and only if the row still has the
+    /// revision of its header. Otherwise, the read is retried with a higher `inline_max`, so that
+    /// one query is enough and a busy key cannot make the read fail repeatedly.
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
@@ -331,7 +338,7 @@ impl PostgresState {
     /// Separates rows into live entries and recently expired keys.
     fn classify_rows(&self, rows: Vec<Row>) -> Result<ClassifiedRows, StoreError> {
         // Use one time for all rows, which is not earlier than the time at which any of them was
-        // read.
+        // read. A database clock of 0 gives a lower bound to start from.
         let mut now = self.time.at(0);
         for row in &rows {
             now = now.max(self.time.at(rows::column(row, ENTRY_CLOCK)?));

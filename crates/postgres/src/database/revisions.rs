@@ -66,6 +66,8 @@ impl PostgresState {
 struct SkipResponse {
     /// The new value of the sequence, if it was advanced.
     skipped_to: Option<Row>,
+    /// The result of `clock.sql`, which identifies the source by the server's start time and the
+    /// sequence's object ID.
     clock: Row,
 }
 
@@ -81,10 +83,13 @@ async fn skip_revisions(
     let changed_rows = connection.execute(&statements.record_incarnation, &[]).await?;
     let is_new_incarnation = changed_rows > 0;
 
-    // This needs a separate statement, because the entries may be stored on different machines than
-    // the sequence.
+    // A new incarnation needs no jump if the store is unused, which means that its sequence was
+    // never called and that it has no entries. The entries need a separate statement, because they
+    // may be stored on different machines than the sequence.
     let has_entries = is_new_incarnation && connection.has_rows().await?;
 
+    // The statement returns a row only if it advances the sequence. It does so if the sequence is
+    // not beyond `highest`, or if a used store has a new incarnation.
     let highest = bigint(highest.0);
     let skipped_to = connection
         .query_opt(&statements.skip_revisions, &[&highest, &is_new_incarnation, &has_entries])

@@ -198,7 +198,8 @@ async fn retry_while_locked<T, F: Future<Output = Result<T, SchemaError>>>(
     }
 }
 
-/// Locks out autovacuum, which a short wait could not outlast, and then sets a short lock timeout.
+/// Locks out autovacuum, and then sets a short lock timeout for the change itself. PostgreSQL
+/// interrupts autovacuum only after `deadlock_timeout`, so a short wait alone could always fail.
 async fn limit_lock_waits(client: &Client) -> Result<(), Error> {
     lock_out_vacuum(client, "kv", LOCK_OUT_VACUUM).await?;
     lock_out_vacuum(client, "kv_changes", LOCK_OUT_FEED_VACUUM).await?;
@@ -220,8 +221,9 @@ async fn lock_out_vacuum(client: &Client, table: &str, lock: &str) -> Result<(),
 async fn run_migrations(client: &Client, goal: SchemaGoal) -> Result<usize, SchemaError> {
     let mut applied = migrate_to(client, Target::Version(REQUIRED_SCHEMA)).await?;
 
-    // The version from before the lock cannot tell this, because a node of an earlier version may
-    // have created the tables since.
+    // The store is new if this transaction has applied the first migration. The version that was
+    // read before the lock cannot tell this, because a node of an earlier version may have created
+    // the tables since.
     let is_new_store = applied.contains(&1);
     if is_new_store || goal == SchemaGoal::WithFieldTtls {
         applied.extend(migrate_to(client, Target::Latest).await?);
@@ -233,7 +235,8 @@ async fn run_migrations(client: &Client, goal: SchemaGoal) -> Result<usize, Sche
     }
 
     // A dump of selected tables omits the functions and therefore loses the triggers. Repeat the
-    // parts of the migrations that create them.
+    // parts of the migrations that create them, which are all of `PUBLICATIONS` and the end of
+    // `CHANGE_FEED`, from the definition of `kv_advance` on.
     let start = CHANGE_FEED.find("CREATE FUNCTION kv_advance");
     let Some(create_function) = start.and_then(|start| CHANGE_FEED.get(start..)) else {
         return Err(SchemaError::Failed("the migrations do not define kv_advance".into()));
@@ -301,6 +304,7 @@ impl AsyncQuery<Vec<Migration>> for InTransaction<'_> {
 
         let mut applied = Vec::with_capacity(rows.len());
         for row in rows {
+            // The columns are `version`, `name`, `applied_on` and `checksum`.
             let version: i32 = row.try_get(0)?;
             let name: &str = row.try_get(1)?;
             let checksum: &str = row.try_get(3)?;

@@ -93,7 +93,8 @@ impl BatchExecution<'_> {
 
         if self.mode == RedisBatchMode::Transaction {
             let calls = calls.into_iter().collect::<Result<_, _>>()?;
-            return self.execute(vec![Operation::Exec(calls, Vec::new())]).await;
+            let watched_keys = Vec::new();
+            return self.execute(vec![Operation::Exec(calls, watched_keys)]).await;
         }
 
         let mut run = Vec::new();
@@ -118,12 +119,15 @@ impl BatchExecution<'_> {
         self.execute(run).await
     }
 
-    /// Returns the call of each command, or the error that the command gets instead.
+    /// Returns the call of each command, or the error that the command gets instead. `errors` has
+    /// the messages for the commands that could not be parsed, by their index.
     fn admit_and_check(
         &self,
         errors: &BTreeMap<usize, String>,
     ) -> Vec<Result<CommandCall, CommandError>> {
-        // The first command was admitted with the HTTP request.
+        // The first command was admitted with the HTTP request. The others only have to pass the
+        // rate limit, so the new session is dropped. `rejection` is the error for those that do not
+        // pass.
         let further = self.unanswered.len().saturating_sub(1);
         let (further_admitted, rejection) =
             match self.session.enter_run(self.caller, further, ResourceDemand::Control) {

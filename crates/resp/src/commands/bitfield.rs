@@ -239,7 +239,9 @@ impl Bitfield {
     }
 
     /// Converts the argument of `SET` for the overflow check. As in Redis, some negative numbers
-    /// count as too large instead of too small, so `OVERFLOW SAT SET u8 0 -1` stores 255.
+    /// count as too large instead of too small, so `OVERFLOW SAT SET u8 0 -1` stores 255. This
+    /// applies to every negative number for an unsigned field. For a signed field, it applies only
+    /// if `max - number` overflows an `i64`, as it does for `i64::MIN` in an `i8` field.
     fn widen(self, number: i64) -> i128 {
         let (min, max) = self.range();
         if number >= min {

@@ -13,6 +13,10 @@
 //! - `steps` estimates extra work, and `is_slow` marks a read that can take as long as a listing.
 //! - `member` is the index of the first argument that is usually a member of the collection.
 //! - `waits` returns the kind of collection that a blocking command waits for, and its timeout.
+//! - `action` names what the connection itself does for the command, such as starting a `MULTI`.
+//! - `with_source` names the command that takes a script's source instead of its digest.
+//!
+//! The number that a row passes to `counters`, 1 or -1, says whether the command adds or subtracts.
 
 mod bitfield;
 mod bitmaps;
@@ -379,6 +383,7 @@ const SPECS: &[CommandSpec] = commands! {
     "cluster"      -2 Session  None     Nothing [] |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 
+/// The handler of the commands that the connection carries out itself, through their `action`.
 fn not_in_transaction(_: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     Err(CommandError::text("ERR Command not allowed inside a transaction"))
 }

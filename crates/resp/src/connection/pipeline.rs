@@ -47,6 +47,9 @@ impl RespConnection<'_> {
         while let Some(first) = requests.first()
             && !self.is_closing
         {
+            // After an `UNSUBSCRIBE`, a barrier holds replies back until the messages that were
+            // published earlier have been sent. This command's reply must not overtake those
+            // replies.
             if self.must_wait_for_barriers(first) {
                 Box::pin(self.wait_for_barriers()).await?;
             }
@@ -86,6 +89,8 @@ impl RespConnection<'_> {
         }
 
         let elapsed = started.elapsed();
+        // The whole run counts as its first command that uses the store, or else as its first
+        // command. Both values are indexes in the command table.
         let timed_index = run.first_use_of_store.unwrap_or(first.table_index);
         self.node.metrics.record_duration(timed_index, elapsed);
         self.node.service.log_if_slow(elapsed, || {
@@ -113,6 +118,7 @@ impl RespConnection<'_> {
             self.pipeline.has_new_writes |= executor.may_have_written;
             self.adopt_settings(&executor.client);
 
+            // The executor returns its results in groups, and `None` became an empty group above.
             let is_finished = results.is_empty();
             let mut results = results.into_iter();
             while let Some(large) =
@@ -130,7 +136,8 @@ impl RespConnection<'_> {
                 return Ok(());
             }
 
-            // Sending a reply can change the mode of `CLIENT REPLY`.
+            // Sending a reply can change the mode of `CLIENT REPLY`, so the executor needs the
+            // connection's current settings.
             executor.client = Arc::clone(&self.client);
 
             let _paused = session.pause();
@@ -182,13 +189,15 @@ impl RespConnection<'_> {
     ) -> io::Result<CommandRun> {
         let node = self.node;
         let only_first = std::slice::from_ref(first);
-        let is_rejected = self.rejects_commands();
-        let candidates = if is_rejected { only_first } else { requests };
+        // A node that cannot serve fails commands at once, instead of letting each wait for the
+        // cluster. Each command then forms its own run.
+        let is_node_rejecting = self.rejects_commands();
+        let candidates = if is_node_rejecting { only_first } else { requests };
         let mut run = self.next_run(candidates, NO_RATE_LIMIT);
 
         // The loop repeats at most once, with only the first command.
         let error = loop {
-            let error = match self.authorize_run(first, &run, is_rejected) {
+            let error = match self.authorize_run(first, &run, is_node_rejecting) {
                 Err(error) => error,
                 Ok(caller) => {
                     if let Some(call) = self.blocking_call(first) {
@@ -200,7 +209,8 @@ impl RespConnection<'_> {
                     match node.service.enter_run(&caller, run.metered, run.demand()) {
                         Err(error) => error.into(),
                         Ok((session, admitted)) => {
-                            // The rate limit may admit only the start of the run.
+                            // `metered` is the number of commands that count toward the rate limit.
+                            // If fewer were admitted, the run is shortened to fit.
                             if admitted < run.metered {
                                 run = self.next_run(requests, admitted);
                             }
@@ -239,12 +249,12 @@ impl RespConnection<'_> {
         &mut self,
         first: &RespRequest<'_>,
         run: &CommandRun,
-        is_rejected: bool,
+        is_node_rejecting: bool,
     ) -> Result<Arc<Caller>, CommandError> {
         let caller = self.authorize(first, run.len);
 
         // Other commands still run, because libraries do not expect `MULTI` or `PING` to fail.
-        if is_rejected && run.first_use_of_store.is_some() {
+        if is_node_rejecting && run.first_use_of_store.is_some() {
             return Err(RejectionReason::NodeBehind.into());
         }
         caller
@@ -259,7 +269,8 @@ impl RespConnection<'_> {
         use ConnectionAction::{Ping, Quit, Reset, Subscribe, Unsubscribe};
         let spec = first.checked_spec()?;
 
-        // The exemption covers only this command, but a run's caller applies to all its commands.
+        // A command such as `AUTH` needs no caller, so it runs as the anonymous one. That is only
+        // possible if the command is alone, because a run's caller applies to all its commands.
         let is_exempt =
             spec.has(CommandFlag::NoAuth) || (spec.has(CommandFlag::Unmetered) && self.has_token());
         let caller = if is_exempt && run_len == 1 {
@@ -319,6 +330,8 @@ impl RespConnection<'_> {
             RunPlan { operations: SmallVec::new(), reservations: SmallVec::new(), database };
         let mut known_results = SmallVec::<[_; 4]>::with_capacity(run.len);
         for (index, request) in requests.iter().enumerate() {
+            // A command that is queued after the run's last `EXEC` stays in memory until a later
+            // run.
             let outlives_run = index >= run.through_last_exec;
             known_results.push(self.plan(&mut plan, request, outlives_run).transpose());
         }

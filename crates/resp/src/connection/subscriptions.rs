@@ -69,8 +69,9 @@ impl RespConnection<'_> {
         let names =
             names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
 
-        // No transaction still owes these subscriptions a message, so they can end at the revision
-        // at which the new ones start.
+        // An ending subscription must still deliver the message of each `PUBLISH` that has counted
+        // it. No such transaction is unfinished for these subscriptions, so all of their messages
+        // precede the revision at which the new ones start, and they can end there.
         let finished = self.ending_without_publishers();
 
         let node = self.node;
@@ -81,6 +82,8 @@ impl RespConnection<'_> {
             None
         };
 
+        // A confirmation counts either the shard channels or the channels and patterns. The size of
+        // the other group does not change in the loop.
         let of_other_kinds = self.subscription_count() - self.reported_count(kind);
         let mut confirmations = Vec::with_capacity(names.len());
         for name in names {
@@ -165,6 +168,8 @@ impl RespConnection<'_> {
             let route = MessageRoute {
                 kind,
                 name: name.clone(),
+                // The new subscription's messages are held back until all barriers so far have been
+                // passed, because its confirmation is sent after them.
                 barriers: barriers.added(),
                 is_cancelled: false.into(),
             };
@@ -183,7 +188,8 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Returns a copy of a name that carries the memory of its subscription.
+    /// Returns a copy of a name that holds the memory reservation for its subscription, so that
+    /// the memory is released with the name. An existing subscription's name is reused.
     fn stored_name(&self, kind: SubscriptionKind, name: &Bytes) -> Result<Bytes, CommandError> {
         if let Some(subscriptions) = &self.subscriptions
             && let Some(existing) = subscriptions.topics.get(&(kind, name.clone()))
@@ -301,6 +307,8 @@ impl RespConnection<'_> {
             for ending in &barrier.ending {
                 self.node.channels.unsubscribe(ending);
             }
+            // The last messages of the ended subscriptions must precede this barrier's replies, so
+            // they move ahead of any messages that are held back for a later confirmation.
             mailbox.release_cancelled(barriers.passed);
 
             // The mailbox only reports a missed message once its queue is empty, so request one

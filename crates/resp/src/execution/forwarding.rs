@@ -95,7 +95,8 @@ impl Executor<'_> {
         let plan = TransactionPlan { retries: 0, ..plan.clone() };
         let outcome = self.node.transact(self.session, self.caller, &mut self.client, plan).await;
         if matches!(outcome, NotApplied(Obstacle::Conflict)) {
-            // Only a commit on this node updates the hint, so it could otherwise stay set forever.
+            // `has_large_reads` makes the client's next transaction start on this node. Only a
+            // commit on this node updates that hint, so it could otherwise stay set forever.
             Arc::make_mut(&mut self.client).has_large_reads = false;
             return None;
         }
@@ -110,6 +111,7 @@ impl Executor<'_> {
     ) -> Option<TransactionOutcome> {
         let mut plan = TransactionPlan { origin, ..plan.clone() };
         let mut response = self.ask_leader(&plan).await;
+        // If the leader does not know a script's digest, send the script's source instead.
         if matches!(response, Ok(Some(NotApplied(Obstacle::ScriptMissing)))) {
             plan.operations = self.node.with_sources(&plan.operations)?;
             response = self.ask_leader(&plan).await;
@@ -133,7 +135,7 @@ impl Executor<'_> {
         operations: &Operations,
         error: CommandError,
     ) -> Option<TransactionOutcome> {
-        // A script that uses no keys needs no leader.
+        // A script that uses no keys needs no leader. The filter includes every operation.
         if error.is_unavailable() && operations.keys(self.client.database, |_| true).is_empty() {
             return None;
         }
@@ -229,7 +231,8 @@ impl RespNode {
         })
     }
 
-    /// Returns the node that suits a transaction. A single call that prefers this node prevails.
+    /// Returns the node that suits a transaction. Affinities are ordered as `Leader`, `LocalFirst`
+    /// and `Local`, so taking the maximum lets a single call that prefers this node prevail.
     fn affinity(&self, operations: &[Operation], client: &ClientSettings) -> Affinity {
         let expects_large_reads = client.has_large_reads
             && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
@@ -262,6 +265,7 @@ impl RespNode {
         match spec.kind {
             CommandKind::Session | CommandKind::Listing => Affinity::Local,
             CommandKind::Script => match self.script_of(call) {
+                // The script's last run called a command that depends on this node.
                 Some(script) if script.uses_node.load(Ordering::Relaxed) => Affinity::LocalFirst,
                 Some(_) => Affinity::Leader,
                 // The command must also add the script to this node's cache.
@@ -279,6 +283,7 @@ impl RespNode {
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
     fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
+        // Only commands such as `EVALSHA` have a counterpart that takes the source.
         let is_digest = call.spec.options.with_source.is_some();
         let sha = if is_digest {
             let digest = cut_after_excess_byte(script, SHA1_HEX_DIGITS);

@@ -84,8 +84,9 @@ impl Executor<'_> {
 
     /// Schedules the rest of a pipeline that has ended after `done` operations.
     fn schedule_unfinished_writes(&mut self, operations: &Operations, done: usize) {
-        // The interrupted operation may be slow, so it must lock only its own keys. Reads take no
-        // locks, and can stay together.
+        // The rest is split in two. If it starts with a write, that write runs alone, because it
+        // was interrupted and may be slow, so it must lock only its own keys. If it starts with
+        // reads, they form the first part together, because reads take no locks.
         let unfinished = operations.iter().skip(done);
         let leading_reads = unfinished.take_while(|operation| !self.needs_transaction(operation));
         let first_part = leading_reads.count().max(1);
@@ -113,8 +114,9 @@ impl Executor<'_> {
         self.schedule_read(operations, failures);
     }
 
-    /// Schedules the last operations as parts of these lengths. The parts are added in reverse,
-    /// because the part that is scheduled last runs first.
+    /// Schedules the last operations as parts of these lengths. For example, the lengths `[1, 2]`
+    /// for five operations schedule `2..3` and `3..5`. The parts are added in reverse, because the
+    /// part that is scheduled last runs first.
     fn schedule_parts(&mut self, operations: &Operations, lengths: &[usize]) {
         let mut end = operations.len();
         for length in lengths.iter().rev() {
@@ -169,6 +171,8 @@ impl Executor<'_> {
                     if let Err(error) = add_removed(&mut removed, done) {
                         break error;
                     }
+                    // A removal shifts the remaining elements, so a range of indexes must be
+                    // adjusted for the next batch.
                     if let Some(indexes) = indexes {
                         replace_indexes(&mut call, indexes);
                     }

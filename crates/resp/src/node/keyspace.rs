@@ -67,14 +67,19 @@ struct KeyCountEstimate {
     is_counting: bool,
     /// The time at which the next count is due, or `None` until the first count is complete.
     next_count: Option<Instant>,
+    /// Whether the running or the last count took longer than `WAIT_MAX`.
     is_slow: bool,
 }
 
+/// The estimates, by the key prefixes that their callers may read. Each estimate is in a watch
+/// channel, so that `INFO` can wait for the task that counts.
 pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<KeyCountEstimate>>>);
 
 impl Default for Keyspace {
     fn default() -> Self {
-        Self(Mutex::new(LruCache::new(ESTIMATES_MAX, usize::MAX)))
+        // Only the number of estimates is limited, so `estimate` inserts each with a size of 0.
+        let bytes_max = usize::MAX;
+        Self(Mutex::new(LruCache::new(ESTIMATES_MAX, bytes_max)))
     }
 }
 
@@ -88,6 +93,7 @@ impl Keyspace {
     pub(crate) async fn refresh(&self, service: &Service, caller: &Arc<Caller>) {
         let Some(estimate) = self.estimate(caller) else { return };
 
+        // Checking and setting `is_counting` in one step lets only one caller start the count.
         let is_due = estimate.send_if_modified(|estimate| {
             let is_due =
                 !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
@@ -153,7 +159,8 @@ async fn count(
     started: Instant,
 ) -> Result<DatabaseKeyCounts, CommandError> {
     // The count is not a command, so it does not count against the token's rate limit.
-    let (session, _) = service.enter_run(caller, 0, ResourceDemand::Control)?;
+    let metered_commands = 0;
+    let (session, _) = service.enter_run(caller, metered_commands, ResourceDemand::Control)?;
     let mut listing = KeyListing::all_databases(caller)?;
     let mut counts = DatabaseKeyCounts::default();
 

@@ -161,6 +161,7 @@ impl Service {
         if is_named || !self.store.may_collect_garbage() {
             return Ok(false);
         }
+        // Only PostgreSQL lacks a store-wide order of commits. On other stores, the read is enough.
         if self.store.capabilities().store_wide_order {
             return Ok(true);
         }
@@ -177,6 +178,7 @@ impl Service {
     /// the record still contains `name`.
     async fn mark_if_dead(&self, tree: TreeId, key: Key, name: Bytes) -> Result<(), ServiceError> {
         let caller = Arc::new(Caller::root().with_staging());
+        // This is the estimated work of the transaction.
         let steps = 1;
 
         self.transact_on_key(caller, key.clone(), steps, move |view| {
@@ -196,7 +198,8 @@ impl Service {
 
     /// Reads the value of a key, and applies [`may_name`] to it.
     async fn key_may_name(&self, key: &Key, tree: TreeId) -> Result<bool, ServiceError> {
-        // The key may now hold a large value, so look at its type first.
+        // The key may now hold a large value, so look at its type first. `read_retained` also finds
+        // an expired head that could become visible again because the clock may be wrong.
         let head = match self.store.read_retained(key, Projection::Header).await? {
             Some(entry) if CollectionKind::of(entry.media_type.as_ref()).is_some() => {
                 self.store.read_retained(key, Projection::Full).await?
@@ -238,7 +241,8 @@ impl Service {
             query.after = page.next;
         }
 
-        self.delete_parts(vec![on_owner(Mutation::Delete)], 1).await?;
+        let part_count = 1;
+        self.delete_parts(vec![on_owner(Mutation::Delete)], part_count).await?;
         Ok(())
     }
 
@@ -257,7 +261,8 @@ impl Service {
         Ok(true)
     }
 
-    /// Writes a batch of deletes. Returns `false` if its condition failed.
+    /// Writes a batch of deletes. Returns `false` if its condition failed. `parts` is the number of
+    /// deleted entries for the metrics, which excludes an item that only checks the owner record.
     async fn delete_parts(&self, items: Vec<Item>, parts: usize) -> Result<bool, ServiceError> {
         let batch = WriteBatch::new(items, None).map_err(|_| ServiceError::unexpected_outcome())?;
         let outcome = self.write(&Arc::new(batch), SpaceClass::Removal).await?;

@@ -53,6 +53,7 @@ impl Element {
     /// Creates an element of a stream or a hash.
     #[must_use]
     pub fn packed(sort_key: u128, fields: &[impl AsRef<[u8]>]) -> Self {
+        // Each string is stored after its length, which is a varint of usually at most 4 bytes.
         let mut payload = Vec::with_capacity(fields.iter().map(|f| f.as_ref().len() + 4).sum());
         for field in fields {
             payload.put_bytes(field.as_ref());
@@ -102,7 +103,7 @@ impl Element {
     }
 
     /// Returns the element's share of the collection's size. For a hash, this is its exact size in
-    /// a JSON object, including a colon and a comma.
+    /// a JSON object, as in `"field":"value",`, where one byte follows each string.
     pub(super) fn size(&self, kind: CollectionKind) -> u64 {
         match kind {
             CollectionKind::Hash => unpack(&self.payload).map(|text| json_size(text) + 1).sum(),
@@ -145,6 +146,7 @@ impl Element {
                 Ok(Self::packed(deadline.first_sort_key(), &[field, value]))
             }
             (CollectionKind::Hash, _) => Err("must be a field and its value"),
+            // Only streams remain. The ID 0 stands for `*`, so a client cannot specify it.
             (_, [id, fields @ ..]) if !fields.is_empty() && fields.len().is_multiple_of(2) => {
                 let id = match &**id {
                     b"*" => Some(0),
@@ -232,6 +234,7 @@ pub fn format_double(number: f64) -> String {
     if !number.is_finite() || number == 0.0 {
         return number.to_string().to_lowercase();
     }
+    // An integer that fits well into an `i64` is written in full, without an exponent.
     if number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
         return (number as i64).to_string();
     }
@@ -254,7 +257,8 @@ pub fn format_double(number: f64) -> String {
     if is_plain { number.to_string() } else { format!("{mantissa}e{exponent:+}") }
 }
 
-/// Parses `milliseconds-sequence`. The sequence number may be omitted.
+/// Parses `milliseconds-sequence`. The sequence number may be omitted. The result has the
+/// milliseconds in its high 64 bits and the sequence number in its low 64 bits.
 #[must_use]
 pub fn parse_stream_id(text: &[u8], default_sequence: u64) -> Option<u128> {
     let text = std::str::from_utf8(text).ok().filter(|text| text.len() < STREAM_ID_BYTES_LIMIT)?;
@@ -291,8 +295,9 @@ fn has_significant_digit(number: &str) -> bool {
 
 /// Returns the number of bytes that [`write_json_string`] writes.
 fn json_size(bytes: &[u8]) -> u64 {
-    // A short escape such as `\n` adds one byte, and one such as `\u0001` adds five. NUL needs
-    // neither, because `escape::to_text` replaces it.
+    // A short escape adds one byte. It applies to `"`, `\` and the bytes 8, 9, 10, 12 and 13, which
+    // become `\b`, `\t`, `\n`, `\f` and `\r`. Other control bytes get a long escape such as
+    // `\u0001`, which adds five. NUL needs neither, because `escape::to_text` replaces it.
     let escapes = bytes.iter().map(|byte| {
         let is_short = matches!(byte, b'"' | b'\\' | 8..=10 | 12 | 13);
         let is_long = !is_short & matches!(byte, 1..0x20);

@@ -53,12 +53,15 @@ impl TransactionBundle {
             }
         }
 
-        // A key that changed while the jobs ran is a conflict already, so the store is not asked.
+        // `torn` holds the keys that changed while the jobs ran. Such a key is a conflict already,
+        // so the store is not asked.
         let mut changed_keys = torn;
         if let Some(batch) = batch
             && changed_keys.is_empty()
         {
-            // The store checks the conditions of a read-only batch too, if a read cannot do that.
+            // A read-only batch is validated by reading its keys again. If the store cannot read
+            // them at one point in time, the batch is submitted like a write, which checks its
+            // conditions.
             if is_read_only && let Some(view) = self.read_for_validation(&batch).await? {
                 changed_keys.extend(view.failed_conditions(&batch));
                 // After a conflict, the next attempt runs on the entries that were just read.
@@ -75,7 +78,8 @@ impl TransactionBundle {
         }
 
         self.count_conflicts(&changed_keys);
-        // The pages of a busy collection could change during every attempt, except in a snapshot.
+        // Parts are the hidden entries that hold the pages of a large collection. If the collection
+        // is busy, they could change during every attempt, so the next attempt reads a snapshot.
         if is_read_only && has_read_parts {
             self.source = ReadSource::Snapshot;
         }
@@ -105,6 +109,7 @@ impl TransactionBundle {
             }
         }
 
+        // Only a job that could not get its locks has an outcome at this point.
         self.jobs.iter().all(|job| job.outcome.is_none())
     }
 
@@ -122,7 +127,9 @@ impl TransactionBundle {
             return Ok(None);
         }
 
-        // The attempt has already waited for a read barrier, so local data is recent enough.
+        // A store with a store-wide order is embedded or a cluster node, so it has its data
+        // locally. The attempt has already waited for a read barrier, so that data is recent
+        // enough.
         let is_local = capabilities.store_wide_order;
         let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
         let keys: Vec<Key> = keys.into_iter().cloned().collect();
@@ -137,6 +144,7 @@ impl TransactionBundle {
 
         let mut view = Box::new(self.service.view(Caller::anonymous(), keys.len()));
         view.insert_all(&keys, read);
+        // Each key occupies one slot of the view, and all of them come from the same snapshot.
         view.snapshot_slot_count = keys.len();
         let has_read = true;
         view.allow_undeclared_reads(has_read);
@@ -152,8 +160,9 @@ impl TransactionBundle {
         let claim = self.space_claim(&batch);
         let batch = self.complete_batch(batch);
 
-        // For a batch with a successor, the store postpones its next commit and returns a hold,
-        // which this bundle passes on to the bundles that it releases.
+        // A batch has a *successor* if another bundle is likely to follow on the same keys. The
+        // store then postpones its next commit and returns a *hold*, which stands for that delay.
+        // This bundle passes the hold on to the bundles that get its locks next.
         let started = batch.has_successor().then(Instant::now);
         let outcome = self.service.write_ignoring_locks(&batch, claim).await;
         if let Some(started) = started
@@ -186,6 +195,8 @@ impl TransactionBundle {
 
     /// Returns the terms on which the batch may be written if disk space is low.
     fn space_claim(&self, batch: &WriteBatch) -> SpaceClaim {
+        // The contents of a batch that combines unrelated writes must not earn it an exception,
+        // because a push would then be accepted along with a pop.
         let is_divisible =
             self.kind != BundleKind::Single || self.jobs.iter().any(|job| job.spec.is_divisible);
         SpaceClaim { class: space_class(&self.jobs, batch), is_divisible }
@@ -249,7 +260,8 @@ fn declare_used_keys(job: &mut TransactionJob) {
     job.spec.keys.extend(undeclared.map(|key| (key.clone(), ReadRequirement::Nothing)));
 }
 
-/// Returns the class to which every job that contributes to the batch is entitled.
+/// Returns the class to which every job that contributes to the batch is entitled. The class
+/// decides whether the batch is accepted on a nearly full disk, where `Ordinary` writes stop first.
 fn space_class(jobs: &[TransactionJob], batch: &WriteBatch) -> SpaceClass {
     let mut adding =
         jobs.iter().filter(|job| job.usage.writes > 0 && !job.usage.only_removes).peekable();

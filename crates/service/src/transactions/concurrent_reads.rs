@@ -1,4 +1,8 @@
 //! Reads keys that need no common snapshot, without a round trip for each of them.
+//!
+//! A store with `store_wide_order` is embedded or a cluster node, so it has its data locally. On a
+//! cluster node, a linearizable read first waits for a *read barrier*, which brings that data up to
+//! date. Only the first read needs to wait, so the later ones use `Consistency::Stale`.
 
 use std::task::Poll;
 
@@ -67,6 +71,7 @@ pub(super) async fn read_limited(
 ) -> Result<Vec<Reservation>, StoreError> {
     let value_count = keys.partition_point(|(_, projection)| *projection == Projection::Full);
     let (mut values, headers) = keys.split_at(value_count);
+    // A single value is already bounded by the maximum value size, so it needs no further limit.
     if value_count < 2 {
         read_concurrently(store, keys, consistency, found).await?;
         return Ok(Vec::new());
@@ -121,7 +126,8 @@ async fn read_while_in_memory(
         let entry = match poll!(&mut read) {
             Poll::Ready(entry) => entry?,
             Poll::Pending => {
-                // A linearizable read may only be waiting for the read barrier.
+                // A stale read waits only for the disk, but a linearizable read may just be
+                // waiting for the read barrier.
                 needs_disk = consistency == Consistency::Stale;
                 read.await?
             }

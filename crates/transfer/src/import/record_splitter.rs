@@ -89,12 +89,16 @@ impl<'r> RecordSplitter<'r> {
                 continue;
             };
 
+            // `End` is the end of an array. The bytes that close the array stay in `raw`, and the
+            // loop continues with whatever follows them.
             let scanned = mode.scan(chunk);
             if let ScanResult::End(bytes) = scanned {
                 self.append(bytes)?;
                 self.close_array(batcher)?;
                 continue;
             }
+
+            // A line that starts with `{"large":true,"key":` has a higher limit than other records.
             if self.raw.len() + scanned.bytes() > large_line::bytes_max(self.text()) {
                 return self.skip_record(scanned, batcher);
             }
@@ -117,6 +121,8 @@ impl<'r> RecordSplitter<'r> {
             array::opening_len(beginning)
         };
 
+        // The prefix precedes the first record. In an array, the prefix ends with the opening
+        // bracket. Otherwise, it is the byte order mark, if there is one.
         let prefix_len = opening.unwrap_or_else(|| beginning.len() - strip_bom(beginning).len());
         self.append(prefix_len)?;
         self.content_start = self.raw.len();
@@ -130,8 +136,8 @@ impl<'r> RecordSplitter<'r> {
         Ok(())
     }
 
-    /// Consumes the whitespace and closing brace after an array. Any further data is treated as a
-    /// new input.
+    /// Consumes the whitespace after an array, and the closing brace if the array was wrapped as in
+    /// `{"items": [...]}`. Any further data is treated as a new input.
     fn close_array(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         self.mode = None;
 

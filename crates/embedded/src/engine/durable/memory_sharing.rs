@@ -82,6 +82,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Resizes both caches, and returns the memory that the entries use afterward.
     pub(super) fn share_memory(&self, plan: &MemoryPlan, budget: &Budget) -> u64 {
         let in_flight_bytes = budget.total_used() + self.dirty_bytes.load(Ordering::Relaxed);
+        // Separate shares of the budget, such as that of subscriptions, do not count as in flight,
+        // so their memory is subtracted on its own.
         let shared_bytes =
             plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
 
@@ -89,8 +91,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.cache.resize(shared_bytes.saturating_sub(required_bytes));
 
         // The block cache gets the memory that the entries leave. Cached blocks need more memory
-        // than RocksDB counts, so borrowed memory is subtracted twice: it is also part of
-        // `entry_bytes`.
+        // than RocksDB counts, so each borrowed byte costs the block cache two bytes: one as part
+        // of `entry_bytes` and one as `borrowed_bytes`. For example, with 300 MiB of shared memory
+        // and a planned share of 64 MiB, entries of 100 MiB leave 300 - 100 - 36 = 164 MiB.
         let entry_bytes = self.cache.bytes();
         let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
         let left_bytes = shared_bytes.saturating_sub(entry_bytes + borrowed_bytes);

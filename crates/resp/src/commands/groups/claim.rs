@@ -25,13 +25,15 @@ use crate::{
 
 const AUTOCLAIM_DEFAULT_COUNT: u64 = 100;
 const AUTOCLAIM_COUNT_MAX: i64 = i64::MAX / 16;
+/// The text that `find_group` appends to its `NOGROUP` error. These commands append nothing.
+const NO_ERROR_SUFFIX: &str = "";
 
 pub(crate) fn xclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([key, group, consumer, min_idle], rest) = split(arguments)?;
 
     update(context, key, Stream, |context, stream| {
         // A missing group is reported before any error in the arguments.
-        let group = find_group(context, stream, [key, group], "")?;
+        let group = find_group(context, stream, [key, group], NO_ERROR_SUFFIX)?;
         let ClaimRequest { ids, force, last_id, mut claim } =
             ClaimRequest::parse(context, min_idle, rest)?;
 
@@ -54,7 +56,7 @@ pub(crate) fn xautoclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     let mut request = AutoClaimRequest::parse(context, min_idle, start, options)?;
 
     update(context, key, Stream, |context, stream| {
-        let group = find_group(context, stream, [key, group], "")?;
+        let group = find_group(context, stream, [key, group], NO_ERROR_SUFFIX)?;
         let mut delivery = Delivery::new(context, stream, group, consumer)?;
 
         let mut deleted = Vec::new();
@@ -174,6 +176,8 @@ impl AutoClaimRequest {
         let mut scan = PendingScan::new(Some(self.start));
         let mut attempts_left = self.count * AUTOCLAIM_ATTEMPTS_FACTOR;
 
+        // `count` limits the claimed and the deleted entries together. Entries that are not idle
+        // count only as attempts, which bound the work of a call that finds nothing to claim.
         while let Some(entry) = delivery.next_pending(context, &mut scan)? {
             let reported = (delivery.reply_len() + deleted.len()) as u64;
             if attempts_left == 0 || reported == self.count {

@@ -1,6 +1,11 @@
 //! Connects to a running Redis server, finds its databases and lists their keys with `SCAN`. An
 //! import only sends commands that read, so a user with the ACL categories `@read` and
 //! `@connection` is enough.
+//!
+//! `RedisConnection::run` returns two nested results. The outer error is a failed connection. The
+//! inner error is the message with which Redis rejected the command, which is often tolerated.
+//!
+//! `connection.database` is the database number in the URL. Without one, all databases are read.
 
 use std::{
     path::Path,
@@ -165,6 +170,7 @@ impl RedisSource {
         }
         self.report_incomplete_source(batcher)?;
 
+        // A `--prefix` that starts with `db<n>:` moves this source database to database `n`.
         let moved_database = self.connection.database.unwrap_or(0);
         let selection = &KeySelection { moved_database, ..selection.clone() };
         let mut writer = RedisWriter::new(batcher, selection);

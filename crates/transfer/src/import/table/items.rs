@@ -117,6 +117,8 @@ impl<'a> ColumnLayout<'a> {
             }
         }
 
+        // A row must reach the key column. It must also reach the `value` column in a file of
+        // entries, and the last named column in any other file.
         let last_named = header.names.iter().rposition(|name| !name.is_empty());
         let last_required = if header.kind == CsvKind::Entries { value } else { last_named };
         let cells_min = 1 + last_required.unwrap_or_default().max(header.key);
@@ -185,6 +187,8 @@ impl<'a> ColumnLayout<'a> {
         }
 
         if count < self.cells_min {
+            // A row with a single cell may be left over from pasting, such as a Markdown fence. No
+            // text precedes the cell, so the first argument of `at` is empty.
             if let [cell] = cells
                 && let Some(stray @ (StrayText::MarkdownFence | StrayText::Invisible(_))) =
                     StrayText::at("", cell.trim())
@@ -280,6 +284,8 @@ impl<'a> ColumnLayout<'a> {
             }
         }
 
+        // In a file that has both kinds of columns, a row without any field or field hint takes its
+        // value from the `value` cell.
         if let Some(value_column) = self.value {
             if fields.is_empty() && hints.is_empty() {
                 return Ok(None);
@@ -335,6 +341,8 @@ impl<'a> ColumnLayout<'a> {
         let content_type = content_type.trim();
         let is_json = MediaType::new(content_type).is_ok_and(|kind| kind.is_json());
 
+        // The item embeds a JSON document as it is. Any other value, and an encoded document,
+        // becomes a JSON string.
         let value = if !is_json {
             json::string(&text)
         } else if !encoding.is_empty() {
