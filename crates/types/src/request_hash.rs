@@ -15,6 +15,19 @@ const CHECK_TAG: u8 = 2;
 const TYPED_VALUE_TAG: u8 = 3;
 const PATCH_TAG: u8 = 4;
 
+// The tags that distinguish the kinds of condition.
+const NO_CONDITION_TAG: u8 = 0;
+const REVISION_TAG: u8 = 1;
+const PRESENT_TAG: u8 = 2;
+const ABSENT_TAG: u8 = 3;
+const UNMODIFIED_SINCE_TAG: u8 = 4;
+
+// The tags that distinguish the kinds of edit in a patch.
+const KEEP_EDIT_TAG: u8 = 0;
+const INCREMENT_EDIT_TAG: u8 = 1;
+const MERGE_EDIT_TAG: u8 = 2;
+const INCREMENT_FOR_EDIT_TAG: u8 = 3;
+
 impl RequestHash {
     /// Hashes a request that is given as a sequence of byte strings.
     #[must_use]
@@ -63,15 +76,15 @@ impl RequestHash {
 
 fn put_condition(buffer: &mut Vec<u8>, condition: Option<Condition>) {
     match condition {
-        None => buffer.push(0),
+        None => buffer.push(NO_CONDITION_TAG),
         Some(Condition::Revision(revision)) => {
-            buffer.push(1);
+            buffer.push(REVISION_TAG);
             buffer.put_varint(revision.0);
         }
-        Some(Condition::Present) => buffer.push(2),
-        Some(Condition::Absent) => buffer.push(3),
+        Some(Condition::Present) => buffer.push(PRESENT_TAG),
+        Some(Condition::Absent) => buffer.push(ABSENT_TAG),
         Some(Condition::UnmodifiedSince(time)) => {
-            buffer.push(4);
+            buffer.push(UNMODIFIED_SINCE_TAG);
             buffer.put_time(time);
         }
     }
@@ -114,18 +127,18 @@ fn put_value<'a>(buffer: &mut Vec<u8>, value: &'a Value, expiry: Expiry) -> &'a 
 /// Encodes an edit, except for the text of a merge patch, which it returns.
 fn put_edit<'a>(buffer: &mut Vec<u8>, edit: &'a Edit) -> Option<&'a [u8]> {
     match edit {
-        Edit::Keep => buffer.push(0),
+        Edit::Keep => buffer.push(KEEP_EDIT_TAG),
         Edit::Increment(by) => {
-            buffer.push(1);
+            buffer.push(INCREMENT_EDIT_TAG);
             buffer.extend_from_slice(&by.to_le_bytes());
         }
         Edit::IncrementFor { by, initial_ttl } => {
-            buffer.push(3);
+            buffer.push(INCREMENT_FOR_EDIT_TAG);
             buffer.extend_from_slice(&by.to_le_bytes());
             buffer.put_varint(initial_ttl.code());
         }
         Edit::Merge(patch) => {
-            buffer.push(2);
+            buffer.push(MERGE_EDIT_TAG);
             buffer.put_varint(patch.len() as u64);
             return Some(patch.as_bytes());
         }

@@ -9,6 +9,9 @@ use super::{
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
+/// The JSON pointer to the whole request body.
+const WHOLE_BODY: &str = "";
+
 /// The fields of a patch before validation.
 #[derive(Default)]
 pub(crate) struct PatchInput<'a> {
@@ -35,7 +38,10 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
         // Under the RFC, anything but an object replaces the whole value. Rejecting it prevents a
         // JSON Patch that was sent with the wrong media type from overwriting the value.
         let mut errors = ValidationErrors::default();
-        errors.push("", "a merge patch must be an object; use PUT to replace the whole value");
+        errors.push(
+            WHOLE_BODY,
+            "a merge patch must be an object; use PUT to replace the whole value",
+        );
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
 
@@ -58,23 +64,25 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
 
 /// Returns the patch in the body of a PATCH request if that body has no errors.
 fn read_patch(text: &str, errors: &mut ValidationErrors) -> Option<(Edit, Expiry)> {
-    let fields = json::fields(text, "", &["merge", "increment", "ttl", "initial_ttl"], errors)?;
+    let fields =
+        json::fields(text, WHOLE_BODY, &["merge", "increment", "ttl", "initial_ttl"], errors)?;
     // If the body has only unknown fields, those errors already list the supported fields.
     let is_empty_object = fields.iter().all(Option::is_none) && errors.count() == 0;
     if is_empty_object {
-        errors.push("", "must contain merge, increment or ttl");
+        errors.push(WHOLE_BODY, "must contain merge, increment or ttl");
     }
 
-    let input = PatchInput::read("", fields, errors);
+    let input = PatchInput::read(WHOLE_BODY, fields, errors);
     if errors.count() > 0 {
         return None;
     }
 
-    input.validate("", errors)
+    input.validate(WHOLE_BODY, errors)
 }
 
 impl<'a> PatchInput<'a> {
-    /// Reads the fields and records an error for each one that has the wrong type.
+    /// Reads the fields and records an error for each one that has the wrong type. `at` is the JSON
+    /// pointer to the patch, which is the whole body or one item of a batch.
     pub(crate) fn read(
         at: &str,
         fields: [Option<&'a RawValue>; 4],

@@ -99,6 +99,7 @@ impl<E: Replica> LocalMember<E> {
         let contact = self.poll_all().await.into_iter().find(|contact| contact.node.id == id);
         let node = &contact.ok_or_else(|| format!("node {id:016x} is not responding"))?.node;
 
+        // A lower eligibility value is better.
         let is_as_healthy = node.eligibility <= self.eligibility();
         let successor =
             if is_as_healthy { self.best_successor(std::iter::once(node)) } else { None };
@@ -127,16 +128,19 @@ impl<E: Replica> LocalMember<E> {
     /// if this node is not the leader.
     fn best_successor<'a>(&self, nodes: impl Iterator<Item = &'a NodeStatus>) -> Option<Successor> {
         let metrics = self.raft.metrics().borrow_watched().clone();
+        // Only a leader has this map, which holds the last entry that each node has replicated.
         let matched = metrics.replication?;
-        let end = metrics.last_log_index?;
+        let last_index = metrics.last_log_index?;
+        // During a membership change there are two sets of voters, and the last is the new one.
         let voters = metrics.membership_config.membership().get_joint_config().last()?;
 
+        // Eligibility is ordered from best to worst, so this keeps the voters that can write.
         let eligible = nodes.filter(|node| {
             voters.contains(&node.id) && node.eligibility < LeaderEligibility::CannotWrite
         });
         let lags = eligible.filter_map(|node| {
             let last_matched = matched.get(&node.id)?.as_ref()?;
-            Some((node, end.saturating_sub(last_matched.index)))
+            Some((node, last_index.saturating_sub(last_matched.index)))
         });
 
         // The criteria are in order of importance, and `false` sorts before `true`.

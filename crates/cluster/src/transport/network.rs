@@ -36,6 +36,9 @@ pub(crate) struct PeerNetwork {
     pub(crate) peers: Arc<Peers>,
     pub(crate) snapshots: SnapshotManager,
     pub(crate) log: RaftLog,
+    /// For each member, the last committed entry that it is known to have had on disk. Votes and
+    /// appends carry the recipient's entry, which reveals a disk that was restored from an older
+    /// image.
     pub(crate) log_ends: Arc<LogEnds>,
     /// The timeout of votes and heartbeats. It must exceed the time in which a follower syncs a new
     /// leader's vote, because a leader that gets no reply stops sending for a while.
@@ -122,7 +125,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         let reply = messages::decode_append_reply(&reply, &request).map_err(invalid_reply)?;
         if let Ok(accepted) = reply {
             log.followers().record_accepted(self.id, &request);
-            // The follower has now synced `accepted`, but a log end only counts committed entries.
+            // The follower has now synced `accepted`, but `log_ends` has only committed entries.
             log_ends.advance(self.id, accepted.min(request.leader_commit));
         }
         Ok(reply)

@@ -103,8 +103,9 @@ impl BulkGate {
     /// The time limit starts again whenever an earlier write of the lane makes progress, so that
     /// waiting for a turn fails quickly only if the committer is stalled.
     fn deadline(&self, arrival: Instant, last_progress: Instant) -> Instant {
-        let latest = arrival + self.queue_wait * BULK_QUEUE_WAITS_MAX;
-        latest.min(arrival.max(last_progress) + self.queue_wait)
+        let total_limit = arrival + self.queue_wait * BULK_QUEUE_WAITS_MAX;
+        let stalled_since = arrival.max(last_progress);
+        total_limit.min(stalled_since + self.queue_wait)
     }
 
     async fn acquire(
@@ -189,6 +190,8 @@ impl BulkPermit {
     }
 
     /// Returns when this write may start, and delays the next write until `duration` after that.
+    /// The write starts at the lane's `next_start`, or at the end of its own throttling if that is
+    /// earlier. If that time has passed, the write starts now.
     fn reserve(&self, duration: Duration) -> Instant {
         let mut next_start = self.lane.next_start.lock();
         let turn = (*next_start).min(self.throttled_until);

@@ -58,6 +58,10 @@ pub(super) enum Urgency {
 
 impl Urgency {
     /// Returns whether freeing `freed` bytes is worth copying `copied` bytes.
+    ///
+    /// The gain must be a share of the copied bytes. Automatic work also needs a gain of at least
+    /// `GARBAGE_BYTES_MIN`. If space is low or the work was requested, a gain of
+    /// `URGENT_GARBAGE_BYTES` justifies any amount of copying.
     fn justifies(self, freed: u64, copied: u64) -> bool {
         let freed_min = match self {
             Self::Busy => (copied / 3).max(GARBAGE_BYTES_MIN),
@@ -165,7 +169,8 @@ impl Reclaimer {
             Ok(false)
         };
 
-        // The health check reports only this kind of error, so no other result may hide it.
+        // The health check reports only `Failed` errors, so a failed sweep takes precedence over
+        // every other result.
         match sweep_errors.into_iter().find(|error| matches!(error, CompactionError::Failed(_))) {
             Some(failure) => Err(failure),
             None => result,
@@ -260,8 +265,9 @@ impl Reclaimer {
     /// Relocates as many of the `wanted` blob files as fit, and returns the bytes that it copied.
     fn relocate(&self, files: &FileSet, wanted: &[BlobFile]) -> Result<u64, CompactionError> {
         let room = self.require_room(files)?;
+        let limit = self.relocation_limit(room);
         // One file may exceed the preferred limit, as long as it fits on the disk.
-        let count = count_that_always_fits(&files.blobs, self.relocation_limit(room)).max(1);
+        let count = count_that_always_fits(&files.blobs, limit).max(1);
         let (batch, _) = wanted.split_at(count.min(wanted.len()));
         let last = batch.last().ok_or(CompactionError::NoRoom)?;
         let bytes = batch.iter().map(|file| file.live_bytes).sum();
@@ -283,11 +289,16 @@ impl Reclaimer {
 
     /// Returns how many bytes one relocation should copy if `room` bytes are available for blobs.
     fn relocation_limit(&self, room: u64) -> u64 {
+        // Below the threshold, the store rejects new data. A relocation prefers to use a third of
+        // the free space above the threshold, within the following bounds.
         let spare = self.space.free_bytes().saturating_sub(self.space.threshold_bytes());
-        // Queue workers keep writing below the threshold, so most of that space is left to them.
+        let preferred = spare / 3;
+
+        // The lower bound allows progress without spare space. It is at most an eighth of the room,
+        // because queue workers keep writing below the threshold and need most of that space.
         let limit_min = RELOCATION_BYTES_MIN.min(room / 8);
         let limit_max = RELOCATION_BYTES_MAX.min(room);
-        (spare / 3).max(limit_min).min(limit_max)
+        preferred.max(limit_min).min(limit_max)
     }
 
     /// Makes sure that no compaction on a single node can read a corrupt value from these files.

@@ -21,6 +21,8 @@ use crate::{
     },
 };
 
+/// The subcommands of `CLIENT`. As in Redis, an arity counts the command, the subcommand and their
+/// arguments, and a negative arity is a minimum. For example, -3 means at least three words.
 pub(super) const CLIENT: Subcommands = Subcommands {
     command: "client",
     arities: &[
@@ -239,6 +241,7 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
         // Keys are never evicted, so there is no access time to update.
         ("no-touch", [mode]) => parse_on_off(mode).map(|_| Reply::OK),
+        // This replies to `CLIENT HELP`, and returns an error for anything else.
         _ => CLIENT.other(subcommand, arguments.len()),
     }
 }

@@ -44,7 +44,8 @@ impl ReplyLimit {
         Self::new(context, COUNTED_REPLY_BYTES_MAX, COUNTED_REPLIES_PER_BUDGET)
     }
 
-    /// For a read of new stream entries. Without a count, it leaves memory for other consumers.
+    /// For a read of new stream entries. `count` is `u64::MAX` if the client gave no count. Such a
+    /// read gets a smaller limit, which leaves memory for other consumers.
     pub(super) fn for_new_entries(context: &CommandContext<'_>, count: u64) -> Self {
         let has_count = count != u64::MAX;
         if has_count {
@@ -80,6 +81,8 @@ impl ReplyLimit {
                 replies.extend(added);
             }
 
+            // An element that did not fit leaves `bytes_left` at 0, which ends the reply before any
+            // later element can be added.
             self.is_new_key = false;
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
             self.elements_left = self.elements_left.saturating_sub(1);

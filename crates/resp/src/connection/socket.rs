@@ -227,7 +227,8 @@ impl RespSocket {
         Ok(())
     }
 
-    /// Frees the memory of the input that has been processed.
+    /// Frees the memory of the input that has been processed. If little input remains, it needs no
+    /// reservation, and an empty buffer may become a spare. A long pipeline keeps a reservation.
     #[inline]
     fn shrink_input(&mut self) {
         if self.input.len() <= RECEIVE_BYTES {
@@ -300,6 +301,9 @@ impl RespSocket {
     }
 
     /// Appends a reply to the output buffer, and flushes whenever the buffer is full.
+    ///
+    /// A reply that does not fit is written in pieces, depth first. Each round of the loop writes
+    /// the header of `unwritten`, and then takes the next element of the innermost aggregate.
     pub(crate) async fn send(&mut self, reply: Reply, version: RespVersion) -> io::Result<()> {
         let mut unwritten = self.buffer(reply, version);
         // The remaining elements of each array, set or map whose header has been written.
@@ -376,8 +380,8 @@ impl RespSocket {
 
         // While it waits, the connection keeps its output buffer and its parsed commands, which are
         // a few times larger than their encoding.
-        let needed =
-            buffer_bytes + (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
+        let parsed_bytes = (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
+        let needed = buffer_bytes + parsed_bytes;
         let budget = self.subscriber.as_ref().map_or(&self.reply_budget, |mailbox| &mailbox.budget);
         let reservation = budget.reserve(needed as u64);
 
@@ -399,6 +403,7 @@ impl RespSocket {
                 progress = SendProgress::start(&self.stream, &self.state);
             }
 
+            // If the buffers did not fit into the budget, a separate timeout applies.
             let (timeout, reason) = match reservation {
                 Some(_) => (self.send_timeout(), DropReason::SendTimeout),
                 None => (SEND_TIMEOUT_WITHOUT_MEMORY, DropReason::MemoryFull),

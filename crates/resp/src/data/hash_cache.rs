@@ -114,6 +114,7 @@ impl HashCache {
             return Err(error);
         }
 
+        // The hash is not put back, so the next command parses the value in the view again.
         let result = command(&mut open.hash)?;
         open.write(view, &key).map(|()| result)
     }
@@ -175,9 +176,11 @@ impl OpenHash {
         growth: HashGrowth,
     ) -> bool {
         // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
-        // fields than one transaction can convert.
-        let has_become_large = is_large(view, self.stored_bytes + self.hash.memory_bytes())
-            && !is_large(view, self.stored_bytes);
+        // fields than one transaction can convert. The size of the changed JSON is unknown until it
+        // is written, so the memory of the parsed hash serves as an estimate of the growth.
+        let estimated_bytes = self.stored_bytes + self.hash.memory_bytes();
+        let has_become_large =
+            is_large(view, estimated_bytes) && !is_large(view, self.stored_bytes);
         let is_conversion_due = self.hash.len() >= DEFERRED_FIELDS_MAX && has_become_large;
         if self.stored_bytes < CACHED_BYTES_MIN || is_conversion_due {
             return false;

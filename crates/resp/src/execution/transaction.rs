@@ -120,10 +120,13 @@ impl TransactionPlan {
         let mut client = Arc::clone(original_client);
         let mut state = RunState::default();
 
+        // The transaction's own time is over at `end`. The view may have an earlier limit, at which
+        // the commands must stop because they delay other transactions.
         let limits = view.time_limits();
         let time = if self.may_end_early { limits.pipeline } else { limits.transaction };
         let end = view.started() + time;
-        let deadline = Deadline::at(view.time_limit().map_or(end, |limit| limit.min(end))).on(view);
+        let earliest_end = view.time_limit().map_or(end, |limit| limit.min(end));
+        let deadline = Deadline::at(earliest_end).on(view);
 
         let mut context = CommandContext {
             node,
@@ -256,6 +259,9 @@ impl TransactionPlan {
 
     /// On the leader, declines a first forwarded attempt whose reads are too large to be logged. On
     /// a follower, records whether they are, as a hint for the client's next transaction.
+    ///
+    /// The origin `Follower` marks that first attempt. With `FollowerAfterConflict`, the
+    /// transaction has already conflicted on the follower, so the leader accepts large reads.
     #[inline]
     fn check_size_of_reads(&self, context: &mut CommandContext<'_>) -> Result<(), Obstacle> {
         if context.state.writes == 0 {
@@ -272,7 +278,8 @@ impl TransactionPlan {
         Ok(())
     }
 
-    /// Returns whether a full disk could accept some of the writes and reject others.
+    /// Returns whether a full disk could accept some of the writes and reject others, which
+    /// requires at least two operations that may write.
     fn is_divisible(&self) -> bool {
         let mut writes = self.operations.iter().filter(|operation| operation.may_write());
         let second_write = writes.nth(1);

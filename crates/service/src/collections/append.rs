@@ -26,6 +26,7 @@ use crate::{
     limits::{APPEND_OVERHEAD_BYTES_MAX, STAGED_COLLECTION_SECONDS},
 };
 
+/// The value of `AppendStep::ttl_code` that clears the expiry. No TTL has this code.
 const NO_TTL_CODE: u64 = 0;
 
 /// A request to add elements to a collection, which is created if it does not exist.
@@ -86,7 +87,7 @@ pub(super) struct AppendStep {
     last_id: Option<String>,
     #[serde(default)]
     pub(super) groups: Vec<GroupRecord>,
-    /// `None` keeps the expiry, and [`NO_TTL_CODE`] clears it.
+    /// The new TTL, encoded by `Ttl::code`. `None` keeps the expiry, and `NO_TTL_CODE` clears it.
     ttl_code: Option<u64>,
     idempotency: Option<(String, [u8; 32])>,
     #[serde(skip)]
@@ -204,14 +205,17 @@ impl AppendStep {
             return Ok(Attempt::First { record_keys });
         };
 
+        // The record's name combines the collection's key and the idempotency key. A key cannot
+        // contain NUL, so the combination is unambiguous.
         match read_record(view, &format!("{}\0{name}", key.as_str()), request_hash)? {
             IdempotencyRecord::Unused(record_key) => record_keys.push(record_key),
             IdempotencyRecord::SameRequest { length } => return Ok(Attempt::Retry { length }),
             IdempotencyRecord::OtherRequest => return Err(ServiceError::IdempotencyMismatch.into()),
         }
 
-        // Earlier versions share one record among all collections. It is kept for retries during an
-        // upgrade, but it does not cause a mismatch.
+        // Earlier versions name the record after the idempotency key alone. That record is also
+        // read and written, for retries during an upgrade. All collections share it, so a different
+        // request in that record is not a mismatch.
         match read_record(view, name, request_hash)? {
             IdempotencyRecord::Unused(record_key) => record_keys.push(record_key),
             IdempotencyRecord::SameRequest { length } => return Ok(Attempt::Retry { length }),
@@ -349,7 +353,9 @@ impl AppendStep {
     fn raise_last_id(&self, collection: &mut Collection) -> Result<(), ViewError> {
         let Some(last_id) = &self.last_id else { return Ok(()) };
 
-        match parse_stream_id(last_id.as_bytes(), 0) {
+        // An ID such as `5` means `5-0`.
+        let default_sequence = 0;
+        match parse_stream_id(last_id.as_bytes(), default_sequence) {
             Some(id) if self.kind == CollectionKind::Stream => {
                 collection.set_last_id(collection.last_id().max(id));
                 Ok(())

@@ -32,6 +32,9 @@ use crate::{
     limits::{DOCUMENT_ATTEMPTS_MAX, DOCUMENT_PAGE_MS_MAX},
 };
 
+/// A retry count with which a read is repeated for as long as its keys change during the read.
+const UNLIMITED_RETRIES: u32 = u32::MAX;
+
 /// The form in which a listing returns a hash that has field TTLs.
 #[derive(Clone, Copy)]
 pub(crate) enum FieldTtlListing {
@@ -65,8 +68,9 @@ pub(super) fn cannot_be_assembled(error: &ServiceError) -> bool {
 }
 
 impl Service {
-    /// Replaces the head of a paged hash with its JSON object. Returns `None` if the hash has
-    /// changed since the head was read.
+    /// Replaces the head of a paged hash with its JSON object, at the revision of that head. `head`
+    /// may lack its value, so the key is read again unless `head` already contains the fields.
+    /// Returns `None` if the hash has changed since the head was read.
     pub(crate) async fn document_at(
         &self,
         mut head: Entry,
@@ -166,7 +170,7 @@ impl Service {
         // listed.
         let caller = Arc::clone(Caller::unrestricted());
         let keys = vec![key.clone()];
-        let read = self.read_snapshot(caller, keys, u32::MAX, move |view| {
+        let read = self.read_snapshot(caller, keys, UNLIMITED_RETRIES, move |view| {
             read_document_unless_field_ttls(view, &key)
         });
         Ok(read.await??)
@@ -192,7 +196,7 @@ impl Service {
             return Ok(Some(entry));
         }
 
-        self.current_document(&key, projection, consistency, u32::MAX).await
+        self.current_document(&key, projection, consistency, UNLIMITED_RETRIES).await
     }
 
     /// Returns the current entry of a hash that keeps changing. Without snapshots, it gives up

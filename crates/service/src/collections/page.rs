@@ -4,6 +4,15 @@
 //! Every cell starts with a big-endian sort key, whose width is fixed for the tree. In a leaf
 //! (level 0), the rest of the cell is opaque. In an inner page, the sort key is the lowest one in a
 //! child, and it is followed by the child's page number and its number of elements.
+//!
+//! ```text
+//! page        level (1), then for each cell: length (2), cell
+//! leaf cell   sort key, opaque bytes
+//! inner cell  sort key, page number (6), element count (6)
+//! ```
+//!
+//! Lengths, page numbers and counts are little-endian. An element's *rank* is the number of
+//! elements that precede it in or below a page.
 
 use std::{ops::Range, sync::Arc};
 
@@ -56,8 +65,12 @@ pub(super) struct ChildPosition {
 impl ChildRef {
     /// Decodes the end of an inner cell. Returns `None` if the cell is too short.
     pub(super) fn from_cell(cell: &[u8]) -> Option<Self> {
-        // Each six-byte number is loaded as eight bytes, and the shifts then remove the two bytes
-        // that belong to the other number.
+        // Each little-endian number of six bytes is loaded as eight bytes, and the shifts then
+        // remove the two bytes that belong to the other number:
+        //
+        //     numbers  p p p p p p c c c c c c
+        //     page     p p p p p p c c            the two high bytes are cleared
+        //     count            p p c c c c c c    the two low bytes are shifted out
         let numbers: &[u8; CHILD_BYTES] = cell.last_chunk()?;
         let [page @ .., _, _, _, _] = numbers;
         let [_, _, _, _, count @ ..] = numbers;
@@ -230,7 +243,8 @@ impl TreePage {
             count = count.checked_add(if level == 0 { 1 } else { elements_below(cell)? })?;
         }
 
-        // The cells after the range move. The shift wraps around if the page shrinks.
+        // The cells after the range move by the change in size. If the page shrinks, the shift is a
+        // negative number in two's complement, so the wrapping addition lowers the offsets.
         let shift = added_bytes.wrapping_sub(removed_bytes) as u32;
         bytes.extend_from_slice(self.encoded(range.end..self.len())?);
         offsets.extend(
@@ -291,6 +305,7 @@ fn index_leaf_cells(
     offsets: &mut Vec<u32>,
 ) -> Option<u64> {
     while cells.len() >= LENGTH_BYTES {
+        // `cells` is the unread end of the page, so this is the offset of the next cell.
         offsets.push(page_size.wrapping_sub(cells.len() as u32));
         let cell = take_cell(&mut cells)?;
         if cell.len() < key_bytes {
@@ -347,7 +362,8 @@ fn take_cell<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Returns whether `bytes` starts with a sort key that is less than `key`. Keys of eight bytes are
-/// compared as integers.
+/// compared as integers. For other widths, the bytes after the sort key cannot change the result,
+/// because a slice that starts with `key` is never less than `key`.
 #[inline]
 fn starts_below(bytes: &[u8], key: &[u8]) -> bool {
     match (bytes.first_chunk(), key.as_array()) {

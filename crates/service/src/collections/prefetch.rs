@@ -1,5 +1,9 @@
 //! Reads the hidden entries (*parts*) for many members of a paged collection at once, so that a
 //! command does not need a round trip to the store for each member.
+//!
+//! Finding a member takes up to three dependent reads. Its *index entry* maps the member's hash to
+//! its *sort key*, such as a score. The sort key leads to a *leaf* of the collection's tree. A
+//! large payload is stored outside the leaf, as an *overflow value*.
 
 use super::{collection::Collection, page::ChildRef, paged::PagedElements, part_keys::hash};
 use crate::{
@@ -22,7 +26,8 @@ pub enum MemberUse {
 }
 
 impl Collection {
-    /// Call this before using the item at `index`. At intervals, it reads ahead for the next items.
+    /// Call this before using the item at `index`. At every `PREFETCHED_MEMBERS_MAX`th item, it
+    /// reads ahead for that many items. `member` returns an item's member and its use.
     pub fn prefetch<T>(
         &self,
         view: &mut TransactionView,
@@ -56,6 +61,7 @@ impl PagedElements<'_> {
         self.view.fetch_parts(index_keys.collect());
 
         let sort_keys = self.needed_sort_keys(members)?;
+        // A single sort key has no round trip to share.
         if sort_keys.len() < 2 {
             return Ok(());
         }

@@ -142,6 +142,8 @@ impl TransactionBundle {
         }
     }
 
+    /// A `Queued` bundle consists of jobs that are connected by shared keys. Its last job counts as
+    /// a `Single` bundle when `next_step` decides how that job continues.
     fn become_single_if_one_job_is_left(&mut self) {
         if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
             self.kind = BundleKind::Single;
@@ -154,7 +156,8 @@ impl TransactionBundle {
         self.source = ReadSource::Store;
     }
 
-    /// Replies to the jobs after their commit, and passes the locks on.
+    /// Replies to the jobs after their commit, and passes the locks on. On busy keys, the bundle
+    /// may first wait for its clients to send their next commands (`returning_clients.rs`).
     async fn finish(&mut self) {
         let service = Arc::clone(&self.service);
         let returning_clients = if self.holds_back_next_commit() {
@@ -266,11 +269,13 @@ impl Drop for TransactionBundle {
 
 /// Starts jobs that have left the lock queue.
 fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, handover: &Handover) {
-    // Pages of a remote store are read on a thread, which a combined bundle cannot use.
+    // Only a remote store hands over pages. Its pages are read on a blocking thread, which a
+    // bundle that combines unrelated jobs cannot use.
     let may_combine = handover.pages.is_none();
 
     for (kind, jobs) in ready.into_iter().flat_map(|jobs| bundle_released(jobs, may_combine)) {
-        // The store must not wait for a job that may be slow.
+        // The store must not wait for a job that may be slow. The modes up to `Trial` run on an
+        // async worker, and the later ones need a blocking thread.
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
         let hold = if is_short { handover.hold.clone() } else { None };
 

@@ -3,7 +3,9 @@
 //! Reading, committing and waiting for the store cost much more than a typical transaction itself.
 //! Short jobs that are ready at the same time therefore form one bundle, even if they share no keys.
 //!
-//! The cost of a job is measured in *steps*, an estimate of its number of small operations.
+//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. The jobs of
+//! a `Queued` bundle are connected by shared keys, and a `Combined` bundle joins several unrelated
+//! groups. The cost of a job is measured in *steps*, an estimate of its number of small operations.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +33,7 @@ pub(super) fn bundle_released(
 
     for group in split_by_keys(jobs) {
         let steps: usize = group.iter().map(steps_of).sum();
+        // The modes up to `Trial` run on an async worker, and the later ones need a thread.
         let is_short = group.iter().all(|job| job.mode() <= JobMode::Trial);
         let is_combinable = may_combine && is_short && steps <= COMBINED_STEPS_MAX;
         if !is_combinable {

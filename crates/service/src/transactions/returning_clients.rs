@@ -1,16 +1,19 @@
 //! Lets clients that write to a busy key in a loop share one commit.
 //!
-//! Such a client sends its next command as soon as it has a reply. That is just too late for the next
-//! bundle, so the clients fall into two halves, and each command waits for two commits. After a slow
-//! commit, a bundle therefore replies first, and keeps its locks until three quarters as many jobs have
-//! joined the lock queue as it has replied to.
+//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit.
 //!
-//! Waiting is useless if the clients do other work between their commands. It lasts at most as long
-//! as the commit did, and after a wait that reaches this limit, no bundle waits for many commits.
+//! Such a client sends its next command as soon as it has a reply. That is just too late for the
+//! next bundle, so the clients fall into two halves, and each command waits for two commits. After
+//! a slow commit, a bundle therefore replies first, and keeps its locks until about three quarters
+//! of its clients have returned. Any new job in the lock queue counts as a returning client.
 //!
-//! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. The count is
-//! kept in quarters of a job, so that it stays an integer. For example, a bundle of 8 jobs adds 24
-//! quarters in `expect`. Each `record_arrival` subtracts 4, so the sixth arrival ends the wait.
+//! Waiting is useless if the clients do other work between their commands. A wait therefore lasts
+//! at most as long as the commit did. If a wait reaches this limit, waiting is *paused*, which
+//! means that all bundles skip the wait for a while.
+//!
+//! The number of expected jobs is kept in quarters of a job, so that it stays an integer. For
+//! example, a bundle of 8 jobs adds 24 quarters in `expect`. Each `record_arrival` subtracts 4, so
+//! the sixth arrival ends the wait.
 
 use std::{
     sync::{
@@ -67,8 +70,9 @@ impl ReturningClients {
         let all_returned = self.all_returned.notified();
         self.expected.fetch_add(jobs * QUARTERS_PER_REPLY, Relaxed);
 
-        // The store postpones its next commit for `hold_time`. Half of that time must remain for
-        // running the next bundles.
+        // The store postpones its next commit for `hold_time`, which is at most twice the commit
+        // time. Half of that time must remain for running the next bundles. The limit is therefore
+        // about one commit, and the pause below lasts about `RETURN_PAUSE_COMMITS` commits.
         let limit = hold_time(commit_time) / 2;
         Some(async move {
             let result = timeout(limit, all_returned).await;

@@ -135,6 +135,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         let directory = &context.directory;
         let old = self.database.load_full();
 
+        // The data directory takes over the snapshot's files, but switches to them only once they
+        // have been opened. If they cannot be opened, the old database stays in use.
         let new_path = directory
             .adopt_snapshot(snapshot)
             .map_err(|error| EngineError::Write(error.to_string()))?;
@@ -147,6 +149,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         };
         directory.switch_to(&new_path).map_err(|error| EngineError::Write(error.to_string()))?;
 
+        // Only a read at a revision above `inherited_revision` is known to come from the new
+        // database, so that limit must cover the revisions that the old database has served.
         let mut new =
             DatabaseGeneration::new(storage, new_path, tip, Arc::clone(&old.log), context);
         new.inherited_revision = new.inherited_revision.max(old.position().revision);

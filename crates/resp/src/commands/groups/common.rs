@@ -7,6 +7,7 @@ use crate::{
     handler::command::CommandContext,
 };
 
+/// Returns the current time in Unix milliseconds.
 pub(super) const fn now(context: &CommandContext<'_>) -> u64 {
     context.now_ms().unsigned_abs()
 }
@@ -40,8 +41,8 @@ pub(super) fn subcommand_syntax(command: &str, subcommand: &[u8]) -> CommandErro
 /// Each batch of a [`PendingScan`] is this many times as long as the previous one.
 const BATCH_GROWTH_FACTOR: u64 = 4;
 
-/// Iterates over pending entries while a command changes them. It reads growing batches, so that a
-/// command that stops early reads little.
+/// Iterates over *pending* entries, which were delivered but not acknowledged, while a command
+/// changes them. It reads growing batches, so that a command that stops early reads little.
 pub(super) struct PendingScan {
     /// The ID at which the next batch starts, or `None` after the last batch.
     from: Option<u128>,
@@ -87,12 +88,12 @@ pub(super) fn first_id(
 
 /// Returns the number of entries that were ever added up to and including `id`, or `None` in the
 /// cases in which Redis does not know it. `counted` is the group's own count. That count is
+/// unreliable if `XDEL` has left a gap that the group has not passed.
 ///
 /// Two kinds of removal matter. A trim removes the oldest entries, so the number before the first
 /// entry is still known. `XDEL` can leave a *gap* among the stored entries, and only the highest
 /// deleted ID is recorded. For example, if the IDs 1 to 10 were added and 1 to 4 were trimmed, the
 /// result without `counted` is 4 for ID 3, 5 for ID 5, `None` for ID 7 and 10 for ID 10.
-/// unreliable if `XDEL` has left a gap that the group has not passed.
 pub(super) fn entries_up_to(
     context: &mut CommandContext<'_>,
     stream: &Collection,

@@ -23,7 +23,11 @@ use crate::{
 
 impl TransactionView {
     /// If a job only read one stored entry, removes that read from the commit and returns `true`.
-    /// Such a read is already linearizable, so the job does not have to wait for its bundle.
+    /// Such a read is already linearizable, so the job does not have to wait for its bundle, which
+    /// is the list of jobs that share this view and its commit.
+    ///
+    /// The job must still wait if it may have seen an earlier job's uncommitted write
+    /// (`may_see_others`), or if the view was read without a read barrier (`may_be_stale`).
     pub(in crate::transactions) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
         let only_read_store = usage.writes == 0 && !usage.may_see_others;
@@ -55,22 +59,31 @@ impl TransactionView {
     }
 
     /// Builds the batch that commits the writes on the condition that all reads are still valid.
-    /// Reads of a single key or from a single snapshot need none, unless they include parts.
+    ///
+    /// The batch is omitted if nothing was written and all reads are known to show one state of the
+    /// store. That is the case in two situations:
+    ///
+    /// - A snapshot has served all reads.
+    /// - The keys were read together or only one key was read, and no parts await validation.
     pub(in crate::transactions) fn into_commit(mut self) -> PendingCommit {
-        let is_one_read = self.slots.len() == self.snapshot_slot_count;
-        let mut names = self.name_writes();
+        // The first `snapshot_slot_count` slots come from one read of several keys.
+        let were_keys_read_together = self.slots.len() == self.snapshot_slot_count;
+        // These writes store the original Redis names of the keys that were shortened.
+        let mut name_writes = self.name_writes();
         let mut items = Vec::with_capacity(self.slots.len());
         items.extend(self.slots.into_iter().filter_map(KeySlot::into_item));
-        items.append(&mut names);
+        items.append(&mut name_writes);
 
         // Parts are read after their heads, so only a snapshot makes them consistent.
-        let are_keys_consistent = is_one_read || items.len() == 1;
+        let are_keys_consistent = were_keys_read_together || items.len() == 1;
         let is_consistent =
             self.snapshot.is_some() || (are_keys_consistent && !self.parts.needs_validation);
+        // A `Check` item has a condition, but writes nothing.
         let needs_nothing =
             is_consistent && items.iter().all(|item| item.mutation == Mutation::Check);
 
-        // Local pages are cheap to read again. Without a common snapshot, each one needs a condition.
+        // The next bundle can reuse the pages of a remote store. Local pages are cheap to read
+        // again. If the store has no common snapshot, each page needs its own condition.
         let keeps_pages =
             !self.reads_locally && self.resources.store.capabilities().common_snapshot;
 
@@ -154,7 +167,8 @@ impl TransactionView {
     }
 }
 
-/// Returns whether a change of this key would invalidate parts that were read.
+/// Returns whether a change of this key would invalidate parts that were read. That applies to the
+/// head of a paged collection, and to a part that was itself read with a condition on its revision.
 fn guards_parts(slot: &KeySlot) -> bool {
     slot.dependency == ReadDependency::Revision
         && (is_part(slot.key.as_str()) || slot.entry().is_some_and(is_paged_entry))
