@@ -41,6 +41,7 @@ pub(super) struct WorkingSpace {
     compaction_bytes: AtomicU64,
     /// The size of the blobs that `reclaim.rs` is relocating.
     pub(super) relocation_bytes: AtomicU64,
+    /// The size of the next level 0 compaction, as a percentage of the size that throttles writes.
     backlog_percent: AtomicU64,
 }
 
@@ -75,7 +76,9 @@ impl WorkingSpace {
             set_paused(db, &mut paused, files.family, must_pause);
         }
 
-        // Level 0 and the base level can each reach the base size before a compaction starts.
+        // The backlog is the input of the next level 0 compaction, and may use a quarter of the
+        // free space. Level 0 and the base level can each reach the base size before a compaction
+        // starts, so a limit below twice that size could throttle writes with no compaction due.
         let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
         self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
         self.compaction_bytes.store(largest_compaction, Ordering::Relaxed);
@@ -85,6 +88,7 @@ impl WorkingSpace {
     /// `None` if that compaction does not fit.
     pub(super) fn room_beside(&self, files: &FileSet, free: u64) -> Option<u64> {
         let input = self.input_bytes(files);
+        // The output omits the estimated share of rows that tombstones have deleted.
         let output = input - files.deleted_share(input, files.tombstones());
         let margin = COMPACTION_MARGIN_BYTES.min(free / 2);
         (free - margin).checked_sub(output)

@@ -5,6 +5,9 @@
 //! next task that finishes its statement picks them up. A statement is always sent after its reads
 //! arrived, so each read sees all writes that were acknowledged before it (clause C4 of the storage
 //! contract).
+//!
+//! The shared statement returns only small values. A key is read again with its own statement
+//! (`ReadIndividually`) if its value is needed but missing from the row, or if it has just expired.
 
 use std::{convert::identity, sync::Arc, time::Duration};
 
@@ -129,6 +132,8 @@ impl PostgresState {
         let needs_values = group.iter().any(|waiter| waiter.projection == Projection::Full);
         let inline_max =
             if needs_values { bigint(DATABASE_SMALL_VALUE_BYTES) } else { NO_INLINE_VALUES };
+        // `retried!` runs the query on a connection from the pool, which it names `pooled`.
+        // `identity` leaves the error as a `QueryError`, which `read_group` needs to examine.
         let rows = retried!(self, pooled => pooled.query(&pooled.statements.read_small, &[&names, &inline_max]), identity)?;
 
         let mut found = foldhash::HashMap::default();
@@ -151,11 +156,13 @@ impl PostgresState {
         let read_individually = BatchedRead::ReadIndividually { value_len: header.value_len };
         match visibility_of(&stored, now) {
             RowVisibility::Missing => return Ok(BatchedRead::Read(None)),
+            // A writer may still treat this entry as live, so the row does not prove its absence.
             RowVisibility::JustExpired => return Ok(read_individually),
             RowVisibility::Live => {}
         }
 
-        // A header is not enough if its media type must be checked against the value.
+        // A stored JSON media type may have to be verified against the value (`json_tag.rs`). Even
+        // a read of the header then needs the value.
         let is_row_sufficient = match waiter.projection {
             Projection::Header => !rows::needs_value(row, &header)?,
             Projection::Full => header.value_len <= DATABASE_SMALL_VALUE_BYTES,

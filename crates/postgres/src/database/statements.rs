@@ -23,11 +23,16 @@ pub(super) enum SqlQuery {
 }
 
 /// Defines `Statements`, with one field for each name. The text comes from `sql/<name>.sql`.
+///
+/// For the name `read`, the field is `read: SqlQuery`. `prepare` fills it with the prepared
+/// statement and the text of `sql/read.sql`. `to_unprepared` keeps the statement's parameter types
+/// and passes the text through `unprepared_text`.
 macro_rules! statements {
     ($($name:ident),+ $(,)?) => {
         pub(super) struct Statements {
             pub(super) schema: SchemaQualifier,
-            /// Whether the queries fail if row-level security applies.
+/// Whether each unprepared `SELECT` is wrapped in a *guard*, which makes the query fail
+/// if row-level security applies (`row_security.rs`).
             pub(super) has_guards: bool,
             $(pub(super) $name: SqlQuery),+
         }
@@ -86,6 +91,7 @@ impl Statements {
 impl SqlQuery {
     /// Returns the form of the statement to use for an array of `keys` keys. A large array needs a
     /// new plan, because a plan that was cached for a tiny table compares each row with each key.
+    /// PostgreSQL plans an unprepared statement each time, so a large array gets that form.
     pub(super) fn for_keys(&self, keys: usize) -> Cow<'_, Self> {
         match self {
             Self::Prepared(_, sql) if keys > DATABASE_CACHED_PLAN_KEYS_MAX => {

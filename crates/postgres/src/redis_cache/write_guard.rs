@@ -5,6 +5,9 @@
 //! the backing store, and nodes may use the cache only while it is open. A *lease* is a reading of
 //! the fence that a node trusts for a limited time. `mod.rs` describes the protocol.
 //!
+//! The fence reopens only after the nodes have *agreed* to that in their heartbeats. A *server* is
+//! one incarnation of the database server, and an *instance* is one Redis process with its data.
+//!
 //! A write passes through these steps:
 //!
 //! 1. `prepare_write` makes sure that this node has *joined* the fence with a recent heartbeat, so
@@ -227,6 +230,8 @@ impl CacheCoordinator {
         let Some(connection) = self.reconnector.current() else {
             return self.prepare_without_markers(keys).await;
         };
+        // Registration fails if markers in this instance would not protect the write, for example
+        // because the fence is open for another instance.
         let Some((write, closed_since)) =
             self.fencing.register_marked(&connection.instance, &lease.fence)
         else {
@@ -281,6 +286,9 @@ impl CacheCoordinator {
     /// Closes the fence, unless it is already closed and this node has not agreed to open it since.
     /// Registers `write`, or a new write, as unprotected. Returns its ID and the time since which
     /// the fence has been closed.
+    ///
+    /// `register_unprotected` returns `None` unless this node can rely on the fence being closed,
+    /// so each early return below saves a fence operation.
     pub(super) async fn ensure_closed(
         &self,
         write: Option<WriteId>,
@@ -400,6 +408,7 @@ impl Drop for PendingCacheWrite {
     fn drop(&mut self) {
         let CacheCoordinator { fencing, background_ops, times, .. } = &*self.coordinator;
         if *self.may_take_effect.get_mut() {
+            // The outcome is unknown, so the write counts as possible until its markers expire.
             let now = BootInstant::now();
             let until = now.after(times.marker_ttl);
             fencing.record_unknown(self.write, Arc::clone(&self.keys), until, now);

@@ -3,6 +3,9 @@
 //! A small hash is stored as a JSON object, which cannot hold TTLs. `update_with_ttls` therefore
 //! converts the hash to a collection if a field will get a TTL, and `NewTtls` tells it which fields
 //! may get one. `read` takes one closure for a JSON object and one for a collection, in that order.
+//!
+//! `update` and `store` edit a hash without giving any field a TTL. Their third argument lists the
+//! names and values that the command may add, so it is `&[]` if the hash cannot grow.
 
 use bytes::Bytes;
 use kvstore_service::{FieldExpiry, FieldTtl, MemberUse, Permission};
@@ -31,8 +34,9 @@ const CONDITION_NOT_MET: Reply = Reply::Integer(0);
 const CHANGED: Reply = Reply::Integer(1);
 const DELETED: Reply = Reply::Integer(2);
 
-/// Estimates the extra work of a command, which is normally one step for every four arguments. A
-/// change of a TTL removes a field and inserts it elsewhere, so that amount is counted again.
+/// Estimates the extra work of changing TTLs, in the *steps* that measure a transaction's work. A
+/// command normally counts one step for every four arguments. A change of a TTL removes a field and
+/// inserts it elsewhere, so this returns the same amount again.
 pub(super) const fn move_steps(arguments: &[Bytes]) -> usize {
     arguments.len() / 4
 }
@@ -112,12 +116,15 @@ pub(super) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
     if let Some(condition) = condition {
         check_write_permission(context, name)?;
+        // The condition requires either that all fields exist or that none does.
         let must_exist = condition == SetCondition::AllExist;
         if expiries(context, name, pairs)?.iter().any(|expiry| expiry.exists() != must_exist) {
             return Ok(false.into());
         }
     }
 
+    // A deadline in the future needs a collection. Keeping or removing TTLs does not, and a
+    // deadline that has passed deletes the fields.
     match change {
         TtlChange::Set(ttl @ FieldTtl::Until(_)) => {
             update_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))
@@ -195,7 +202,8 @@ fn check_write_permission(context: &CommandContext<'_>, name: &[u8]) -> Result<(
     Ok(context.view.caller().check_key(Permission::Write, &key)?)
 }
 
-/// Returns the expiry of the field that each item starts with.
+/// Returns the expiry of the field that each item starts with. An item is either a field with its
+/// value or a field alone, which `as_chunks::<1>` wraps in an array.
 fn expiries<const N: usize>(
     context: &mut CommandContext<'_>,
     name: &[u8],

@@ -20,6 +20,9 @@ use crate::{
     protocol::reply::Reply,
 };
 
+// An arity counts the command and the subcommand too, and a negative arity is a minimum. For
+// example, `CONFIG GET` needs at least three words. `Subcommands::other` handles the calls that a
+// command does not match, by replying to `HELP` or returning an error.
 pub(super) const CONFIG: Subcommands =
     Subcommands { command: "config", arities: &[("get", -3), ("set", -4)] };
 
@@ -47,7 +50,8 @@ pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResu
         state.time_micros = Some(view.now().as_micros());
     }
 
-    // All calls within one script or `MULTI` block return the same time.
+    // All calls within one script or `MULTI` block return the same time. `node.time.next` makes the
+    // times of separate calls on this node increase, even if the clock is slightly behind.
     let micros = *state.time_micros.get_or_insert_with(|| {
         node.time.next(|| node.service.store_clock().max(view.now()).as_micros())
     });
@@ -108,6 +112,7 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
 
 /// Implements `CONFIG SET notify-keyspace-events`. If the setting is repeated, the last value wins.
 fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    // The arguments must be pairs of a name and a value, with nothing left over.
     let (pairs, []) = arguments.as_chunks() else { return Err(SYNTAX) };
     let [_, value] = pairs.last().ok_or(SYNTAX)?;
     let unknown = pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events");
@@ -152,6 +157,7 @@ pub(super) fn waitaof(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> 
         return Err(CommandError::text("ERR value is out of range, value must between 0 and 1"));
     }
 
+    // The arguments are `numlocal numreplicas timeout`, so `rest` has the arguments of `WAIT`.
     parse_count(rest.first().ok_or(SYNTAX)?)?;
     Ok(Reply::Array(vec![Reply::Integer(1), wait(context, rest)?]))
 }
@@ -229,7 +235,8 @@ fn command_info(spec: &CommandSpec) -> Reply {
         ("movablekeys", has_movable_keys),
     ];
 
-    // These are the positions of the first and the last key, and the step between keys.
+    // These are the positions of the first and the last key, and the step between keys. The command
+    // name is at position 0, and -1 is the last argument. Zeros mean that no key has a fixed place.
     let key_positions = match spec.keys {
         KeyPositions::None | Counted | CountedFirst | GroupStreams | Streams => [0, 0, 0],
         KeyPositions::AllButFirst => [2, -1, 1],
@@ -245,7 +252,8 @@ fn command_info(spec: &CommandSpec) -> Reply {
     let flags = Reply::Set(flags.map(|(flag, _)| Reply::status(flag)).collect());
     let mut fields = vec![Reply::bulk(spec.name), Reply::Integer(spec.arity.into()), flags];
     fields.extend(key_positions.map(Reply::Integer));
-    fields.extend(std::iter::repeat_n(Reply::Set(Vec::new()), 4));
+    let empty_field_count = 4;
+    fields.extend(std::iter::repeat_n(Reply::Set(Vec::new()), empty_field_count));
     Reply::Array(fields)
 }
 

@@ -21,11 +21,17 @@ use crate::{
 /// The options of `ZADD`, named as in Redis.
 #[derive(Default)]
 struct AddOptions {
+    /// Only add new members.
     nx: bool,
+    /// Only update existing members.
     xx: bool,
+    /// Only update a member if its score increases.
     gt: bool,
+    /// Only update a member if its score decreases.
     lt: bool,
+    /// Count changed members in the reply, in addition to new ones.
     ch: bool,
+    /// Add to the current score, and reply with the result.
     incr: bool,
 }
 
@@ -45,6 +51,7 @@ impl AddOptions {
             arguments = rest;
         }
 
+        // There must be at least one pair, and no argument may be left over.
         let (pairs @ [_, ..], []) = arguments.as_chunks() else { return Err(SYNTAX) };
         self.validate(pairs.len())?;
         Ok((self, pairs))
@@ -90,6 +97,7 @@ impl AddOptions {
     }
 }
 
+/// Decodes a sort key, which is the form of a score by which the set orders its members.
 pub(super) fn score_of(sort_key: u128) -> f64 {
     Element::new(sort_key, Bytes::new()).score()
 }
@@ -123,6 +131,7 @@ fn add_members(
         let mut new_score = None;
 
         for (index, &(score, member)) in scores.iter().enumerate() {
+            // At intervals, this reads ahead for the members that follow `index`.
             set.prefetch(context.view, (&scores, index), |(score, member)| {
                 (member, MemberUse::MoveTo(score_key(*score)))
             })?;
@@ -223,6 +232,8 @@ fn pop_members(
     mut limit: ReplyLimit,
 ) -> Result<Vec<Reply>, CommandError> {
     update(context, name, SortedSet, |context, set| {
+        // `take` selects ranks at one end of a range. The reply limit may end the read early, so
+        // only the members that are in the reply are removed.
         let range = take(0..set.len(), count, direction);
         let popped = limit.read(context, set, range.clone(), direction, member_with_score)?;
 

@@ -131,12 +131,15 @@ impl RespConnection<'_> {
     ) -> Option<CommandResult> {
         let mut puts = Vec::with_capacity(requests.len());
         let mut arguments = Vec::new();
+        // The original names that are too long for a key, and must be stored with their keys.
         let mut names = Vec::new();
         let now_ms = session.store_clock().as_micros() / 1_000;
 
         for request in requests {
             arguments.clear();
             arguments.extend(request.arguments());
+            // `puts` is the command's function that reports each of its puts to a callback. It is
+            // missing, or returns `None`, unless the call is valid and independent of stored data.
             let for_each_put = request.spec?.options.puts?;
             for_each_put(&arguments, now_ms, &mut |name, value, ttl| {
                 let mutation = Mutation::Put { value: value.clone().into(), ttl };
@@ -151,6 +154,7 @@ impl RespConnection<'_> {
 
         let is_pipeline = requests.len() > 1;
         match session.put_all(puts, &names, is_pipeline).await {
+            // Nothing was applied, and some of the commands may succeed separately.
             Err(error) if is_pipeline && error.may_succeed_in_parts() => None,
             Err(error) => Some(Err(error.into())),
             // `false` means that nothing was written, and that the commands need a transaction.
@@ -218,7 +222,7 @@ impl GetProgress {
             };
         };
 
-        // Any of the keys may have caused the error.
+        // Any of the keys may have caused the error, so single reads must find out which one did.
         let may_succeed_individually = error.may_succeed_individually();
         if key_count > 1 && may_succeed_individually {
             return GetStep::ReadSeparately;

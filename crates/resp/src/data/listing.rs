@@ -1,6 +1,10 @@
 //! Generates the range queries that page through a database's keys. The queries stay within the
 //! requested prefix and the caller's permitted prefixes. When they reach the keys of another
 //! database, they skip all of them with a single seek. The caller executes the queries.
+//!
+//! Database *n* has the keys under `db<n>:`, and database 0 has all other keys. A listing of
+//! database 0 can therefore run into other databases: `a`, `db1:x` and `e` are stored in this
+//! order, but only `a` and `e` belong to database 0.
 
 use kvstore_service::{Caller, Permission};
 use kvstore_types::{
@@ -12,7 +16,8 @@ use crate::{data::databases::DatabaseNumber, error::CommandError};
 pub(crate) struct KeyListing {
     /// `None` lists the keys of all databases.
     database: Option<DatabaseNumber>,
-    /// The remaining prefixes in reverse order. They do not overlap.
+    /// The remaining prefixes, which do not overlap. They are in reverse order, so the last one is
+    /// being listed.
     prefixes: Vec<String>,
     /// The last key that was examined.
     after: Option<Key>,
@@ -75,7 +80,8 @@ impl KeyListing {
         prefixes.sort_unstable();
         prefixes.dedup_by(|later, earlier| later.starts_with(&**earlier));
 
-        // Drop the prefixes that the cursor has passed.
+        // Keep only the prefixes that contain the cursor or follow it. The cursor has passed the
+        // others.
         prefixes.retain(|prefix| {
             after.as_ref().is_none_or(|after| {
                 after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
@@ -107,6 +113,7 @@ impl KeyListing {
     /// its range.
     pub(crate) fn advance(&mut self, next: Option<Key>) -> Result<(), CommandError> {
         let Some(next) = next else {
+            // The current prefix is finished, so move the cursor past all of its possible keys.
             self.after = self.prefixes.pop().and_then(|prefix| last_key_with_prefix(&prefix));
             return Ok(());
         };

@@ -9,7 +9,8 @@ use crate::limits::PLAIN_HASH_BYTES_MAX;
 
 pub(super) struct PlainHash {
     pub(super) json: Bytes,
-    /// The offsets of each field's name and value, which both include their quotes.
+    /// The offsets of the opening quotes of each field's name and value. For `{"a":"1","b":"2"}`,
+    /// they are `[1, 5]` and `[9, 13]`.
     fields: Vec<[u16; 2]>,
 }
 
@@ -20,6 +21,8 @@ impl PlainHash {
             return None;
         }
 
+        // `from_name` and `from_value` are the rest of the JSON from a name or a value onward, so
+        // their lengths give the offsets.
         let mut from_name = json.strip_prefix(b"{")?;
         let mut fields = Vec::with_capacity(json.len() / 8);
         loop {
@@ -79,6 +82,8 @@ impl PlainHash {
     fn spans(&self) -> impl Iterator<Item = (Range<usize>, Range<usize>)> {
         self.fields.iter().enumerate().map(|(index, offsets)| {
             let [name, value] = offsets.map(usize::from);
+            // `next` is the offset of the next name, or the end of the JSON. In both cases, the
+            // byte before it is the `,` or `}` that follows the value.
             let next =
                 self.fields.get(index + 1).map_or(self.json.len(), |[next, _]| (*next).into());
 

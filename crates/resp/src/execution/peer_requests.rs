@@ -41,13 +41,16 @@ impl RespNode {
         drop(request.response.send(response));
     }
 
-    /// Returns the response, or `None` to decline the message.
+    /// Returns the response, or `None` to decline the message. A message is one byte for its kind,
+    /// followed by a payload. The response is empty if the sender needs no data.
     async fn handle_peer_message(&self, body: Bytes) -> Option<Bytes> {
         let kind = *body.first()?;
         let payload = body.slice(1..);
 
         match kind {
             SUBSCRIBERS => {
+                // The peer announces its subscriber counts. An announcement may contain only
+                // changes, which this node cannot always apply.
                 let counts = self.channels.cluster.as_ref()?;
                 let is_applied =
                     counts.receive(&payload, &self.shares.remote_subscriptions) == Ok(true);

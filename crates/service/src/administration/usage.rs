@@ -126,6 +126,7 @@ impl Session<'_> {
         let mut scopes = self.caller.prefixes(Permission::Read)?;
         scopes.retain(|scope| scope.starts_with(prefix));
         scopes.sort_unstable();
+        // In sorted order, a prefix is followed by the prefixes that it covers, which are dropped.
         scopes.dedup_by(|later, earlier| later.starts_with(*earlier));
         if scopes.is_empty() { Err(forbidden) } else { Ok(scopes) }
     }
@@ -174,7 +175,8 @@ impl Session<'_> {
         };
 
         // The head of a hash counts JSON escapes that are not stored, so a sample estimates them.
-        // Sampling small hashes or huge fields would make the scan read most of the data.
+        // Sampling small hashes or huge fields would make the scan read most of the data. The hash
+        // must therefore fill at least one sample, and its average field must be smaller than one.
         let size_in_samples = size.bytes / USAGE_SAMPLE_BYTES;
         let is_large = size_in_samples >= 1;
         let has_small_fields = size_in_samples < size.length;
@@ -316,7 +318,9 @@ fn next_cursor<'a>(
         return Some(&last.key);
     }
 
-    // The next request skips the rest of this scope, which is empty, and reads the next scope.
+    // A request ends with its scope, and the cursor is the scope's last key. The next request
+    // finds nothing after that key and goes on to the next scope. An empty page has no last key, so
+    // in that case the current request goes on.
     let is_scope_finished = page.next.is_none();
     if is_scope_finished && has_more_scopes {
         return page.entries.last().map(|entry| &entry.key);
@@ -379,7 +383,8 @@ fn rank<T: Ord>(
 ) {
     let place = ranking.partition_point(|other| measure(other) >= measure(usage));
 
-    // If the rivals already fill all places, the key replaces the last one or is not ranked.
+    // `last` is the index of the rival in the last allowed place, if the rivals fill all places.
+    // The key is not ranked if it would follow that rival, and otherwise pushes that rival out.
     let mut ranked_rivals = ranking
         .iter()
         .enumerate()

@@ -17,6 +17,12 @@
 //! A *rank* counts from the first element, while a *position* counts from the end at which the read
 //! starts. In a reverse read of 10 elements, position 0 is rank 9, and a cursor with a sort key
 //! starts with `r`.
+//!
+//! For example, a sorted set has the scores 1, 5, 5, 5 and 9. After a page of three elements, the
+//! cursor has the sort key of the score 5 and the count 2, so the next page starts at the third 5.
+//!
+//! A collection's *head* is the entry under its key. An *inline* collection keeps its elements in
+//! the head, and a *paged* collection keeps them in a tree.
 
 use bytes::Bytes;
 use kvstore_types::{CollectionKind, GroupRecord, Key, Projection, limits::ELEMENTS_MAX};
@@ -107,8 +113,16 @@ impl ElementsPage {
 enum ElementCursor {
     Start,
     Position(u64),
-    SortKey { sort_key: u128, skipped: u64 },
-    Scan { cursor: u64, tree_tag: u64 },
+    /// `KEY-COUNT` or `KEY-TAG`. In the second form, `skipped` holds the tag.
+    SortKey {
+        sort_key: u128,
+        skipped: u64,
+    },
+    /// `sCURSOR-TAG`.
+    Scan {
+        cursor: u64,
+        tree_tag: u64,
+    },
 }
 
 /// Reads a collection in one direction. Its positions count from the end at which it starts.
@@ -231,7 +245,8 @@ impl PageContents {
 
 impl<'a> PageReader<'a> {
     fn new(collection: &'a Collection, query: &ElementsQuery) -> Self {
-        // The tag has its second bit set, so that it differs from the counts 0 and 1.
+        // The tag is a hash of the tree's ID. `| 2` makes the tag at least 2, so that it differs
+        // from the counts 0 and 1.
         let tree_tag = match collection.head.paged() {
             Some(head) if has_counters(collection.kind) => {
                 Some(hash(head.tree.as_str().as_bytes()) as u64 | 2)
@@ -347,7 +362,7 @@ impl<'a> PageReader<'a> {
         page.end += 1;
         page.last_key = element.sort_key;
 
-        // A field's deadline is part of its sort key.
+        // A field's deadline is part of its sort key, so clearing the sort key hides the deadline.
         if self.omits_deadlines {
             element.sort_key = 0;
         }
@@ -382,7 +397,8 @@ impl<'a> PageReader<'a> {
 
         let first = self.position_before(view, sort_key)?;
         let end = self.position_after(view, sort_key)?;
-        // The limit `end` also turns a tree's tag into a skip of at most one element.
+        // If `skipped` is a tree's tag, at most one element has the sort key. The limit `end` then
+        // makes the page start directly after that element, however large the tag is.
         Ok(first.saturating_add(skipped).min(end))
     }
 

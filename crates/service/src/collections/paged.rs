@@ -44,8 +44,8 @@ pub(super) struct PagedElements<'a> {
     pub(super) key: &'a Key,
     pub(super) kind: CollectionKind,
     pub(super) head: PagedHead,
-    /// The number of leaves that the last call of `next_cells` could read. It grows, so a long scan
-    /// rarely descends from the root, and a scan that stops early reads little.
+    /// The number of leaves that the last call of `next_cells` was allowed to read. It grows, so a
+    /// long scan rarely descends from the root, and a scan that stops early reads little.
     pub(super) leaves_max: usize,
 }
 
@@ -129,6 +129,7 @@ impl PagedElements<'_> {
         while !range.is_empty() {
             let mut cells = self.next_cells(&mut range, reverse)?.into_iter();
             for index in 0..cells.len() {
+                // At the start of each group of cells, fetch that group's overflow values together.
                 if index.is_multiple_of(PREFETCHED_PARTS_MAX) {
                     self.prefetch_payloads(cells.as_slice().iter().take(PREFETCHED_PARTS_MAX));
                 }
@@ -155,13 +156,15 @@ impl PagedElements<'_> {
 
         while is_in_page && !range.is_empty() {
             let start = range.start;
+            let reverse = false;
             tree.visit_leaves(
                 self,
                 range.clone(),
-                false,
+                reverse,
                 PREFETCHED_PARTS_MAX,
                 |leaf, positions| {
                     for index in positions {
+                        // The tag follows the sort key. `None` reports a malformed cell.
                         match leaf.cell(index)?.get(tree.key_bytes..)? {
                             [IN_PAGE, payload @ ..] => visit(payload),
                             [IN_OVERFLOW, ..] => is_in_page = false,
@@ -205,7 +208,8 @@ impl PagedElements<'_> {
 
     /// See [`CountedTree::seek`].
     pub(super) fn seek(&mut self, sort_key: u128) -> Result<(u64, Option<LeafCell>), ViewError> {
-        // A client's cursor can contain any number.
+        // A client's cursor can contain any number. One that does not fit in a cell's sort key is
+        // greater than all stored sort keys, so its rank is the end of the collection.
         if self.is_too_wide(sort_key) {
             return Ok((self.head.length, None));
         }
@@ -235,7 +239,8 @@ impl PagedElements<'_> {
         self.load(cell.ok_or_else(|| self.inconsistency())?)
     }
 
-    /// Gives a member that is stored in its page a new sort key. `to` is its rank afterward.
+    /// Gives a member that is stored in its page a new sort key. `from` is its current rank, and
+    /// `to` is its rank afterward.
     pub(super) fn move_member(
         &mut self,
         from: u64,
@@ -271,6 +276,7 @@ impl PagedElements<'_> {
             return Ok(start);
         }
 
+        // Binary search by hash among the elements that have this sort key.
         let (end, _) = self.seek(sort_key + 1)?;
         let mut ranks = start..end;
         while !ranks.is_empty() {
@@ -388,8 +394,9 @@ impl PagedElements<'_> {
         Ok(())
     }
 
-    /// Writes an element's overflow value and index entry, and returns its cell. A value keeps the
-    /// number of the one that it replaces, so that a reader who retries knows which parts it needs.
+    /// Writes an element's overflow value and index entry, and returns its cell. `freed` is the
+    /// number of the overflow value that the element replaces. Reusing that number lets a reader
+    /// that retries after the change ask for the same parts as before.
     fn store(&mut self, element: Element, freed: Option<u64>) -> Result<Vec<u8>, ViewError> {
         if self.is_too_wide(element.sort_key) {
             return Err(self.inconsistency());
@@ -499,6 +506,7 @@ impl PagedElements<'_> {
         sort_key.to_be_bytes().split_at(self.unused_key_bytes()).1.to_vec()
     }
 
+    /// Returns whether a sort key has bits in the high bytes that a cell omits.
     const fn is_too_wide(&self, sort_key: u128) -> bool {
         sort_key.leading_zeros() as usize / 8 < self.unused_key_bytes()
     }

@@ -27,7 +27,8 @@ const BYTES_PER_STEP: usize = 64;
 enum CollectionRequest {
     /// Responds with an `AppendOutcome`.
     Append(AppendStep),
-    /// The same, under a name that keeps an earlier version from ignoring the groups.
+    /// The same, for an append with a stream's consumer groups. An earlier version would ignore the
+    /// groups in an `Append`, but declines this unknown variant.
     AppendWithGroups(AppendStep),
     /// The same, for a caller with the `reserve` permission.
     AppendWithReserve(AppendStep),
@@ -58,7 +59,9 @@ impl Session<'_> {
 
         // The collection has changed since `head` was read, so read its current state.
         let caller = Arc::clone(Caller::unrestricted());
-        Ok(self.read_snapshot(caller, vec![key.clone()], u32::MAX, read).await??)
+        // The outer error comes from running the read, and the inner one from `read` itself.
+        let retries = u32::MAX;
+        Ok(self.read_snapshot(caller, vec![key.clone()], retries, read).await??)
     }
 
     /// Adds elements to a collection.
@@ -86,8 +89,9 @@ impl Session<'_> {
         };
         let mut step = AppendStep::from(append);
 
-        // A forwarded request cannot carry the extras, so even a follower runs such an append
-        // itself.
+        // The extras are a long Redis name, an attached element and the name of a hidden copy
+        // (`stage`), which only imports and `kvstore undo` use. A forwarded request cannot carry
+        // them, so even a follower runs such an append itself.
         let has_extras =
             !matches!(step.extras, AppendExtras { name: None, attached: None, stage: None });
         if has_extras {
@@ -107,6 +111,7 @@ impl Session<'_> {
         }
 
         let body = encode(&(key.as_str(), &*request))?;
+        // The closure says whether the request is abandoned, which would end the retries.
         if let Some(response) = self.forward(ForwardTopic::Collections, body, &|| false).await? {
             return serde_json::from_slice(&response)
                 .map_err(|error| RejectionReason::Unspecified.outcome_unknown(error).into());
@@ -145,6 +150,9 @@ impl Service {
 
     /// Runs a request under the key's lock. The caller must have checked the permissions.
     /// Returns `None` if this node loses its leadership before it has applied the request.
+    ///
+    /// `id` identifies a request that another node has forwarded. The outcome is then logged as a
+    /// *receipt*, from which that node learns the outcome even if the response is lost.
     async fn run_locally(
         &self,
         key: Key,
@@ -152,6 +160,8 @@ impl Service {
         id: Option<ForwardId>,
     ) -> Result<Option<AppendOutcome>, ServiceError> {
         let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
+        // The permissions have been checked, so an internal caller runs the append. `with_staging`
+        // lets that caller use the hidden copies of collections.
         let caller = match *request {
             AppendWithReserve(_) => Arc::new(Caller::unrestricted_with_reserve().with_staging()),
             _ if append.extras.stage.is_some() => Arc::new(Caller::root().with_staging()),
@@ -191,7 +201,8 @@ impl Service {
             None => Ok(None),
         };
 
-        // Declining would make the other node repeat an append that may have been applied.
+        // Sending `None` declines the request, and the other node then repeats it. An append that
+        // may have been applied must not be repeated, so it gets no response.
         if result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {
             return;
         }

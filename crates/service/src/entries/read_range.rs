@@ -55,6 +55,8 @@ impl Session<'_> {
         });
         let first_key = first_hash.map(|entry| entry.key.clone());
 
+        // `FieldTtlListing::Head` gives such a hash its head as the value whatever the projection,
+        // which the search above relies on. A listing of headers must not return those values.
         if scan.projection == Projection::Header {
             for entry in &mut read.page.entries {
                 entry.value = None;
@@ -74,7 +76,8 @@ impl Session<'_> {
         let ReservedRead { value: mut page, reservation } =
             read_page(&*self.store, scan, consistency).await?;
 
-        // Assembling large hashes from their fields can shorten the page.
+        // A large hash is stored as a head and separate fields. Assembling the fields can reach the
+        // page's size or time limit, and `shortened_after` is then the last key that was covered.
         let shortened_after =
             self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
         page.next = shortened_after.or(page.next);
@@ -115,13 +118,15 @@ impl Session<'_> {
 }
 
 impl Service {
-    /// Returns the original Redis name, if there is one, for each of the first keys. It covers at
-    /// least one key, and checks no permissions.
+    /// Returns the original Redis names of a leading part of `keys`, which has at least one key. A
+    /// Redis name that is too long for a key is shortened, and the original is stored in a separate
+    /// record. The result is `None` for a key without such a record. This checks no permissions.
     ///
     /// # Errors
     /// Fails if the memory budget is exhausted or the store fails.
     pub async fn original_names(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ServiceError> {
-        // The caller has read the keys from this node, so the node also has their records.
+        // In a store with one order for all writes, a node that has returned a key has also applied
+        // the key's name record. The caller has read the keys here, so a stale read is sufficient.
         let is_local = self.store.capabilities().store_wide_order;
         let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
         Ok(read_names(&*self.store, keys, consistency).await?)

@@ -49,7 +49,8 @@ impl DeletionAudit {
         Self { replaces: true, ..Self::new(caller, client, "undo", None) }
     }
 
-    /// Names the Redis database of the keys, because no prefix describes database 0.
+    /// Names the Redis database of the keys. The keys of database *n* start with `db<n>:`, but
+    /// database 0 has all other keys, so no prefix describes it.
     #[must_use]
     pub fn in_database(self, database: Option<u8>) -> Self {
         Self { database, ..self }
@@ -73,6 +74,7 @@ impl DeletionAudit {
             .filter(|key| !is_part(key) && !messages::is_reserved(key))
             .collect();
 
+        // A replay returns the outcome of an earlier commit and destroys nothing itself.
         if !keys.is_empty() && !applied.replayed {
             self.log(&keys, Some(applied.revision));
         }
@@ -108,7 +110,8 @@ impl DeletionAudit {
     fn log(&self, keys: &[&str], revision: Option<Revision>) {
         let prefix = self.shared_prefix(keys);
 
-        // A client in database 0 can name the keys of other databases. The line then names none.
+        // A client in database 0 can reach another database with a name such as `db1:x`. The line
+        // names the database only if all keys belong to it.
         let database =
             self.database.filter(|number| keys.iter().all(|key| split_database(key).0 == *number));
 

@@ -39,7 +39,8 @@ impl TransactionBundle {
             return Ok(AttemptOutcome::Overdue);
         };
 
-        // A database ends an idle snapshot, so a snapshot must not wait for its thread.
+        // A database ends an idle snapshot, so a snapshot must not wait for its thread. The thread
+        // is therefore acquired before `read` takes the snapshot.
         let mut thread = None;
         if matches!(self.source, ReadSource::Snapshot) {
             let pool = &self.service.transactions.threads.blocking;
@@ -58,7 +59,8 @@ impl TransactionBundle {
 
         let changes = match pool_for(&self.service.transactions.threads, &view, &self.jobs) {
             None => run_jobs(view, &mut self.jobs),
-            // A job must not wait for a thread that only unrelated jobs need.
+            // A combined bundle joins jobs that share no keys. A job must not wait for a thread
+            // that only unrelated jobs need, so the bundle has to be split.
             Some(_) if self.kind == BundleKind::Combined => return Ok(AttemptOutcome::CannotShare),
             Some(pool) => {
                 let thread = match thread {
@@ -97,6 +99,7 @@ impl TransactionBundle {
 
         match std::mem::take(&mut self.source) {
             ReadSource::Store => {}
+            // The previous attempt only read, and has fetched these entries for its validation.
             ReadSource::Validation(view) => return Ok(view),
             ReadSource::Snapshot => {
                 let keys: Vec<Key> = keys.iter().map(|(key, _)| (*key).clone()).collect();
@@ -111,9 +114,9 @@ impl TransactionBundle {
         // The view needs no permissions yet, because each job sets its own caller.
         let mut view = Box::new(service.view(Caller::anonymous(), keys.len()));
 
-        // If the store is holding back a commit for this bundle, a cluster's read barrier would
-        // keep the store waiting. The barrier can be skipped, because the commit validates the
-        // reads.
+        // In a cluster, a linearizable read waits until this node has caught up (a *read barrier*).
+        // If the store is postponing its next commit until this bundle's batch arrives, that wait
+        // would delay the store too. A stale read is safe, because the commit validates the reads.
         view.may_be_stale = service.is_replicated() && self.holds_back_next_commit();
         let consistency =
             if view.may_be_stale { Consistency::Stale } else { Consistency::Linearizable };
@@ -158,6 +161,7 @@ impl TransactionBundle {
         // Only a thread may wait for the pages of a remote store.
         let mode = if view.reads_locally() { JobMode::Trial } else { JobMode::Thread };
         for job in &mut self.jobs {
+            // The modes are ordered from `Quick` to `Alone`, so a job only moves to a slower one.
             if job.state.mode < mode && job.keys().any(|key| view.is_paged_head(key)) {
                 job.state.mode = mode;
             }
@@ -205,6 +209,8 @@ pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)>
     let mut reads = Vec::with_capacity(count);
     let mut seen = HashSet::with_capacity(count);
 
+    // The requirements are ordered `Nothing`, `Header`, `Bytes`, `Value`, and the last two need the
+    // value. Listing those keys first keeps the second loop from adding them as headers.
     for (key, need) in declared_keys(jobs) {
         if *need < ReadRequirement::Bytes {
             continue;

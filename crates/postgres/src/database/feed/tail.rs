@@ -146,6 +146,7 @@ impl RecentChanges {
     pub(super) fn new() -> Self {
         Self {
             started_calls: AtomicU64::new(0),
+            // No reader waits for call 0, so this placeholder error is never returned.
             last_call: watch::Sender::new((CallNumber(0), Err(response_timeout_error()))),
             call_requested: Notify::new(),
             waiting_readers: Mutex::default(),
@@ -232,6 +233,7 @@ impl RecentChanges {
     pub(super) async fn run(&self, shared: &PostgresState) {
         // The end of the last segment in memory, if there is one.
         let mut loaded = None;
+        // This replaces the usual timeout after a call has run out of time (see `next_timeout`).
         let mut extended_timeout = None;
 
         self.call_requested.notified().await;
@@ -320,6 +322,7 @@ impl RecentChanges {
                 Some(segment) => segment,
                 None => {
                     recent.segments.clear();
+                    // An empty segment tells readers where the commits in memory start.
                     RecentSegment::new(Segment { start: end.id, commits: Vec::new() })
                 }
             };
@@ -359,6 +362,8 @@ async fn read_recent(
     end: LogEnd,
     value_prefixes: &[Box<str>],
 ) -> Option<RecentSegment> {
+    // `total_bytes` accumulates the size of all changes in a history, so the difference is the size
+    // of the new changes. The total can only decrease if a new history has begun.
     let new_bytes = end.total_bytes.checked_sub(from.total_bytes)?;
     let is_small = new_bytes <= FEED_RECENT_BYTES_MAX;
     let value_prefixes = if is_small { value_prefixes } else { &[] };
@@ -369,6 +374,7 @@ async fn read_recent(
         limit: FEED_POLL_CHANGES_MAX,
         projection: Projection::Header,
     };
+    // Positions number the commits, so this bounds the number of commits as well as of changes.
     let until = end.id.position.min(from.id.position + FEED_POLL_CHANGES_MAX as u64);
     let segment = shared.read_segment(&query, until, value_prefixes).await.ok()?;
 

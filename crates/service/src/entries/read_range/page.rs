@@ -1,7 +1,13 @@
 //! Reads a page of a range without the entries that clients must not see: the parts of collections
 //! and published messages. Every listing uses this module instead of [`Store::read_range`].
 //!
-//! *Parts* are the hidden entries that hold the elements of large collections.
+//! *Parts* are the hidden entries that hold the elements of large collections. They divide the
+//! other keys into two *sides*. The *first* side is the one that a scan reaches first, which is the
+//! upper side in a reverse scan.
+//!
+//! ```text
+//! lower side ... BEFORE_PARTS | parts | AFTER_PARTS ... upper side
+//! ```
 
 use kvstore_storage::{ReservedRead, Store, StoreError};
 use kvstore_types::{
@@ -36,8 +42,8 @@ pub(crate) async fn read_page(
         return Ok(read);
     }
 
-    // On a cluster node, the first read has already waited for any read barrier that `consistency`
-    // requires, so the remaining reads can use the node's local data.
+    // With `store_wide_order`, the first read has already brought this node's data as far up to
+    // date as `consistency` requires. The remaining reads can therefore use that local data.
     let consistency =
         if store.capabilities().store_wide_order { Consistency::Stale } else { consistency };
     let Some(last) = read.value.entries.last().map(|entry| entry.key.clone()) else {
@@ -52,7 +58,8 @@ pub(crate) async fn read_page(
         return Ok(read);
     }
 
-    // Both sides have keys, so one page spans them as far as its limit allows.
+    // Both sides have keys, so one page spans them as far as its limit allows. If nothing can be
+    // appended, the next page continues after `last`. Otherwise, the append replaces this cursor.
     read.value.next = Some(last);
     let limit = query.limit.clamp(1, PAGE_ENTRIES_MAX).saturating_sub(read.value.entries.len());
     if limit > 0 {
