@@ -30,6 +30,9 @@ use crate::{
     views,
 };
 
+// Defines `ApiDescription`, the root of the document. `with_operations!` calls this macro with one
+// row for each operation of the API, and only the handler's name (`$view`) is used here. The
+// modifiers, which this file and its submodules define, then edit the document in the listed order.
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt $problems:tt)+) => {
         #[derive(OpenApi)]
@@ -71,7 +74,8 @@ impl Modify for AddIntroduction {
     }
 }
 
-/// Describes the tag of `GroupRecord`, which has no field that could have a comment.
+/// Describes the `type` field that tells the variants of the `GroupRecord` schema apart. The field
+/// is an enum tag, so no Rust field exists whose doc comment could supply the description.
 struct DescribeRecordTypes;
 
 impl Modify for DescribeRecordTypes {

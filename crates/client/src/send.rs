@@ -134,8 +134,9 @@ impl Client {
         self.check_sender(BufferedResponse { status, headers, body: body.freeze() })
     }
 
-    /// Once kvstore has responded, a proxy's error page means an outage instead of a wrong URL, so
-    /// it counts as a lost connection. The statuses 502 to 504 are retried in any case.
+    /// Detects a response that a proxy has sent in place of kvstore. Once kvstore has responded at
+    /// this URL, such a response means an outage instead of a wrong URL, so it counts as a lost
+    /// connection.
     fn check_sender(&self, response: BufferedResponse) -> Result<BufferedResponse, ClientError> {
         if response.is_from_kvstore() {
             self.is_url_confirmed.store(true, Ordering::Relaxed);
@@ -143,6 +144,8 @@ impl Client {
         }
 
         let status = response.status;
+        // A 2xx response that is not from kvstore is an HTML page, such as a maintenance notice.
+        // The statuses 502 to 504 are not listed, because they are retryable in any case.
         let may_be_outage_page = matches!(status, 200..300 | 404 | 408 | 500 | 501 | 505..);
         if may_be_outage_page && self.is_url_confirmed.load(Ordering::Relaxed) {
             let reason = format!("a proxy in front of the server responded with HTTP {status}");

@@ -65,6 +65,9 @@ impl<E: Replica> ClusterStore<E> {
     }
 
     /// Waits until this node may serve a read with `consistency`, and returns the time of the read.
+    /// A linearizable read waits for the *read barrier*, after which this node has applied every
+    /// acknowledged write. A stale read does not wait, but fails if this node's data has *diverged*
+    /// from the data of the cluster.
     async fn prepare_read(&self, consistency: Consistency) -> Result<Timestamp, StoreError> {
         if consistency != Consistency::Stale {
             self.member.wait_for_read_barrier().await?;
@@ -83,8 +86,9 @@ impl<E: Replica> ClusterStore<E> {
             None => Ok(()),
         };
 
-        // A proposal cannot finish if the other nodes have stopped first. That is not a disk
-        // failure, and the next leader decides the proposal's outcome.
+        // A proposed write cannot finish if the other nodes have stopped first. The writer's error
+        // is then ignored, because the next leader decides the outcome of that write. The error is
+        // kept if this node's own disk has stalled, because the disk may be the cause.
         let has_lost_quorum = !member.has_quorum_replied();
         let is_quorum_to_blame =
             has_lost_quorum && member.log.raft_log.sync_delay() < member.timing.stall();
@@ -98,7 +102,8 @@ impl<E: Replica> ClusterStore<E> {
         self.member.engine.stop_waiting();
     }
 
-    /// Saves the log ends and flushes the engine.
+    /// Saves the log ends and flushes the engine. A *log end* is the last committed entry that a
+    /// member is known to have had on disk, which later reveals a disk restored from an old image.
     async fn final_flush(&self) -> Result<(), StoreError> {
         let member = Arc::clone(&self.member);
         let flush = tokio::task::spawn_blocking(move || {
@@ -207,7 +212,8 @@ impl<E: Replica> Store for ClusterStore<E> {
             return Err(reason.into());
         }
 
-        // Until the cluster is bootstrapped, there is no history that a cursor could refer to.
+        // `end.store` identifies the cluster's history, and is 0 until the cluster is bootstrapped.
+        // Before then, there is no history that a cursor could refer to.
         let has_joined_cluster = end.store != 0;
         if !has_joined_cluster {
             return Err(RejectionReason::NoLeader.into());

@@ -142,9 +142,10 @@ impl QuorumLog {
             EngineError::Write(format!("cannot propose to the Raft log: {error}"))
         })?;
 
+        // This future completes only if Raft has rejected the entry. Only these two errors prove
+        // that the entry was not appended. After any other response, the future stays pending, so
+        // that the state machine determines the outcome.
         let rejected = async {
-            // Only these two errors prove that the entry was not appended. After any other error,
-            // the state machine determines the outcome.
             let was_not_appended = matches!(
                 response.await,
                 Ok(Err(
@@ -214,10 +215,12 @@ impl CommitLog for QuorumLog {
         self.raft_log.stats()
     }
 
+    /// Returns whether the storage engine should flush. `persisted` is the number of entries that
+    /// the engine has flushed, and `shortfall_bytes` is the disk space that must be freed.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
-        // Nothing is deleted here, because `log_retention.rs` deletes the log files. Only report
-        // whether flushing the storage engine would make more files deletable, which is the case if
-        // a file that is no longer retained contains entries that are not in SST files yet.
+        // Nothing is deleted here, because `log_retention.rs` deletes the log files. A file is no
+        // longer retained if space is short or enough log follows the file. A flush helps if the
+        // newest such file ends after `persisted`, because unflushed entries cannot be deleted.
         self.raft_log
             .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes)
             .is_some_and(|file| file.end > persisted)

@@ -61,6 +61,7 @@ impl ReplicationReceiver {
         // entries from the sender's term were committed.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
 
+        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
         if mutant::is_enabled("waits-for-a-full-follower") {
             return self.pass_to_raft(request).await;
         }
@@ -74,6 +75,7 @@ impl ReplicationReceiver {
         timeout(BACKLOG_WAIT_MAX, self.until_no_backlog())
             .await
             .map_err(|_| self.rejection_message())?;
+        // The disk can still fill up while Raft writes the entries, which also rejects the request.
         tokio::select! {
             biased;
             reply = self.pass_to_raft(request) => reply,
@@ -112,9 +114,10 @@ impl ReplicationReceiver {
         self.snapshot_lock.try_read().ok()
     }
 
-    /// Raft holds back its reply to a heartbeat until a snapshot has been installed. If the quorum
-    /// needs this node, the leader's lease would then end, and the leader would start the transfer
-    /// again. During an installation, this therefore replies without waiting for Raft.
+    /// Passes a heartbeat to Raft, but replies without Raft while a snapshot is being installed.
+    ///
+    /// Raft holds back its reply until the installation ends. If the quorum needs this node, the
+    /// leader's lease would expire in the meantime, and the leader would start the transfer again.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
@@ -122,6 +125,7 @@ impl ReplicationReceiver {
         let vote = request.vote;
         let previous = request.prev_log_id;
 
+        // This future completes only during an installation. Otherwise, Raft's reply ends the wait.
         let is_confirmed_early = async {
             loop {
                 sleep(EARLY_REPLY_DELAY).await;
@@ -137,6 +141,8 @@ impl ReplicationReceiver {
             has_same_vote.await.unwrap_or(false)
         };
 
+        // The early reply reports success up to `previous`, the entry that the heartbeat names. If
+        // the vote has changed, the pattern `true` does not match, and only Raft's reply counts.
         tokio::select! {
             biased;
             reply = self.pass_to_raft(request) => reply,

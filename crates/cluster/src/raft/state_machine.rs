@@ -84,6 +84,7 @@ impl StateMachine {
     ) -> Result<Self, EngineError> {
         hide_skipped_entries(&*replica, &feed)?;
 
+        // This random ID marks the requests that this process forwards to the leader.
         let sender = getrandom::u64().map_err(|error| EngineError::Read(error.to_string()))?;
         let inner = StateMachineInner {
             receipts: ReceiptTracker::new(sender),
@@ -174,7 +175,8 @@ fn hide_skipped_entries(replica: &dyn Replica, feed: &ChangeFeed) -> Result<(), 
     Ok(())
 }
 
-/// Returns the index after the last one in an encoded list, or `None` if the list is empty.
+/// Returns the record number of the last entry in an encoded list of log indexes, or `None` if the
+/// list is empty. Indexes start at 0 and record numbers at 1, so the number is the index plus one.
 fn end_of_skipped_entries(mut indexes: &[u8]) -> Result<Option<u64>, DecodeError> {
     let mut end = None;
     while !indexes.is_empty() {
@@ -218,7 +220,8 @@ impl StateMachineInner {
         Ok(())
     }
 
-    /// Announces the number of applied entries to status reports and waiting requests.
+    /// Announces the number of applied entries to status reports and waiting requests. Record
+    /// numbers start at 1, so that number equals the number of the last applied record.
     fn publish(&self, applied: u64) {
         *self.applied_position.lock() = (applied, self.replica.position());
         self.applied.send_replace(applied);
@@ -273,6 +276,7 @@ impl StateMachineInner {
             }
         }
 
+        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
         let mutant_drops_keys = mutant::is_enabled("leader-misses-a-change")
             && self.proposals.is_waiting()
             && id.number.is_multiple_of(100);

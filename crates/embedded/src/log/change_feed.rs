@@ -12,8 +12,9 @@
 //! 3. After a wakeup, it passes the result of `matches` to its next `read`.
 //!
 //! In a cursor, `record` is the last record that was read completely, and `changes` counts the
-//! changes read from the next one. `run` is the incarnation of the last record that was read even
-//! partially, which tells apart records with the same number in different histories.
+//! changes read from the next one. `run` is the *incarnation* (the ID of one run of the log's
+//! writer) of the last record that was read even partially, which tells apart records with the same
+//! number in different histories. `store` identifies the store that issued the cursor.
 
 mod applied;
 pub(crate) mod history;
@@ -173,9 +174,11 @@ impl ChangeFeed {
         }
     }
 
-    /// Publishes a record that has been applied.
+    /// Publishes a record that has been applied, and wakes the watchers whose prefixes match.
+    /// `next` is the offset in the log at which the following record starts.
     pub fn publish(&self, id: RecordId, changes: &CommitRecord, next: LogOffset) {
-        // Only one thread publishes, so the end cannot move between the two lock acquisitions.
+        // The record is copied for the cache without holding the lock, and only if a watcher is
+        // likely to read it. Only one thread publishes, so the end cannot move in the meantime.
         let tail = self.tail.read();
         let before = tail.end;
         let is_wanted = tail.latest.has_recent_reader() || !tail.waiters.is_empty();
@@ -336,7 +339,8 @@ impl ChangeFeed {
     /// Returns a record if it is cached in memory.
     fn cached_record(&self, number: u64) -> Option<Arc<AppliedRecord>> {
         let tail = self.tail.read();
-        // Renewing takes the write lock, so renewing on every read would serialize all readers.
+        // `publish` caches records only for a limited time after the last renewal. Renewing takes
+        // the write lock, so renewing on every read would serialize all readers.
         let needs_renewal = tail.latest.needs_renewal();
         let cached_record = tail.latest.get(number);
         drop(tail);

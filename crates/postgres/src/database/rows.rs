@@ -1,5 +1,13 @@
-//! Decodes rows of the `kv` table. Statements select the key, the tombstone flag and the header
-//! columns first, followed by any additional columns.
+//! Decodes rows of the `kv` table. The constants are column indexes in these layouts:
+//!
+//! ```text
+//! header   key, tombstone flag, version, revision, created at, updated at, expires at,
+//!          value length, media type, then any additional columns
+//! entry    the header columns, the database's clock, the value
+//! value    key, value, media type
+//! ```
+//!
+//! A *tombstone* is the row that a deleted key leaves behind.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -38,9 +46,9 @@ pub(super) const VALUE_AFTER_KEY: usize = 1;
 const MEDIA_TYPE_AFTER_VALUE: usize = 2;
 
 /// The index of the database's clock in `clock.sql` and `allocate_revisions.sql`, which begin with
-/// the same columns. The saved time follows it.
+/// the same columns. The next column is the saved time, a lower bound of the store clock.
 pub(super) const CLOCK_MICROS: usize = 0;
-/// The index of the server incarnation in those statements.
+/// The index of the server incarnation in those statements, which identifies one run of the server.
 pub(super) const CLOCK_SERVER: usize = 2;
 /// The index of the revision sequence's OID in those statements.
 pub(super) const CLOCK_SEQUENCE: usize = 3;
@@ -146,7 +154,9 @@ fn media_type(
     media_type.map_err(|error| StoreError::Corrupt(format!("invalid stored media type: {error}")))
 }
 
-/// Returns whether the media type can only be determined by inspecting the value.
+/// Returns whether the media type can only be determined by inspecting the value. A stored JSON
+/// type names the revision for which it was written, as in `application/json;revision=17`. Without
+/// a matching revision, an older node may have replaced the value with one that is not JSON.
 pub(super) fn needs_value(row: &Row, header: &Header) -> Result<bool, StoreError> {
     Ok(column::<Option<&str>>(row, MEDIA_TYPE)?
         .is_some_and(|stored_type| json_tag::needs_verification(stored_type, header.revision)))

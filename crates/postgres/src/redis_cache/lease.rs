@@ -1,6 +1,11 @@
 //! Defines `FenceLease`, this node's latest reading of the fence, which is valid for a limited
 //! time. The fence is the record in the backing store that tells all nodes whether they may use the
-//! cache, and with which Redis instance. Its epoch increases whenever it opens or closes.
+//! cache, and with which Redis instance. The cache may be used while the fence is *open*, and the
+//! fence's *epoch* increases whenever the fence opens or closes. A node *joins* the fence by
+//! registering in the record.
+//!
+//! Three more fields of a `Fence` matter here. `server` identifies one run of the database server,
+//! `store` identifies the data during that run, and `now` is the store clock at the reading.
 
 use std::{sync::Arc, time::Duration};
 
@@ -58,7 +63,8 @@ impl FenceLease {
         let max_ttl = Duration::from_secs(CACHE_ENTRY_SECONDS);
         let Some(expires_at) = expires_at else { return max_ttl };
 
-        // The difference is negative if the entry had already expired when the fence was read.
+        // The TTL is the entry's remaining lifetime when the fence was read, less the time that has
+        // passed since the request. The difference is negative if the entry had already expired.
         let micros = expires_at.as_micros().saturating_sub(self.fence.now.as_micros());
         let remaining = Duration::from_micros(u64::try_from(micros).unwrap_or(0));
         remaining.saturating_sub(self.requested_at.until(now)).min(max_ttl)

@@ -207,18 +207,22 @@ pub(crate) struct Subscriptions {
     pub(crate) caller: Arc<Caller>,
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) topics: HashMap<(SubscriptionKind, Bytes), Arc<Subscription>>,
+    /// Holds back the replies to commands such as `UNSUBSCRIBE` until the messages that were
+    /// published before those commands have been sent.
     pub(crate) barriers: Barriers,
 }
 
-/// The progress of closing a connection because its node is stopping or cannot serve.
+/// The progress of closing a connection because its node is stopping or cannot serve. A close is
+/// often better than an error, because job workers exit on an error but reconnect after a close.
 #[derive(Default)]
 pub(crate) struct Release {
     /// When the connection learned that it must close.
     pub(crate) since: Option<Instant>,
-    /// Whether all further uses of the store are rejected. This outlasts the outage, so that a
-    /// pipeline does not continue after a gap.
+    /// Whether all further uses of the store are rejected. This stays set after the outage, so that
+    /// the later commands of a pipeline do not succeed after earlier ones were rejected.
     pub(crate) is_rejecting: bool,
-    /// Whether the buffered error is replaced by a close, unless more of a pipeline arrives.
+    /// Whether the error reply in the output buffer is discarded and the connection is closed
+    /// instead. The error is still sent if more commands arrive, which reveals a pipeline.
     pub(crate) withholds_error: bool,
 }
 
@@ -272,7 +276,8 @@ impl RespConnection<'_> {
         Box::pin(self.socket.send(large, self.client.version)).await
     }
 
-    /// Like [`Self::send_result`], but returns a reply that does not fit into the output buffer.
+    /// Like [`Self::send_result`], but only buffers the reply. A reply that does not fit into the
+    /// output buffer is returned for the caller to send. An error means that the connection closes.
     pub(crate) fn buffer_result(
         &mut self,
         request: &RespRequest<'_>,
@@ -291,7 +296,8 @@ impl RespConnection<'_> {
         };
         self.record_reply(request, &reply);
 
-        // `should_send_reply` counts skipped replies, so it needs its own copy of shared settings.
+        // `should_send_reply` updates the settings to count a skipped reply. The settings are
+        // shared, so `make_mut` may copy them, which the usual mode avoids.
         let should_send = match self.client.reply_mode {
             ReplyMode::On => true,
             _ => Arc::make_mut(&mut self.client).should_send_reply(),

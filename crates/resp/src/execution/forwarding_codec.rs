@@ -1,5 +1,5 @@
-//! The encoding of a forwarded transaction. A request starts with a format number, and a leader
-//! declines a format or a command that it does not know.
+//! The encoding of a transaction that a follower forwards to the leader. A request starts with a
+//! format number, and a leader declines a format or a command that it does not know.
 //!
 //! ```text
 //! request      format, layout, database, caller, retries, operations, first-attempt flag,
@@ -28,9 +28,13 @@ use crate::{
 };
 
 const FORMAT: u8 = 1;
-/// The layouts of a request. Earlier versions know only the first three.
+// The layouts of a request. Earlier versions know only the first three, which all contain one
+// `operations` block.
+/// Separate commands, with an empty list of watched keys.
 const COMMANDS: u8 = 0;
+/// The commands of one `MULTI` block, with the keys that the client has watched.
 const EXEC: u8 = 1;
+/// One command that removes part of a large range of elements.
 const REMOVAL_BATCH: u8 = 2;
 /// A list of operations, each of which is `COMMANDS` or `EXEC` followed by that layout.
 const MIXED: u8 = 3;
@@ -69,7 +73,9 @@ pub(crate) fn encode_plan(
         put_operations(&mut out, &plan.operations);
     }
 
-    // An earlier version may neither send nor read the remaining fields.
+    // An earlier version may neither send nor read the remaining fields. The flag is clear if the
+    // transaction has already conflicted on the follower, which lets the leader run commands that
+    // it would otherwise decline, such as `PUBLISH`.
     let is_first_attempt = plan.origin == CommandOrigin::Follower;
     out.push(is_first_attempt.into());
     if let Some(deadline) = plan.deadline {
@@ -106,7 +112,8 @@ impl ForwardedPlan {
         };
 
         let plan = TransactionPlan {
-            // An earlier version expects all results.
+            // The leader may run only the first operations and return their results, but a
+            // follower of an earlier version expects all results.
             may_end_early: operations.len() > 1 && !is_from_earlier_version,
             deadline: time_left.and_then(|time| Instant::now().checked_add(time)),
             is_removal_batch: layout == REMOVAL_BATCH,

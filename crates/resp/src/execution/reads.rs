@@ -11,6 +11,9 @@
 //! 3. The operations that did not run are scheduled as the next slice.
 //!
 //! A *paged head* is the entry under the key of a collection whose elements are in separate pages.
+//!
+//! `KnownFailures` holds the errors of earlier attempts. An affected operation gets such an error
+//! as its result instead of running, so that the other operations can still succeed.
 
 use std::{
     sync::Arc,
@@ -56,7 +59,9 @@ impl Executor<'_> {
         }
     }
 
-    /// Schedules the operations in another way, or returns the error as their result.
+    /// Handles the failure of a whole slice. Returns the error as the result if nothing else can be
+    /// tried. Otherwise, schedules the operations again and returns `None`. They then run as a
+    /// transaction, one at a time, or together with the error as a known failure.
     fn recover_from_failed_read(
         &mut self,
         operations: Operations,
@@ -83,7 +88,8 @@ impl Executor<'_> {
         }
 
         // Repeat the read without the affected operations, because commands such as `SELECT` must
-        // still run. After `READONLY`, only `EXEC` needs the leader.
+        // still run. A client that has sent `READONLY` makes stale reads, so only its `EXEC` needs
+        // the leader, and its other reads can still succeed.
         let affects_only_execs =
             self.client.consistency == Consistency::Stale && failures.runs_exec(&operations);
         let failures = if affects_only_execs {
@@ -106,6 +112,7 @@ impl Executor<'_> {
         let mut arguments_meter = MemoryMeter::default();
         arguments_meter.add(&self.node.reply_budget, arguments * ARGUMENT_BYTES)?;
 
+        // A view that already exists was loaded for an earlier slice, and so for other operations.
         let is_shared = operations.len() > 1 || self.view.is_some();
         if self.view.is_none() {
             self.load(operations, failures).await?;
@@ -216,6 +223,7 @@ impl Executor<'_> {
         let keys = operations.keys(client.database, |operation| failures.of(operation).is_none());
 
         let view = view.insert(session.view(caller, keys.len().min(RUN_KEYS_MAX)));
+        // The keys of a single command may be read separately if one snapshot cannot hold them.
         let may_split = single.is_some();
         Ok(session.load_view(view, keys, consistency, may_split).await?)
     }
@@ -251,6 +259,8 @@ fn pool_for<'a>(
     calls: impl Iterator<Item = &'a CommandCall>,
     view: &TransactionView,
 ) -> Option<ReadPool> {
+    // A step is the unit in which a command estimates its work. Only the commands that need the
+    // whole value count, and `is_heavy` weighs their steps against the size of the loaded values.
     let mut steps = 0;
     for call @ CommandCall { spec, arguments } in calls {
         let is_listing = spec.kind == CommandKind::Listing;
@@ -274,9 +284,11 @@ struct ReadSlice<'a> {
     failures: &'a KnownFailures,
 }
 
+/// One slice with everything that it needs to run, either inline or on a thread.
 impl ReadSlice<'_> {
     /// Runs at least one operation, and more until the replies fill a socket buffer or the time
-    /// slice is over.
+    /// slice is over. Also returns the client's settings, which a command such as `SELECT` changes.
+    /// `abandoned` lets the connection stop a slice that runs on a thread.
     fn run(
         &self,
         view: &mut TransactionView,

@@ -38,6 +38,7 @@ pub(crate) enum SubscriptionKind {
     Pattern = 2,
 }
 
+/// A channel or a pattern, as its kind and its name.
 type Topic = (SubscriptionKind, Bytes);
 
 #[derive(Default)]
@@ -47,12 +48,14 @@ pub(crate) struct SubscriberCounts {
     changes: watch::Sender<u64>,
     /// The number of those changes that the other nodes have received.
     announced: watch::Sender<u64>,
+    /// The counts of the other nodes, by the random sender ID in their announcements.
     remote: Mutex<HashMap<u64, RemoteCounts>>,
 }
 
 #[derive(Default)]
 struct LocalCounts {
     counts: HashMap<Topic, usize>,
+    /// The topics whose counts have changed since the last announcement.
     changed: HashSet<Topic>,
 }
 
@@ -60,6 +63,7 @@ struct RemoteCounts {
     /// The sequence number of the node's last announcement.
     number: u64,
     received_at: Instant,
+    /// The number of subscribers by name. The array's index is the number of a `SubscriptionKind`.
     by_kind: [HashMap<Bytes, usize>; 3],
 }
 
@@ -102,7 +106,7 @@ impl SubscriberCounts {
 
         for number in 0.. {
             let is_complete = is_next_complete;
-            let included = *changes.borrow_and_update();
+            let included_changes = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
 
             // A node that has missed an announcement asks for a complete one, which is sent at
@@ -112,7 +116,7 @@ impl SubscriberCounts {
                 responses.iter().any(|response| requests_complete_announcement(response));
             is_next_complete = is_complete_requested && !is_complete;
             if !is_next_complete {
-                self.announced.send_replace(included);
+                self.announced.send_replace(included_changes);
                 let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
             }
         }

@@ -131,7 +131,8 @@ impl LowSpacePolicy {
         rejection: StoreError,
     ) -> Result<Outcome, StoreError> {
         let Some(changes) = BatchChanges::read(store, batch, now).await? else {
-            // The batch stores nothing, and its conflict lets a transaction run again.
+            // The batch is certain to fail a condition, so it stores nothing. Submitting it as a
+            // removal returns the conflict instead of a full disk, which lets a transaction retry.
             return store.write_as(Arc::clone(batch), SpaceClass::Removal).await;
         };
 
@@ -169,12 +170,23 @@ impl LowSpacePolicy {
 }
 
 impl SpaceException {
-    /// Returns the terms of the first rule that the batch meets, if there is one.
+    /// Returns the terms of the first rule that the batch meets, if there is one. The rules are:
+    ///
+    /// | The batch | Class | Cost |
+    /// |---|---|---|
+    /// | Frees disk space, is a cheap pop, or keeps a popped job | `Essential` | `growth` |
+    /// | Only changes the expiry of more data than a lease has | `Reserve` | The rewritten bytes |
+    /// | Is a small pop, lease or published message | `Reserve` | At most 0 |
+    /// | Shrinks the data in any other way | `Reserve` | `disk_growth` |
+    /// | Records a worker's result, progress or registration | `Reserve` | `growth` |
+    ///
+    /// A *lease* is a small value that is written conditionally and expires soon, such as a lock.
     fn find(batch: &WriteBatch, changes: &BatchChanges, now: Timestamp) -> Option<Self> {
         let keys = &changes.keys;
         let growth = changes.growth();
         let rewritten_bytes = changes.rewritten_bytes.cast_signed();
         let takes_job = keys.iter().any(KeyChange::takes_job);
+        // This recognizes the writes of the workers of known job queue libraries, such as Sidekiq.
         let library = job_libraries::recognize(batch, keys, now);
 
         // `growth` is the change in logical size. Saving one byte of a large value writes all of

@@ -30,8 +30,9 @@ pub(super) struct InlineElements {
 impl InlineElements {
     pub(super) const EMPTY: Self = Self { text: Bytes::new(), ends: Vec::new() };
 
-    /// Finds about `count` elements in JSON that continues after the opening bracket of an array.
-    /// Returns them with the text after the array, or `None` if it contains whitespace.
+    /// Finds the elements in JSON that continues after the opening bracket of an array. `count` is
+    /// the expected number, which only sizes an allocation. Returns the elements and the text after
+    /// the closing bracket, or `None` if the array is malformed or has whitespace outside strings.
     pub(super) fn split(json: &Bytes, count: usize) -> Option<(Self, &[u8])> {
         let mut rest = &json[..];
         let mut ends = Vec::with_capacity(count + 1);
@@ -74,6 +75,9 @@ impl InlineElements {
         let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
 
         // Without escapes, the common kinds can be decoded without the JSON parser.
+        // The arms match `"text"`, `["member","score"]` and `["field","value"...]`. The first
+        // argument of each constructor is the sort key. Where it is 0, a set or a hash gets its
+        // real sort key below.
         let mut element = match (kind, json) {
             (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
                 Element::new(0, Bytes::copy_from_slice(text))
@@ -92,7 +96,8 @@ impl InlineElements {
             _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
         };
 
-        // An inline head stores no insertion counters, so its members are numbered from 1.
+        // The sort key of a set's member is its position in insertion order. An inline head does
+        // not store that number, so the members are numbered from 1.
         match kind {
             CollectionKind::Set => element.sort_key = index as u128 + 1,
             CollectionKind::Hash => element.sort_key = self.sort_key_of_field(index)?,
@@ -101,7 +106,8 @@ impl InlineElements {
         Some(element)
     }
 
-    /// Returns the sort key of a hash's element without decoding its field and value.
+    /// Returns the sort key of a hash's element without decoding its field and value. The key is
+    /// the element's position from 1, or is derived from the deadline if the field has a TTL.
     pub(super) fn sort_key_of_field(&self, index: usize) -> Option<u128> {
         let field = self.slice(index..index + 1)?.strip_prefix(b"[")?;
         let value = skip_string(field)?.strip_prefix(b",")?;
@@ -278,6 +284,10 @@ fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
 
 /// Returns 0 if no byte of `word` equals `byte`. Otherwise, the lowest byte that equals `byte` is
 /// the lowest one whose high bit is set in the result.
+///
+/// The XOR turns each matching byte into 0. Subtracting 1 from every byte turns such a byte into
+/// 0xFF, and `!difference` excludes the bytes whose high bit was already set. The borrow from a
+/// match can mark higher bytes wrongly, but never a lower one.
 #[inline(always)]
 fn mark_byte(word: u64, byte: u8) -> u64 {
     const ONES: u64 = u64::from_le_bytes([1; 8]);

@@ -1,4 +1,5 @@
-//! The keys of *parts*, which are the hidden entries that store paged collections.
+//! The keys of *parts*, which are the hidden entries that store paged collections. Such a
+//! collection keeps its elements in a *tree* of pages, and its *head* is the entry under its key.
 //!
 //! They share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
@@ -10,7 +11,8 @@
 //! - `sHASH` for the head of a [staged](super::staging) collection,
 //! - `nHASH` for the [original name](crate::redis::long_names) of a shortened key.
 //!
-//! The prefix is specific enough that no key from an earlier version has it by accident.
+//! `ID` and `HASH` have 32 hexadecimal digits, `TIME` has 12, and `N` has as many as it needs. The
+//! prefix is specific enough that no key from an earlier version has it by accident.
 
 use std::{
     hash::{Hash, Hasher},
@@ -56,7 +58,8 @@ impl TreeId {
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        // Without branches, the loop tests many digits at once.
+        // `hex_distance` is below 10 only for a hexadecimal digit, so the maximum tests all bytes.
+        // The loop has no branches, which lets the processor test many digits at once.
         let is_hex = text.bytes().map(hex_distance).fold(0, u8::max) < 10;
         ArrayString::from(text).ok().filter(|id| is_hex && id.is_full()).map(Self)
     }
@@ -93,8 +96,10 @@ impl TreeId {
         KeyRange::prefix(&[PREFIX, "t", self.as_str()].concat())
     }
 
+    /// Returns the key `tID`, followed by `separator` and `digits` hexadecimal digits of `number`.
     #[inline(always)]
     fn key_with(&self, separator: char, number: u128, digits: usize) -> Key {
+        // The 66 bytes hold `t`, the 32 digits of the ID, the separator and up to 32 more digits.
         let mut text = ArrayString::<{ PREFIX.len() + 66 }>::new();
         text.push_str(PREFIX);
         text.push('t');
@@ -144,6 +149,7 @@ pub(super) fn owner_keys() -> KeyRange {
 
 /// Returns the key of a reminder. Reminders sort by the time at which they are due.
 pub(super) fn reminder_key(due_ms: u64, key_hash: u128) -> Key {
+    // The 45 bytes hold `e`, the 12 digits of the time and the 32 digits of the hash.
     let mut text = ArrayString::<{ PREFIX.len() + 45 }>::new();
     text.push_str(PREFIX);
     text.push('e');

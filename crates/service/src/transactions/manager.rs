@@ -1,7 +1,10 @@
 //! Turns a transaction into a job, and starts it.
 //!
-//! Jobs that arrive at the same time start together (`bundling.rs`). No timer is involved: they start
-//! as soon as their async worker has no other ready task, so a single client does not wait.
+//! A *job* is one transaction with the state of its attempts. It first locks its keys, and then
+//! runs in a *bundle*, whose jobs share one read and one commit per attempt.
+//!
+//! Jobs that arrive at the same time start together (`bundling.rs`). No timer is involved: they
+//! start as soon as their async worker has no other ready task, so a single client does not wait.
 
 use std::sync::{Arc, MutexGuard, PoisonError};
 
@@ -67,7 +70,8 @@ impl TransactionManager {
         };
         let mut job = self.job(spec, JobMode::Alone, no_work);
 
-        // The bundle of this job sends itself to the owner as the guard, instead of running.
+        // A bundle whose job has a `lock_owner` does not run the job. The bundle instead sends
+        // itself through this channel as the guard, and so keeps the keys locked for the caller.
         let (owner, guard) = oneshot::channel();
         job.lock_owner = Some(owner);
         self.submit(job);
@@ -94,6 +98,8 @@ impl TransactionManager {
     /// Starts a job, or queues it if another job holds one of its keys.
     fn submit(&self, job: TransactionJob) {
         let Some(job) = self.service.transactions.locks.lock(job) else {
+            // The job is now in the lock queue. `returning` counts the clients that are expected to
+            // send another job after a reply, and the watcher ends jobs that wait for too long.
             self.service.transactions.returning.record_arrival();
             watch_lock_queue(&self.service);
             return;

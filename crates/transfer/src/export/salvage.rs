@@ -213,9 +213,10 @@ impl Salvage {
             failed = last_character;
         };
 
-        // If `last_failed` differs from `failed`, the search has tried characters that fail, and
-        // the gap may end among the keys that start with the stem and `last_failed`. Extend the
-        // stem with that character and search again. The maximum key length bounds this loop.
+        // The search may have jumped over readable keys. In the example, `user:3` skips
+        // `user:24`, which starts with the stem and `last_failed`. So extend the stem with that
+        // character and search again. If `last_failed` still equals `failed`, the search has found
+        // no failing character, and the loop ends. The maximum key length also bounds this loop.
         while gap_end.last_failed != failed {
             stem.push(gap_end.last_failed);
             failed = BELOW_ALL_CHARACTERS;
@@ -294,6 +295,7 @@ impl Salvage {
             *position = 0;
         }
 
+        // The empty page at the end supplies the length. `None` means that the key is gone.
         let Some(end) = self.page_after_last_element(key).await? else { return Ok(None) };
         let length = end.length;
         let has_elements_to_skip = *position < length;
@@ -403,7 +405,8 @@ fn range_position(query: &PageQuery) -> &str {
 }
 
 /// Returns the next character to try, or `None` if no candidate is left. The search advances from
-/// `failed` by `step` until it knows a `readable` character, and then bisects between the two.
+/// `failed` by `step` until it knows a `readable` character, and then bisects between the two. For
+/// example, after `a` it tries `b`, `d` and `h`. If `h` is the first readable one, `f` is next.
 fn next_character(failed: char, readable: Option<char>, step: u32) -> Option<char> {
     let distance_to_max = u32::from(char::MAX) - u32::from(failed);
     let distance = match readable {

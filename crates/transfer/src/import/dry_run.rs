@@ -30,7 +30,7 @@ pub(super) async fn run(
     let mut progress = frontend.start_progress(total, ProgressAmount::default());
     let mut processed = ProgressAmount::default();
     let mut errors_shown = 0;
-    let mut oversized = HashSet::default();
+    let mut oversized_key_hashes = HashSet::default();
     let mut result = Ok(ImportTotals::default());
 
     while let Some(message) = source.recv().await {
@@ -41,8 +41,9 @@ pub(super) async fn run(
                 progress.update(processed);
 
                 if let Some(error) = oversized_value_error(&batch) {
-                    // A collection is one entry, even if several of its lines are too large.
-                    oversized.extend(batch.keys.first().copied());
+                    // A collection can have several oversized lines but counts as one entry, so
+                    // the set counts each key once. The batch of an oversized value has one key.
+                    oversized_key_hashes.extend(batch.keys.first().copied());
                     progress.message_sink().show(&error);
                 }
             }
@@ -64,7 +65,8 @@ pub(super) async fn run(
         progress.message_sink().show(&format!("{more} more lines are invalid"));
     }
 
-    let oversized = oversized.len() as u64;
+    // The reader has counted the oversized entries as valid, so move them to `skipped`.
+    let oversized = oversized_key_hashes.len() as u64;
     Ok(ImportTotals {
         entries: totals.entries.saturating_sub(oversized),
         skipped: totals.skipped + oversized,
@@ -72,7 +74,8 @@ pub(super) async fn run(
     })
 }
 
-/// Returns a message if the batch has a value that exceeds the server's default limit.
+/// Returns a message if the batch has a value that exceeds the server's default limit. A batch
+/// holds either one line that appends elements to a collection, or a list of ordinary items.
 fn oversized_value_error(batch: &ImportBatch) -> Option<String> {
     let bytes = match &batch.append {
         Some(append) => largest_element_bytes(append)?,
@@ -91,8 +94,9 @@ fn oversized_value_error(batch: &ImportBatch) -> Option<String> {
     Some(format!("{} {line}: {}", batch.unit, with_key(&reason, batch, line)))
 }
 
-/// Returns the decoded size of the largest string in the first array that exceeds the limit, or
-/// `None` if there is no such array.
+/// Returns the decoded size of the largest string in the first JSON array whose text exceeds the
+/// limit, or `None` if there is no such array. Decoding never lengthens a string, so a shorter
+/// array cannot contain an oversized element.
 fn largest_element_bytes(append: &AppendRequest) -> Option<usize> {
     let mut arrays = append.arrays.iter().map(|array| array.get());
     let json = arrays.find(|json| json.len() > VALUE_BYTES_MAX_DEFAULT)?;

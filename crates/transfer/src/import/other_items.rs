@@ -1,5 +1,5 @@
 //! Translates the items of other programs, which are recognized by their fields: Cloudflare's
-//! `kv bulk put`, Consul, and Deno's kv-utils.
+//! `kv bulk put`, Consul, redis-dump, and Deno's kv-utils.
 
 use std::collections::BTreeMap;
 
@@ -210,6 +210,13 @@ impl RedisDumpItem<'_> {
     }
 }
 
+/// An entry of Deno's kv-utils. The key is a list of parts, and every part and value names its
+/// JavaScript type. This example becomes the key `users/7` with the value `"Ada"`:
+///
+/// ```text
+/// {"key": [{"type": "string", "value": "users"}, {"type": "number", "value": 7}],
+///  "value": {"type": "string", "value": "Ada"}}
+/// ```
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct DenoItem<'a> {
@@ -264,7 +271,8 @@ impl DenoValue<'_> {
         }
     }
 
-    /// Returns the value as JSON, and the `encoding` field to append to the item, if any.
+    /// Returns the value as JSON, and the text of the `encoding` field to append to the item. That
+    /// text is empty unless the value is binary.
     fn value(&self) -> Result<(String, &'static str), TranslateError> {
         let raw = self.raw();
         match self.r#type.as_str() {
@@ -286,6 +294,7 @@ impl DenoValue<'_> {
 
     /// Converts the value to a JSON document. Fails if any nested value has no JSON equivalent.
     /// As in `JSON.stringify`, an undefined field is omitted and an undefined element becomes null.
+    /// `depth` is the number of arrays and objects around the value.
     fn document(&self, depth: usize) -> Result<String, TranslateError> {
         if depth > JSON_DEPTH_MAX {
             return Err(TranslateError::Invalid(format!(
@@ -329,6 +338,7 @@ impl DenoValue<'_> {
 }
 
 /// Explains why an item with the fields of another program does not match that program's format.
+/// A field name that is typical of one program selects the format, whose parser supplies the error.
 fn invalid_field(text: &str) -> Option<String> {
     let fields = RawFields::parse(text).filter(|fields| fields.get("key").is_some())?;
 

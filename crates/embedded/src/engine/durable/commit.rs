@@ -180,7 +180,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         self.publish(tip, record);
     }
 
-    /// Notes which keys `record` changes, so that their prefetched headers are no longer trusted.
+    /// Notes which keys `record` changes. A writer *prefetches* the headers of its keys before its
+    /// batch is queued, and a header must be read again if its key has changed at a later revision.
     fn record_recent_changes(&self, record: &CommitRecord) {
         let revision_before = self.position().revision;
         let mut recent = self.recent.lock();
@@ -192,8 +193,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 NewState::Expired => revision_before,
             };
 
-            // If the change did not advance the revision, record it under the next revision, so
-            // that a header prefetched before the change is read again.
+            // Removing an expired entry uses no revision, so a prefetch before the removal would
+            // look as recent as one after the removal. Such a change is therefore recorded under
+            // the revision after this record, which is later than any prefetch so far.
             let changed_at = if revision > revision_before {
                 revision
             } else {

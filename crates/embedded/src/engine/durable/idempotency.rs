@@ -36,10 +36,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             None => {}
         }
 
+        let snapshot = None;
         let stored = self.storage.get(
             Table::Idempotency,
             &idempotency_record_key(key.as_str()),
-            None,
+            snapshot,
             ReadMode::Cached,
         )?;
         Ok(stored.as_deref().map(IdempotencyRecord::decode).transpose()?)
@@ -54,17 +55,21 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     ) -> Result<(Vec<IdempotencyChange>, u64), EngineError> {
         let total_bytes = self.idempotency_bytes();
 
-        // Skip the tombstones of records that were already deleted.
+        // A deleted row leaves a tombstone in the storage engine, which a scan must step over, so
+        // start at the timestamp up to which records were deleted. A queue row's key is a prefix
+        // byte, a timestamp and an idempotency key, and the empty key sorts first.
         let deleted_until = self.idempotency_deleted_until.load(Ordering::Relaxed);
-        let lower = queue_key(Timestamp::from_micros(deleted_until), "");
+        let lowest_key = "";
+        let lower = queue_key(Timestamp::from_micros(deleted_until), lowest_key);
         let span = ScanRange { lower, ..ScanRange::default() };
 
         let mut evictions = Vec::new();
         let mut freed_bytes = 0;
+        let snapshot = None;
         self.storage.scan(
             Table::Idempotency,
             span,
-            None,
+            snapshot,
             ReadMode::Cached,
             |row_key, encoded_size| {
                 let (_prefix, unprefixed_key) = row_key.split_first().ok_or_else(corrupt_queue)?;

@@ -33,8 +33,9 @@ impl<E: Engine> EngineReader<E> {
         self.counters.record(keys.len(), uncached.len());
 
         if !uncached.is_empty() {
-            // Try the storage engine's memory. The length check keeps a read that is too long for
-            // the async worker from lowering the hit rate.
+            // Try the storage engine's memory. `many_hits` tracks how often that succeeds, and
+            // skips the attempt if a hit is unlikely. A read that is too long for the async worker
+            // always fails, so the length check keeps such a read from lowering the hit rate.
             if keys.len() <= INLINE_READ_ENTRIES_MAX {
                 result =
                     self.many_hits.attempt(|| self.read_many_inline(keys, now, ReadTier::Memory));
@@ -90,9 +91,13 @@ impl<E: Engine> EngineReader<E> {
         result
     }
 
-    /// Visits the keys in order, and adds the number of cache misses to `misses`. The first key
-    /// that needs the disk starts a *read-ahead*, which loads that key and the next keys into the
-    /// cache.
+    /// Visits the keys in order, and adds the number of cache misses to `misses`. Each iteration
+    /// visits a run of cached keys, and then handles the next key with the first step that works:
+    ///
+    /// 1. It reads the key from the entry cache, or else from the storage engine's memory.
+    /// 2. It starts a *read-ahead*, which loads that key and the next keys from disk into the
+    ///    cache. The loop then continues at the same key.
+    /// 3. It reads only that key from disk, if the key is the last one or was already read ahead.
     async fn visit_values(
         &self,
         mut keys: &[&str],
@@ -105,7 +110,8 @@ impl<E: Engine> EngineReader<E> {
         // is then covered as long as more than 36 keys are unvisited.
         let mut uncovered_count = keys.len();
         while let Some(visited) = self.engine.visit_cached(keys, now(), visit) {
-            // `visit_cached` stops at the first key that needs a full read.
+            // `visit_cached` stops at the first key that needs a full read, and returns `None` if
+            // the visitor wants no more values.
             let Some(unvisited @ [name, later_keys @ ..]) = keys.get(visited..) else { break };
             let Ok(key) = Key::new(name) else {
                 // An invalid key has no value. The caller must handle an early return in any case.

@@ -2,8 +2,9 @@
 //! entries share this code.
 //!
 //! An entry is *pending* from its delivery until it is acknowledged. The group's *position* is the
-//! ID of the last new entry that it delivered. A command creates a `Delivery`, calls `read_new`,
-//! `read_history` or `claim`, and then calls `finish`, which saves the group and the consumer.
+//! ID of the last new entry that it delivered. An entry's *rank* is its index in the stream,
+//! counted from 0. A command creates a `Delivery`, calls `read_new`, `read_history` or `claim`, and
+//! then calls `finish`, which saves the group and the consumer.
 
 use kvstore_service::{Collection, Consumer, ConsumerGroup, PendingEntry};
 
@@ -120,7 +121,8 @@ impl<'s> Delivery<'s> {
         context: &mut CommandContext<'_>,
         scan: &mut PendingScan,
     ) -> Result<Option<PendingEntry>, CommandError> {
-        scan.next(context, self.stream, &mut self.group, None)
+        let only_consumer = None;
+        scan.next(context, self.stream, &mut self.group, only_consumer)
     }
 
     /// Delivers up to `count` entries that the group has not read yet.
@@ -265,9 +267,11 @@ impl<'s> Delivery<'s> {
         no_ack: bool,
     ) -> Result<(), CommandError> {
         for (rank, &id) in (first_rank..).zip(ids) {
-            // The group's count would miss entries that were removed before the group read them. A
+            // `entries_read` is the number of entries that were ever added up to the group's
+            // position. Adding one is wrong if entries were removed before the group read them. A
             // trim can have removed some before the first entry, and `XDEL` some after the group's
-            // position.
+            // position. In those cases, `entries_up_to` derives the number from the stream's
+            // counters, or returns `None` if the number is unknown.
             let may_follow_trim = rank == 0;
             let may_follow_deletion =
                 self.stream.counters().max_deleted_id >= self.group.last_delivered_id;
@@ -313,6 +317,8 @@ impl<'s> Delivery<'s> {
         context: &mut CommandContext<'_>,
         id: u128,
     ) -> Result<Option<u64>, CommandError> {
+        // These calls count the IDs below `id` and the IDs up to and including `id`, so the results
+        // differ only if the entry exists.
         let rank = self.stream.rank_of(context.view, id)?;
         let next_rank = self.stream.rank_after(context.view, id)?;
         Ok((rank < next_rank).then_some(rank))

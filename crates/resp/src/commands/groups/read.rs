@@ -38,8 +38,8 @@ pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
     for (key, id) in names.iter().zip(ids) {
         limit.start_key();
         let entries = update(context, key, Stream, |context, stream| {
-            let group =
-                find_group(context, stream, [key, group], " in XREADGROUP with GROUP option")?;
+            let error_suffix = " in XREADGROUP with GROUP option";
+            let group = find_group(context, stream, [key, group], error_suffix)?;
             let mut delivery = Delivery::new(context, stream, group, consumer)?;
 
             match &**id {
@@ -80,7 +80,9 @@ pub(crate) fn xack(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
         let mut acknowledged = 0_u64;
         for id in ids {
             context.deadline.check()?;
-            let was_pending = groups.acknowledge((&mut group, None), parse_id(id)?)?;
+            // A consumer must be passed only if this command saves that consumer afterwards.
+            let loaded_consumer = None;
+            let was_pending = groups.acknowledge((&mut group, loaded_consumer), parse_id(id)?)?;
             if was_pending {
                 acknowledged += 1;
             }

@@ -88,6 +88,7 @@ pub(super) struct KeyChange {
 /// The size and type of a value. The default stands for a missing key.
 #[derive(Clone, Copy, Default)]
 pub(super) struct KeyContents {
+    /// The estimated size of the whole entry, including its key and its metadata.
     bytes: u64,
     /// The number of elements, which is 1 for a plain value.
     pub(super) length: u64,
@@ -121,7 +122,8 @@ impl KeyContents {
             grouped_last_id: None,
         });
 
-        // A hash has the size of its JSON object, so converting it does not count as growth.
+        // Each element counts one separator byte. A hash instead adds only the braces of its JSON
+        // object, so that converting a small hash to a paged one does not count as growth.
         let is_paged_hash = kind == Some(CollectionKind::Hash);
         let separators = if is_paged_hash { "{}".len() as u64 } else { size.length };
         let key_bytes = item.key.as_bytes().len() as u64;
@@ -185,7 +187,8 @@ impl KeyChange {
             Mutation::Patch(patch) => match &patch.edit {
                 Edit::Keep => return Comparison::Rewritten(old_length),
                 // The result of a patch is not known yet. A merge adds at most its own text, and
-                // any other edit is assumed to keep the size.
+                // any other edit is assumed to keep the value's size. Both estimates are slightly
+                // high, because `before.bytes` already includes the key and the metadata.
                 Edit::Merge(text) => {
                     KeyContents::of_plain_value(item, before.bytes + text.len() as u64)
                 }
@@ -193,7 +196,8 @@ impl KeyChange {
             },
         };
 
-        // Deliveries and acknowledgments change only the groups of a stream.
+        // A stream with the same last ID and the same size has gained and lost no entries, so only
+        // its consumer groups have changed, as in a delivery or an acknowledgment.
         let changes_only_groups = after.grouped_last_id.is_some()
             && after.grouped_last_id == before.grouped_last_id
             && after.bytes == before.bytes;
@@ -255,7 +259,8 @@ fn needs_stored_value(item: &Item, stored: &Entry) -> bool {
 /// Returns whether the item is certain to fail its condition on the revision.
 fn is_outdated(store: &dyn Store, item: &Item, stored: Option<&Entry>) -> bool {
     let Some(Condition::Revision(revision)) = item.condition else { return false };
-    // A client could name a future revision, so only an earlier one proves a conflict.
+    // A client could name a future revision, which the key might still get. A revision that the
+    // store has already applied is never given again, so a missing or newer entry is a conflict.
     revision <= store.applied_revision()
         && stored.is_none_or(|entry| entry.header.revision > revision)
 }
