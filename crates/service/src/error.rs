@@ -64,7 +64,8 @@ pub enum ServiceError {
     /// The requested token change is not possible.
     #[error("{0}")]
     TokenConflict(&'static str),
-    /// The request is valid but cannot be served now, or the outcome of its write is unknown.
+    /// The request is valid but cannot be served now, or the outcome of its write is unknown. The
+    /// rejection is *pending* until `report` counts and logs it.
     #[error(transparent)]
     Rejected(PendingRejection),
     /// The maximum number of backups is in progress.
@@ -127,6 +128,8 @@ impl ServiceError {
         }
 
         let is_disk_full = matches!(rejection.class, RejectionClass::NoSpace);
+        // `LeaderOutdated` means that the leader's version does not support one kind of write, so
+        // other writes may succeed. `is_partial` means that only one shard of the store has failed.
         let depends_on_contents = matches!(
             rejection.reason,
             RejectionReason::MemoryFull | RejectionReason::LeaderOutdated

@@ -65,6 +65,7 @@ impl<E: Replica> LocalMember<E> {
 
     /// Runs one round of polls, and updates everything that is derived from the responses.
     pub(crate) async fn poll_round(&self) {
+        // The bytes that this node has logged before the round, for `update_quorum_space`.
         let logged_bytes = self.log.raft_log.stats().written_bytes();
         let contacts = self.poll_all().await;
 
@@ -75,6 +76,7 @@ impl<E: Replica> LocalMember<E> {
             .filter(|node| node.cluster == cluster || cluster == NO_CLUSTER);
         self.record_log_ends(members.clone());
 
+        // Eligibility is ordered from best to worst, so this omits only removed or diverged nodes.
         let active = members.filter(|node| node.eligibility < LeaderEligibility::Excluded);
         self.adopt_log_ends(active.clone());
         let max_applied =
@@ -101,11 +103,15 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Corrects the cluster clock using the last round of polls.
+    /// Corrects the cluster clock using the last round of polls. The correction is based on the
+    /// system clocks of the voters and on the leader's cluster clock.
     pub(crate) fn correct_clock(&self) {
         let contacts = self.contacts.last_round();
         let voters = self.voters();
 
+        // A voter has read its system clock (`wall`) at an unknown moment during the poll. Its time
+        // is therefore a range: the reading plus the age of the response, and up to one round trip
+        // more. This node's own time is exact.
         let mut system_clocks = Vec::new();
         for contact in contacts.iter().filter(|contact| voters.contains(&contact.node.id)) {
             let earliest = extrapolate(contact.node.wall, contact);
@@ -116,7 +122,7 @@ impl<E: Replica> LocalMember<E> {
             system_clocks.push((wall, wall));
         }
 
-        let leader = contacts
+        let leader_time = contacts
             .iter()
             .filter(|contact| contact.node.cluster == self.cluster_number())
             .filter_map(|contact| Some(extrapolate(contact.node.cluster_time?, contact)))
@@ -125,7 +131,7 @@ impl<E: Replica> LocalMember<E> {
         let readings = ClockReadings {
             voters: system_clocks,
             majority: voters.len() / 2 + 1,
-            leader,
+            leader: leader_time,
             stamp: self.engine.position().stamp.as_micros(),
         };
         self.clock.correct(&readings, Instant::now());

@@ -15,6 +15,10 @@
 //!
 //! `check_log_end` and `check_leader` can raise the alarm on this node. The other two checks only
 //! reject the sender's request.
+//!
+//! A *position* is the revision and the timestamp of a write. In a `LogId`, `leader_id` holds the
+//! term, and `next_index()` is the length of a log that ends at that ID. A *mutant* is a deliberate
+//! bug for testing the fault-injection tools, so `mutant::is_enabled` is false in a normal build.
 
 use bytes::Bytes;
 use kvstore_embedded::replication::{Replica, mutant};
@@ -47,7 +51,8 @@ const LOOK_BACK_MAX: usize = 64;
 impl<E: Replica> LocalMember<E> {
     /// Raises the alarm if this node's log ends before `known`, an entry that it once had on disk.
     pub(crate) fn check_log_end(&self, known: Option<LogId>) -> Result<(), String> {
-        // Raft may truncate the log just before it installs a snapshot.
+        // Raft may truncate the log just before it installs a snapshot. That would look like a
+        // rollback, so the check is skipped during an installation.
         let Some(_guard) = self.receiver.try_block_snapshot_install() else { return Ok(()) };
 
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
@@ -57,10 +62,11 @@ impl<E: Replica> LocalMember<E> {
             return Ok(());
         }
 
-        let has = end.next_index();
-        let had = known.index + 1;
+        let entry_count = end.next_index();
+        let acknowledged_count = known.index + 1;
         Err(self.exclusion.raise_alarm(&format!(
-            "its log was rolled back to {has} entries after it had acknowledged {had}"
+            "its log was rolled back to {entry_count} entries after it had acknowledged \
+             {acknowledged_count}"
         )))
     }
 
@@ -86,8 +92,9 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
-    /// Rejects entries that would overwrite committed ones. Terms never decrease along a log, so a
-    /// correct leader never sends such entries.
+    /// Rejects entries that would overwrite committed ones. Terms never decrease along a log, so no
+    /// entry up to the last committed one can have a later term than that entry. For example, if
+    /// entry 10 of term 3 is committed, a correct leader never sends an entry 8 of term 4.
     pub(crate) fn check_entries(
         &self,
         request: &AppendEntriesRequest<Types>,

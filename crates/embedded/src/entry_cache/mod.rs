@@ -5,8 +5,9 @@
 //! [`HotEntries`] holds the entries that are likely to be used again, and may evict any of them at
 //! any time. All changes of one log record become visible together.
 //!
-//! A bulk write updates the hot entries that it overwrites, but adds its other keys only to free
-//! space. A load therefore evicts almost nothing.
+//! A *bulk write* is a record with at least `BULK_RECORD_KEYS_MIN` keys, as in an import. It
+//! updates the hot entries that it overwrites, but adds most other keys only to free space. An
+//! import therefore evicts almost nothing.
 //!
 //! The two main sequences of calls are:
 //!
@@ -43,12 +44,14 @@ use self::{
 };
 use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
 
+/// The number of separately locked parts of the dirty index.
 const STRIPES: usize = 1_024;
-/// An entry's version counts its writes. A load may repeat a key, so a bulk write evicts other
-/// entries only for keys with at least this version.
+/// The version from which a key of a bulk write may evict other entries. An entry's version counts
+/// its writes. An import may repeat a key, so a lower version does not show that the key is busy.
 const BULK_ADMISSION_VERSION_MIN: u64 = 4;
-/// Even such a key may evict others in only one of this many updates. That soon admits every key
-/// that changes often.
+/// A key that has reached `BULK_ADMISSION_VERSION_MIN` may evict other entries in one of this many
+/// bulk updates. A key that changes often is thus cached soon, while an import that rewrites every
+/// key once admits only a small share of the keys.
 const BULK_UPDATES_PER_ADMISSION: u64 = 8;
 
 pub(crate) struct EntryCache {
@@ -61,8 +64,8 @@ pub(crate) struct EntryCache {
 }
 
 impl EntryCache {
-    /// Creates a cache for a storage engine whose last log record is `record`. Its own share of the
-    /// budget is `own_bytes`.
+    /// Creates a cache for a storage engine whose last log record is `record`. The cache can always
+    /// use `own_bytes` of the memory budget, and `resize` lets it borrow more.
     pub(crate) fn new(own_bytes: u64, record: u64) -> Self {
         Self {
             hot: HotEntries::new(own_bytes),
@@ -86,11 +89,13 @@ impl EntryCache {
         if let EntryCacheLookup::Hit(state) = &found
             && state.record > self.visible_record()
         {
+            // The state belongs to a write that is in progress. Only `ReadTier::Disk` may block.
             if tier != ReadTier::Disk {
                 return Err(EngineError::WouldBlock);
             }
 
-            // Wait for the write to finish, because its other keys may still be missing.
+            // Wait for the write to finish. Otherwise the reader could see this key's new state and
+            // then the old state of another key of the same record.
             drop(self.write_lock.read());
         }
         Ok(found)

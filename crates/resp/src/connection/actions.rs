@@ -35,8 +35,9 @@ impl RespConnection<'_> {
             return Ok(false);
         }
 
-        // A subscriber gets these replies only after the messages that were published before them.
-        // `RESET` and `QUIT` end the subscriptions, so they must wait until those have been sent.
+        // A subscriber gets the replies to these three commands only after the messages that were
+        // published before them. The barrier itself ends no subscription. `RESET` and `QUIT` end
+        // them all afterwards, so both commands first wait until the messages have been sent.
         if matches!(action, Ping | Reset | Quit) {
             let ending_subscriptions = Vec::new();
             self.add_barrier(ending_subscriptions);
@@ -45,7 +46,9 @@ impl RespConnection<'_> {
             self.wait_for_barriers().await?;
         }
 
-        // A RESP2 subscriber gets a special reply to a valid `PING [message]`.
+        // A *run* is a group of pipelined commands that are executed together. The transaction
+        // commands stay in their run. So does `PING`, unless a RESP2 subscriber sends a valid
+        // `PING [message]`, which gets a special reply.
         let is_subscriber_ping = self.is_resp2_subscriber() && call.arguments.len() <= 1;
         let is_part_of_ordinary_run = match action {
             Multi | Exec | Discard | Unwatch => true,
@@ -59,6 +62,7 @@ impl RespConnection<'_> {
         self.show_to_monitors(std::slice::from_ref(request), self.client.database);
         let results = self.perform_action(session, caller, action, call).await;
 
+        // While the request waits for its client, it does not count against the request limit.
         let _paused = session.pause();
         self.send_action_results(request, results).await?;
         Ok(true)

@@ -178,8 +178,10 @@ impl TransactionQueue {
             ));
         }
 
-        // A block that waits for its `EXEC` uses the share for waiting commands. A block that has
-        // arrived as a whole is an ordinary request, and keeps the budget that `MULTI` chose.
+        // The first command decides which budget pays for the block. If the block has to wait for
+        // its `EXEC`, it uses `waiting_commands`, the separate budget for open blocks, watched keys
+        // and blocked commands. A block that has arrived as a whole is an ordinary request, and
+        // keeps the reservation that `multi` has made in the service's budget.
         if outlives_run && self.calls.is_empty() {
             self.reservation = node.shares.waiting_commands.empty_reservation();
         }

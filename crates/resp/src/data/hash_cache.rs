@@ -1,13 +1,15 @@
 //! Caches the hashes that the commands of a transaction or pipeline have parsed. Without this
 //! cache, N commands on one hash would parse and serialize it N times.
 //!
-//! The `TransactionView` is always up to date on whether a hash exists and when it expires, but the
-//! value in the view may be older than the cached one. The caller must write the changes back to
-//! the view before any other command uses the value and before the commit.
+//! The *view* (`TransactionView`) holds the transaction's reads and its uncommitted writes. The
+//! view is always up to date on whether a hash exists and when it expires, but the value in the
+//! view may be older than the cached one. The caller must write the changes back to the view before
+//! any other command uses the value and before the commit.
 //!
 //! A small hash is stored as one JSON object. If it is large when it is written back (see
 //! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
-//! A hash of any size also becomes a collection when one of its fields gets a TTL.
+//! A paged hash is a `Collection`, which this cache does not hold. A hash of any size also becomes
+//! a collection when one of its fields gets a TTL.
 
 use foldhash::HashMap;
 use kvstore_service::{
@@ -175,9 +177,10 @@ impl OpenHash {
         budget: &Budget,
         growth: HashGrowth,
     ) -> bool {
-        // Convert a growing hash to a paged hash early. Otherwise a long pipeline could add more
-        // fields than one transaction can convert. The size of the changed JSON is unknown until it
-        // is written, so the memory of the parsed hash serves as an estimate of the growth.
+        // Only a write converts a hash to a paged hash. If a long pipeline deferred all its writes,
+        // it could add more fields than one transaction can convert. A hash that has become large
+        // is therefore written once it has `DEFERRED_FIELDS_MAX` fields. The size of the changed
+        // JSON is unknown until then, so the memory of the parsed hash estimates the growth.
         let estimated_bytes = self.stored_bytes + self.hash.memory_bytes();
         let has_become_large =
             is_large(view, estimated_bytes) && !is_large(view, self.stored_bytes);
@@ -232,7 +235,7 @@ impl OpenHash {
     }
 
     /// Stores a hash that has fields. Returns the length of the JSON object, or 0 if the hash has
-    /// been converted to a paged hash.
+    /// been converted to a paged hash. A large hash that cannot be converted stays a JSON object.
     fn write_fields(&self, view: &mut TransactionView, key: &Key) -> Result<usize, CommandError> {
         let json = self.hash.to_json();
         let ttl = view.expiry_before_write(key)?.ttl();

@@ -67,7 +67,8 @@ pub(crate) enum KeyPositions {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CommandFlag {
-    /// Works on the hash cache, and needs no savepoint.
+    /// Works on the hash cache, which keeps the hashes that a transaction or pipeline has parsed.
+    /// The command needs no savepoint for undoing its changes.
     Hash,
     /// Depends only on the existence, type or TTL of its keys.
     IgnoresValue,
@@ -131,9 +132,11 @@ pub(crate) type BlockingWait = (CollectionKind, Option<Duration>);
 pub(crate) struct CommandOptions {
     pub(crate) action: Option<ConnectionAction>,
     pub(crate) subcommands: Option<&'static Subcommands>,
-    /// Replaces the row's read requirement.
+    /// Computes how much of an entry must be read before the command runs: nothing, its header or
+    /// its value. The result replaces the fixed requirement in the command's row.
     pub(crate) needs: Option<FromArguments<ReadRequirement>>,
-    /// The steps of work that the size of the arguments does not explain.
+    /// Returns extra *steps*, which are the unit in which the work of a call is estimated. They are
+    /// added to the steps that follow from the number and the size of the arguments.
     pub(crate) steps: Option<FromArguments<usize>>,
     /// Whether a read can take as long as a listing.
     pub(crate) is_slow: Option<FromArguments<bool>>,
@@ -144,9 +147,11 @@ pub(crate) struct CommandOptions {
     /// Produces the puts of a call that is valid, does not depend on stored data and replies `OK`.
     /// Returns `None` for any other call.
     pub(crate) puts: Option<PlainPuts>,
-    /// The patch that has the same effect. It cannot conflict, even if other nodes write its key.
+    /// Returns a *patch* with the same effect as the call, which is an edit that the store applies
+    /// to the current value. A patch cannot conflict, even if other nodes write its key.
     pub(crate) patch: Option<FromTime<Option<(Edit, Expiry)>>>,
-    /// The index of the first argument that is usually a member, and how the member is used.
+    /// The index of the first argument that is usually a member of a collection, and which of that
+    /// member's stored data the command needs.
     pub(crate) member: Option<(usize, MemberUse)>,
     /// If the command names a script by its digest, the command that takes the source instead.
     pub(crate) with_source: Option<&'static str>,

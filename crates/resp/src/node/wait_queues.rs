@@ -17,6 +17,10 @@
 //!
 //! Passing a wake-up on is necessary because the client that leaves may not have taken the element,
 //! and no further change may come to wake the next client.
+//!
+//! Reading a stream removes no entries, so streams have their own rules. All plain readers of a
+//! stream are woken together. A *consumer* reads as a member of a consumer group and competes with
+//! the other members, so only the oldest `WOKEN_CONSUMERS_MAX` consumers of each group are woken.
 
 use std::{
     cell::Cell,
@@ -159,8 +163,9 @@ impl WaitQueues {
 
         for queue in &collections {
             let (key, kind) = queue;
-            // The oldest client is woken at once. The length is read only if other clients wait
-            // too. For a stream, the first call has already woken all readers.
+            // Wake the oldest client at once. If other clients wait too, read the length and wake
+            // that many. The second call counts the oldest client again if it is still queued. A
+            // stream needs no second call, because the first one wakes all its plain readers.
             let waiting = self.table.lock().wake(queue, 1);
             if waiting > 1 && *kind != CollectionKind::Stream {
                 let length = service.collection_length(key).await.unwrap_or(0);
@@ -211,6 +216,11 @@ impl WaitTable {
         }
     }
 
+    /// Sets a client's signal. If the client is asleep in `woken`, also sends it the next turn.
+    ///
+    /// The turns form a chain of channels. Each turn holds the sender of a new channel and the
+    /// receiver of the previous turn's channel. Dropping a turn closes its channel, which ends the
+    /// wait of the next client.
     fn signal(&self, signal: &WakeSignal) {
         signal.is_set.store(true, Ordering::SeqCst);
         if let Some(sleeper) = signal.sleeper.lock().take() {

@@ -2,7 +2,12 @@
 //! happens elsewhere.
 //!
 //! Two kinds of keys are hidden from all clients: the keys of published messages, and *parts*,
-//! which hold the elements of large collections.
+//! which hold the elements of large collections. The *head* of a collection is the value under the
+//! collection's own key.
+//!
+//! A *grant* gives permissions for some key prefixes, or for all keys if it lists no prefix. The
+//! `reserve` permission lets a caller keep writing when free disk space is below the threshold at
+//! which other new data is rejected.
 
 use std::{
     num::NonZeroU32,

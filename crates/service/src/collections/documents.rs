@@ -10,6 +10,13 @@
 //! Here and in the callers, "paged hash" covers both kinds of head. To *assemble* a hash is to
 //! build its JSON object, which is also called its *document*. If the object would exceed
 //! `max_value_bytes`, a read returns the head instead.
+//!
+//! A field's *deadline* is the time at which its TTL ends. A hash can change between the read of
+//! its head and the read of its tree, and the entry points differ in how they react:
+//!
+//! - `document_at` gives up and returns `None`.
+//! - `document_of` reads the key's current entry instead, so its `None` means that the key is gone.
+//! - `latest_document` starts from the current entry, and returns `None` after any error too.
 
 use std::{
     sync::Arc,
@@ -142,6 +149,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Option<Entry>, ServiceError> {
         let key = listed.key.clone();
+        // The decision needs the head's value, which a listing of headers does not include.
         let entry = match projection {
             Projection::Full => Some(listed),
             Projection::Header => self.store.read(&key, Projection::Full, consistency).await?,
@@ -173,6 +181,7 @@ impl Service {
         let read = self.read_snapshot(caller, keys, UNLIMITED_RETRIES, move |view| {
             read_document_unless_field_ttls(view, &key)
         });
+        // The outer error comes from `read_snapshot`, and the inner error from the closure.
         Ok(read.await??)
     }
 
@@ -315,7 +324,9 @@ impl Service {
     }
 
     /// Returns whether a hash has failed for lack of memory that even an idle server may not have.
-    /// Assembling it takes the object, two copies of its largest field and the rest of the page.
+    /// Assembling a hash takes the object and two copies of its largest field, which is up to three
+    /// times the object's size. An object above a quarter of the budget may therefore leave too
+    /// little memory for the rest of the page.
     fn may_never_fit(&self, head: &Entry, error: &ServiceError) -> bool {
         error.reason() == Some(RejectionReason::MemoryFull)
             && self.document_size(head).is_some_and(|size| size > self.budget().limit() / 4)

@@ -1,5 +1,9 @@
 //! Lets the engine act as a replica, which applies records from the Raft log and can install a
 //! snapshot from another node.
+//!
+//! The *tip* is the last applied record together with the store's counters after that record. Each
+//! installed snapshot starts a new *generation* of the database. To *adopt* a snapshot is to take
+//! its files into the data directory without using them yet.
 
 use std::{path::Path, sync::Arc};
 
@@ -149,8 +153,9 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         };
         directory.switch_to(&new_path).map_err(|error| EngineError::Write(error.to_string()))?;
 
-        // Only a read at a revision above `inherited_revision` is known to come from the new
-        // database, so that limit must cover the revisions that the old database has served.
+        // `inherited_revision` is the highest revision that an earlier generation may have had, so
+        // a read at a later revision is known to come from the new generation. That conclusion is
+        // valid only if the limit covers every revision that the old database has served.
         let mut new =
             DatabaseGeneration::new(storage, new_path, tip, Arc::clone(&old.log), context);
         new.inherited_revision = new.inherited_revision.max(old.position().revision);

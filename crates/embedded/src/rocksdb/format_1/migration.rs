@@ -1,4 +1,11 @@
-//! Rewrites the records of a format 1 database that have a different encoding in format 2.
+//! Converts a database from data format 1 to format 2 by rewriting the records that differ:
+//!
+//! - A record of the *expiry index*, which lists the entries that have a TTL, gains the placement
+//!   of the entry's value.
+//! - An entry of the *idempotency queue*, which lists the idempotency records by timestamp, gains
+//!   the size of its record.
+//! - The *tip*, which is the last applied log record with the store's counters, gains the total of
+//!   those sizes. The tip is stored under `POSITION_KEY`, and is written last.
 
 use kvstore_storage::EngineError;
 use kvstore_types::{IdempotencyRecord, Key};
@@ -58,8 +65,8 @@ impl Format1Migration<'_> {
         batch.put_cf(meta, POSITION_KEY, tip.encode());
         self.write(&mut batch)?;
 
-        // The flush is atomic, so the position becomes durable only together with all earlier
-        // writes.
+        // The migration bypasses RocksDB's log, so only a flush makes its writes durable. The flush
+        // is atomic, so the new tip becomes durable only together with all earlier writes.
         let wait_until_done = true;
         flush(self.db, wait_until_done)
     }

@@ -7,6 +7,10 @@
 //!    their values, and advances the cursor `next`, even past commits without a matching change.
 //! 2. It reads the values that `missing_values` lists from the database.
 //! 3. It calls `finish`.
+//!
+//! A cursor names the last commit that was read completely. Its field `changes` is not a count in
+//! this backend. It is the last revision that was read from the following commit, or 0 if there is
+//! none. For example, if that commit has the batches 7, 8 and 9, `changes: 8` resumes at batch 9.
 
 use kvstore_storage::{Budget, RejectionReason, Reservation, ReservedRead, StoreError};
 use kvstore_types::{
@@ -47,7 +51,7 @@ impl<'a> FeedPageBuilder<'a> {
             // The changes of a batch share a revision. A page contains all of them or none.
             for batch in commit.changes.chunk_by(|left, right| left.revision() == right.revision())
             {
-                // In this backend, `changes` is the last revision that was read from the commit.
+                // Skip the batches of this commit that an earlier page has returned.
                 let last_read_revision = self.next.changes;
                 let matching = batch.iter().filter(|change| {
                     change.revision().0 > last_read_revision
@@ -129,7 +133,9 @@ fn bytes_to_reserve(query: &FeedQuery, change: &LoggedChange) -> u64 {
     value_bytes + (change.event.key().as_bytes().len() + ITEM_OVERHEAD_BYTES) as u64
 }
 
-/// Even a query for headers needs a value whose JSON media type must be verified (`json_tag.rs`).
+/// Returns whether the value of a change must be read. A node of an earlier version can overwrite
+/// a JSON value without updating its media type (`json_tag.rs`). Even a query for headers needs a
+/// value for which that may have happened, because only parsing the value verifies the type.
 fn needs_value(query: &FeedQuery, change: &LoggedChange) -> bool {
     query.projection == Projection::Full || change.is_type_unverified
 }

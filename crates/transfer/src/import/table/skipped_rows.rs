@@ -42,9 +42,10 @@ impl<'a> SkippedRows<'a> {
     ) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
         let header_row = self.header.rows_before + 1;
-        // The batcher numbers its next row as `offset + pushed rows + 1`, where `count_as_rows`
-        // sets the offset. Only invalid rows are pushed here, so the offset is the number of other
-        // rows. For example, if rows 2 and 5 are invalid, row 5 needs the offset 3.
+        // An error must name its row in the file, but the batcher numbers only the rows that are
+        // pushed to it. Its next number is `offset + pushed rows + 1`, where `count_as_rows` sets
+        // the offset. Only invalid rows are pushed here, so the offset must count the other rows.
+        // For example, if rows 2 and 5 are invalid, row 5 needs the offset 3 (rows 1, 3 and 4).
         let mut pushed_rows = 0;
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
@@ -62,6 +63,7 @@ impl<'a> SkippedRows<'a> {
             }
         }
 
+        // Include the header in the offset, so that the next number is that of the first data row.
         batcher.count_as_rows(header_row - pushed_rows);
         Ok(())
     }
