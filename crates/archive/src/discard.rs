@@ -81,7 +81,8 @@ impl DiscardPlan {
             self.exclusive.iter().chain(self.shared.iter().map(|(object, _)| object)).collect();
         objects.sort_by_key(|object| Reverse(object.last.number));
 
-        // No claim is older than time zero, so the files of unfinished snapshots are left alone.
+        // A *claim* lists the files of a snapshot that has no manifest, such as an unfinished one.
+        // No claim is older than time zero, so this deletion leaves all such files alone.
         let claimed_before = Timestamp::ZERO;
         scan.delete(archive, &objects, claimed_before).await
     }

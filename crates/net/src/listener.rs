@@ -1,6 +1,10 @@
 //! Accepts connections, acquires a connection permit for each one, and drains the connections at
 //! shutdown.
 //!
+//! Each connection occupies one of a limited number of *slots*, and its *permit* holds that slot. A
+//! new connection may get its slot by *evicting* another one. To *drain* is to let the requests in
+//! flight finish before their connections close.
+//!
 //! Everything that is specific to a protocol is behind the `ListenerProtocol` trait.
 
 use std::{future::Future, io, net::SocketAddr, sync::Arc, time::Duration};
@@ -114,6 +118,7 @@ pub async fn accept<P: ListenerProtocol>(
             biased;
             () = stop.cancelled() => break,
             _ = sweeps.tick() => {
+                // Wake the connections whose requests have become slow.
                 slots.sweep();
                 continue;
             }
@@ -127,6 +132,7 @@ pub async fn accept<P: ListenerProtocol>(
             }
         };
 
+        // Slow down if clients connect faster than evicted connections close.
         slots.wait_for_evictions().await;
         let slot = acquire_slot(&slots, &probe_slots);
         spawn_connection(&tracker, Arc::clone(&shared), stream, peer, slot);

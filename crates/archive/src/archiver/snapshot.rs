@@ -72,8 +72,8 @@ pub(super) async fn take_snapshot(
     let log_archived = wait_for_log(context, &snapshot, at_start.gaps);
     cancel.run_until_cancelled(log_archived).await.ok_or_else(canceled)??;
 
-    // Block scans while publishing, because a scan that began before the manifest existed would
-    // report an older snapshot as the newest one.
+    // A scan of the archive also holds the `expected` lock, so no scan runs during the publication.
+    // A scan that began before the manifest existed would report an older snapshot as the newest.
     let _no_scan =
         cancel.run_until_cancelled(context.expected.lock()).await.ok_or_else(canceled)?;
     let published = publish(context, &snapshot, &manifest, claim);
@@ -87,8 +87,9 @@ pub(super) async fn take_snapshot(
         "archived a snapshot"
     );
 
-    // If the archived log has a gap after this snapshot, the snapshot cannot serve as the base from
-    // which the latest state is restored.
+    // A *base* is a snapshot after which the archived log has no gap, so the latest state can be
+    // restored from it. This snapshot becomes the newest base unless a gap has occurred meanwhile.
+    // `since` remains the timestamp of the oldest base.
     let mut status = context.status.lock();
     if !status.has_gap_since(at_start.gaps) {
         let since = status.base.as_ref().map_or(snapshot.position.stamp, |base| base.since);
@@ -158,6 +159,9 @@ fn upload_files(
     let new_files: Vec<_> = files.iter().filter(|file| stored.verify(file).is_err()).collect();
     let claim = claim_and_upload(context, checkpoint.path(), &new_files, stop)?;
 
+    // The manifest names the stores from which this store was created (its origins), and the last
+    // record of each history that a point-in-time restore has abandoned. Every manifest repeats the
+    // abandoned records, so that they survive the deletion of older manifests.
     let abandoned = context.status.lock().abandoned.clone();
     let manifest = SnapshotManifest::new(
         context.source.origins(),

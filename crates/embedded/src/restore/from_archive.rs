@@ -138,6 +138,7 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
 /// The open storage engine and the records that have not been written to it yet.
 struct ArchiveReplay<T> {
     storage: T,
+    /// The last applied record, and the store's revision, timestamp and counters after that record.
     tip: AppliedLogTip,
     batch: WriteSet,
 }
@@ -209,7 +210,9 @@ impl<T: StorageEngine> ArchiveReplay<T> {
     }
 }
 
-/// Returns the lineage of a store that was restored to `point`.
+/// Returns the *lineage* of a store that was restored to `point`, which describes where its data
+/// comes from. `continued` is the last restored record, and `abandoned` is the last record of the
+/// history that a point-in-time restore discards. The store's revisions skip past `revision_floor`.
 fn restored_lineage(point: &RestorePoint, tokens: TokenPolicy) -> io::Result<Lineage> {
     // The new store continues above the highest revision in the archive. Another store that was
     // restored from this archive, and ran without archiving, would have continued from the same

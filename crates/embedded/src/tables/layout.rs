@@ -9,6 +9,10 @@
 //! | `idempotency` | `q`, timestamp, idempotency key | size of the record and this queue entry |
 //! | `meta` | name | applied position, clock state or cluster state |
 //!
+//! A value of up to 4 KiB is *inline*, which means that it is part of its entry record. A larger
+//! value is *out of line*, in the `values` table. The *applied position* is the revision and
+//! timestamp that the stored data has reached (see `AppliedLogTip`).
+//!
 //! Numbers in keys are big-endian, so they sort in numeric order. Keys never contain a zero byte,
 //! so `key, 0` is never a prefix of another key.
 
@@ -44,12 +48,19 @@ pub(crate) const POSITION_KEY: &[u8] = b"position";
 /// The prefix of all other keys in the `meta` table.
 pub(crate) const META_PREFIX: &str = "group:";
 
+/// The first byte of an entry record without a media type. An entry record has this layout:
+///
+/// ```text
+/// format (1), placement (1), header, media type if any, value if inline
+/// ```
 const RECORD_FORMAT: u8 = 1;
 /// Like [`RECORD_FORMAT`], but the header is followed by a media type with a one-byte length
 /// prefix.
 const TYPED_RECORD_FORMAT: u8 = 2;
+/// The first byte of a stored `AppliedLogTip`.
 const POSITION_FORMAT: u8 = 2;
-/// The position in format 1: three eight-byte numbers and no log record ID.
+/// The first byte of a tip that is only read, never written. Such a tip has a revision, a timestamp
+/// and `idempotency_bytes`, with eight bytes each, and no log record ID.
 const FIRST_POSITION_FORMAT: u8 = 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

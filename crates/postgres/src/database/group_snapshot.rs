@@ -1,4 +1,6 @@
-//! Reads the snapshot against which a commit group is evaluated.
+//! Reads the snapshot against which a *commit group* is evaluated. A commit group is a list of
+//! write batches that are committed together. Each batch gets one revision from a PostgreSQL
+//! sequence, and that revision must be higher than the revisions of the rows that it replaces.
 //!
 //! One round trip of pipelined statements reads the rows, the idempotency records and the clock,
 //! and allocates revisions. If the group patches values, another round trip reads those values.
@@ -70,9 +72,9 @@ impl PostgresState {
             }
 
             // The allocated revisions may have been issued before, so advance the sequence and
-            // retry. That does not help if the shared sequence is high enough but this session
-            // still draws lower values from its sequence cache. In that case, a later attempt with
-            // `LockMode::Rows` succeeds, because that mode also runs DISCARD SEQUENCES.
+            // report a conflict, which makes the caller retry. The sequence itself may already be
+            // high enough while this session still has lower values cached. A later attempt with
+            // `LockMode::Rows` then succeeds, because that mode discards the cached values.
             self.advance_revisions(greatest_stored.unwrap_or_default()).await?;
             return Err(conflict());
         }

@@ -144,8 +144,9 @@ impl<'a> Executor<'a> {
         self.pending.iter().all(|(_, mode)| !matches!(mode, ExecutionMode::Transaction))
     }
 
-    /// Makes these operations the next ones to execute. They must be a single operation, or ones
-    /// that can share a run and have at most `RUN_KEYS_MAX` keys.
+    /// Makes these operations the next ones to execute. Several operations form a *run*, which is
+    /// executed as one transaction or one read. Each of them must be safe to repeat and to execute
+    /// on the leader (`can_share_run`), and together they may have at most `RUN_KEYS_MAX` keys.
     pub(crate) fn schedule(&mut self, operations: Operations) {
         if operations.iter().any(|operation| self.needs_transaction(operation)) {
             self.pending.push((operations, ExecutionMode::Transaction));
@@ -189,7 +190,8 @@ impl<'a> Executor<'a> {
     }
 }
 
-/// Returns whether a write with this result may have changed anything.
+/// Returns whether a write with this result may have changed anything. An error that may succeed on
+/// another node guarantees that nothing was applied, so only such an error rules out a change.
 pub(crate) fn may_be_applied(result: &CommandResult) -> bool {
     !result.as_ref().is_err_and(CommandError::may_succeed_elsewhere)
 }

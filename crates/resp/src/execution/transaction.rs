@@ -161,12 +161,15 @@ impl TransactionPlan {
         let mut results = SmallVec::with_capacity(self.operations.len());
         self.run_operations(context, end, &mut results)?;
 
+        // A flush, such as `FLUSHDB` in a script, must not share its transaction with other
+        // operations.
         if context.state.has_flushed && self.operations.len() > 1 {
             return Err(NotApplied(Obstacle::Flush));
         }
         self.check_size_of_reads(context).map_err(NotApplied)?;
 
-        // Write the cached hashes to the view, so that the commit includes them.
+        // Write the cached hashes to the view, so that the commit includes them. If the commands
+        // have only removed data, mark the transaction so that a full disk does not stop it.
         context.state.hashes.evict_all(context.view)?;
         if !context.state.has_added {
             context.view.mark_as_removal();
@@ -235,8 +238,12 @@ impl TransactionPlan {
             return Ok(ControlFlow::Continue(()));
         }
 
-        // The follower repeats every operation that has no result, so a write must keep its result.
-        // A read can keep its large result if no write precedes it, because nothing is logged then.
+        // The receipt is full, so the pipeline ends here. The follower repeats every operation that
+        // has no result, which determines what happens to this operation's result:
+        //
+        // - A write keeps its result, because the write must not run twice.
+        // - A read with no write before it keeps its result, because nothing is logged.
+        // - A read after a write loses its result, so that the large reply stays out of the log.
         let has_written = context.state.writes > writes_before;
         let follows_a_write = writes_before > 0;
         if has_written || !follows_a_write {
@@ -250,7 +257,9 @@ impl TransactionPlan {
         self.may_end_early && error.is_timeout() && Instant::now() >= end
     }
 
-    /// Returns whether a forwarded pipeline must end so that its replies fit into a receipt.
+    /// Returns whether a forwarded pipeline must end so that its replies fit into a receipt. This
+    /// applies only after a conflict on the follower. The leader declines a first forwarded attempt
+    /// with large reads instead (see `check_size_of_reads`).
     fn has_filled_receipt(&self, state: &RunState) -> bool {
         self.may_end_early
             && self.origin == CommandOrigin::FollowerAfterConflict
@@ -349,7 +358,8 @@ impl RespNode {
     }
 }
 
-/// Returns whether a receipt with the replies so far would make the log grow with reads.
+/// Returns whether the replies to reads are too large to be logged in a receipt. Each write allows
+/// `LOGGED_READ_BYTES_PER_WRITE` bytes of such replies, up to `LOGGED_READ_BYTES_MAX` in total.
 fn has_large_reads(state: &RunState) -> bool {
     let bytes_max = (state.writes.max(1) * LOGGED_READ_BYTES_PER_WRITE).min(LOGGED_READ_BYTES_MAX);
     state.read_reply_bytes > bytes_max

@@ -31,10 +31,12 @@ pub(crate) struct ClientSettings {
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
-    /// Whether its last transaction on this follower had reads that the leader would not log. The
-    /// next one then runs here without asking the leader first.
+    /// Whether the replies to the reads in the client's last transaction were too large to log.
+    /// A follower normally forwards writes to the leader, which logs their replies. If this hint is
+    /// set, the follower first tries to run the client's next transaction with reads itself.
     pub(crate) has_large_reads: bool,
-    /// Over HTTP, only a token with the `admin` permission may flush database 0.
+    /// Whether the client may flush database 0. For commands that arrive over HTTP, this is only
+    /// true if the token has the `admin` permission.
     pub(crate) may_flush_db0: bool,
     /// The password from the last successful `AUTH`. `user` is the name of that token.
     pub(crate) token: Option<Box<[u8]>>,

@@ -1,4 +1,5 @@
-//! Authenticates tokens against this node's cache of the access document.
+//! Authenticates tokens against this node's cache of the *access document*, which is the stored
+//! list of all tokens. The *root token* comes from `KVSTORE_TOKEN` and is not in that list.
 //!
 //! Each node reloads the document frequently, so a token that is revoked on one node is rejected by
 //! all nodes within [`CACHE_TTL`]. A node that cannot read the document for that long accepts only
@@ -306,6 +307,8 @@ impl TokenCache {
     /// may only read the metrics.
     pub(crate) fn update_from_stale(&self, document: &AccessDocument, now: Timestamp) {
         let before = self.table.load_full();
+        // Only the initial table and the table after a failed first read have neither an expiry
+        // nor tokens, so this tests whether no read has succeeded yet.
         let is_first_read = before.valid_until.is_none() && !before.has_tokens;
 
         // Only a node without a root token trusts an empty document. A node with a root token may
@@ -315,8 +318,9 @@ impl TokenCache {
             return;
         }
 
-        // A confirmed table is better than a stale document. The exception is a table without
-        // tokens, which would keep the store open to everyone although it now has tokens.
+        // A table from a linearizable read that is still readable is *confirmed*, and is better
+        // than a stale document. The exception is a confirmed table without tokens, which would
+        // keep the store open to everyone although the document now has tokens.
         let has_confirmed_table = !is_first_read && !before.is_unreadable;
         let has_gained_tokens = !before.has_tokens && !document.tokens.is_empty();
         if !has_confirmed_table || has_gained_tokens {
@@ -342,6 +346,7 @@ impl TokenCache {
     /// Records that the document could not be read. A recently cached document remains valid.
     pub(crate) fn record_read_failure(&self) {
         let table = self.table.load_full();
+        // Only the initial table has no expiry without being unreadable.
         let is_first_read = table.valid_until.is_none() && !table.is_unreadable;
         if is_first_read {
             self.replace(&table, TokenTable { is_unreadable: true, ..TokenTable::default() });

@@ -5,6 +5,9 @@
 //! transactions only remove data, so they also work on a full disk. In a cluster only the leader
 //! runs the task. On PostgreSQL every node does, and the transactions' conditions make that
 //! harmless.
+//! The *head* is the entry under the hash's key. It records the time of the hash's reminder, and no
+//! field has an earlier deadline. A *rank* is the position of a field within the hash.
+//!
 //!
 //! A *round* starts every `RECLAIM_INTERVAL_MS` and makes *passes* over the due reminders until no
 //! hash has expired fields left. A pass removes at most `RECLAIMED_FIELDS_MAX` fields for each
@@ -255,8 +258,9 @@ fn schedule_next_reminder(
         return hash.save(view);
     };
 
-    // While the time in the head is in the future, commands write no reminder for later deadlines.
-    // That time therefore needs a reminder even if no field expires then.
+    // `pending` returns the reminder time in the head if that time is far enough in the future.
+    // Commands rely on that time, and write no reminder for later deadlines. A reminder must
+    // therefore exist for that time, even if no field expires then.
     let next = hash.head.reminder.pending(view.now()).unwrap_or(earliest);
     write_reminder(view, &hash.key, next)?;
     hash.save(view)

@@ -6,8 +6,9 @@
 //! followed by the hash of the member, the number of the overflow value that holds the payload, and
 //! the element's size. An element can therefore be found and removed without reading its payload.
 //!
-//! Pages and overflow values are *parts*: hidden entries that are numbered from one counter. An
-//! edit changes only the copy of the head in `PagedElements`, which the caller must then store.
+//! Pages and overflow values are *parts*: hidden entries that are numbered from one counter. The
+//! *head* is the entry under the collection's key. An edit changes only its copy in
+//! `PagedElements`, which the caller must store. A *rank* is an element's position, from 0.
 
 use std::ops::Range;
 

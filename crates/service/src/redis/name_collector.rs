@@ -1,11 +1,10 @@
-//! Removes the [name records](crate::redis::long_names) of keys that no longer exist.
+//! Removes the name records of keys that no longer exist. A *name record* is a hidden entry with
+//! the original name of a Redis key that is stored under a shortened name (`long_names.rs`).
 //!
 //! The notification of a delete or an expiry still needs the name, so the collector gives the
-//! record a TTL instead of deleting it. That write requires that the key is still absent. If the key
-//! returns under its shortened name in time, the next round removes the TTL.
-//!
-//! A *name record* is a hidden entry with the original name of a Redis key that is stored under a
-//! shortened name. The time for which the record outlives its key is the *grace period*.
+//! record a TTL instead of deleting it. The time for which the record then outlives its key is the
+//! *grace period*. That write requires that the key is still absent. If the key returns under its
+//! shortened name within the grace period, the next round removes the TTL.
 
 use std::sync::Arc;
 
@@ -99,6 +98,7 @@ impl Service {
     /// Returns whether the record needed a write.
     async fn update_name_expiry(&self, record: Entry) -> Result<bool, ServiceError> {
         let name = LongName::from_record(&record)?;
+        // This read also returns an expired entry that could reappear if the clock is corrected.
         let entry = self.store.read_retained(&name.key, Projection::Header).await?;
 
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());

@@ -48,6 +48,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
     // `mark_opened` deletes leftovers from crashes, so it runs only once the data is known to be
     // intact.
     directory.mark_opened().map_err(|error| unusable(root, &error))?;
+    // Raise the directory's format number, so that versions without field TTLs reject it.
     allow_feature(root, directory.owner(), DataFeature::FieldTtls)
         .map_err(|error| file_error(root.join("IDENTITY").display(), &error))?;
 
@@ -60,6 +61,8 @@ pub(super) fn start_standalone<T: StorageEngine>(
     };
     skip_lost_revisions(&database, directory, &losses).map_err(startup_error)?;
 
+    // The access document is the stored list of API tokens. By default, a restored store does not
+    // keep the tokens of the original store.
     if losses.is_newly_restored && directory.lineage().tokens == TokenPolicy::Drop {
         database.delete_access_document().map_err(startup_error)?;
     }
@@ -80,7 +83,7 @@ pub(super) fn start_standalone<T: StorageEngine>(
 
 /// The signs that the store has used revisions that the recovered data does not contain.
 struct PossibleLosses {
-    /// The last acknowledged write, if it is missing.
+    /// The revision and timestamp of the last acknowledged write, if that write is missing.
     lost_until: Option<Position>,
     /// Whether the file `ACCEPT_LOSS` exists. Without that file, a known loss fails the recovery.
     accepts_loss: bool,
@@ -94,7 +97,8 @@ struct PossibleLosses {
 fn read_high_water_mark(directory: &DataDirectory, path: &Path) -> Option<StoredHighWaterMark> {
     let high_water_mark = StoredHighWaterMark::read(directory.root(), directory.identity(), path);
 
-    // A new directory has no mark yet, and a directory in format 1 has a mark in an older format.
+    // A new directory has no mark yet. A directory in the first data format may have a mark that
+    // holds a RocksDB sequence number, which only `format_1_mark` can read.
     if let Err(reason) = &high_water_mark
         && !directory.is_new()
         && format_1_mark::acknowledged_sequence(path, directory.identity()).is_none()
@@ -124,12 +128,14 @@ fn report_lost_writes(
 }
 
 /// Returns whether the data was restored and its revision has not advanced since. Skipping
-/// revisions advances it, so a later startup does not skip again. The restore of an empty store
+/// revisions advances it, so a later startup does not skip again.
+///
+/// The directory's *lineage* describes the stores from which the data descends, and its *revision
+/// floor* is the highest revision that those stores may have issued. The restore of an empty store
 /// without a revision floor does not count, because it has no known revisions to avoid.
 fn is_newly_restored(directory: &DataDirectory, applied: AppliedPosition) -> bool {
     let Some(restored_revision) = directory.restored_at() else { return false };
 
-    // The revision floor is the highest revision that other stores may have issued.
     let has_floor = directory.lineage().revision_floor.is_some();
     let has_earlier_revisions = restored_revision.0 > 0 || has_floor;
     has_earlier_revisions && restored_revision == applied.position.revision

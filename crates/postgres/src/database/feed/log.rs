@@ -7,6 +7,9 @@
 //!
 //! `read_segment` reads a *segment*, which is a run of consecutive commits with their changes. It
 //! can omit values, which a reader then fetches with `read_logged_values` after reserving memory.
+//!
+//! `retried!` runs a statement on a pooled connection, and repeats the statement once after a
+//! broken connection or a serialization failure.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -154,8 +157,9 @@ impl PostgresState {
         until: u64,
         value_prefixes: &[Box<str>],
     ) -> Result<Segment, StoreError> {
-        // `record` is the position of the last commit that was read completely. In this backend,
-        // `changes` is the revision up to which the following commit has been read.
+        // In this backend, a cursor's `record` is the position of the last commit that was read
+        // completely, and `changes` is a revision. For example, `record: 7, changes: 42` continues
+        // with the changes of commit 8 that follow revision 42.
         let FeedCursor { record, changes: revision, .. } = query.after;
         let after = bigint(record);
         let until = bigint(until);
@@ -293,6 +297,7 @@ fn logged_change(row: &Row) -> Result<LoggedChange, StoreError> {
 
     let header = rows::stored(row)?.header;
     let value = rows::value_if_read(row, VALUE, &header)?;
+    // A stored JSON media type may be out of date, and only the value can confirm that type.
     let is_type_unverified = value.is_none() && rows::needs_value(row, &header)?;
     let event = ChangeEvent::Put(rows::entry(row, key, header, value)?);
     Ok(LoggedChange { event, is_type_unverified })

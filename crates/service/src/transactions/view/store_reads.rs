@@ -70,6 +70,7 @@ impl TransactionView {
         visit: impl FnMut(&Key, &TransactionValue),
     ) -> Result<Option<Key>, ViewError> {
         self.caller.check_range(Permission::Read, &query.range)?;
+        // The listing may show the pending writes of earlier jobs in the bundle.
         self.usage.may_see_others = true;
 
         let store = Arc::clone(&self.resources.store);
@@ -77,7 +78,8 @@ impl TransactionView {
         Ok(self.visit_page(query, page, is_ordinary_key, visit))
     }
 
-    /// Like [`Self::list`], but for parts that a head guards.
+    /// Like [`Self::list`], but for the parts of one collection. An unchanged head proves that the
+    /// parts are unchanged, so validating the head's revision also validates this listing.
     pub(crate) fn list_parts(
         &mut self,
         query: &RangeQuery,
@@ -128,6 +130,8 @@ impl TransactionView {
     /// Prepares for reads of undeclared keys. `has_read` says whether a linearizable read has
     /// finished since the transactions arrived. A cluster node's own data is then recent enough, so
     /// a bundle waits for only one read barrier.
+    ///
+    /// Only a store with `store_wide_order` (an embedded store or a cluster node) has local data.
     pub(in crate::transactions) fn allow_undeclared_reads(&mut self, has_read: bool) {
         self.reads_locally = self.resources.store.capabilities().store_wide_order;
         if self.reads_locally && has_read {
@@ -171,9 +175,9 @@ impl TransactionView {
             return self.read_from_snapshot(&*snapshot, key);
         }
 
-        // Try to get the result without waiting, which only a local store can provide. A stale read
-        // that has not finished at once needs the disk, and polling it would queue it. A
-        // linearizable read may still finish without waiting.
+        // Only a local store can return a result without waiting. A stale read that has not
+        // finished at once needs the disk, so it is not polled here, which would queue the disk
+        // read. A linearizable read is polled once, because it may finish without waiting.
         let mut read = self.resources.store.start_read(key, projection, self.consistency);
         // `Left` holds a finished result, and `Right` holds a future that must still be polled.
         let is_finished = matches!(read, StartedRead::Left(_));
