@@ -64,8 +64,9 @@ pub(crate) const TRANSACTION_READS_MAX: usize = 64;
 pub(crate) const TRANSACTION_THREADS: usize = 32;
 /// The minimum number of threads for heavy reads, which applies on machines with few cores.
 pub(crate) const HEAVY_READ_THREADS_MIN: usize = 4;
-/// A transaction on an async worker gets `TimeLimits::inline` once, and once more for each this
-/// many steps. `INLINE_WORK_BYTES_MAX` limits the total to five times that time limit.
+/// A transaction on an async worker may run for `TimeLimits::inline` multiplied by
+/// `1 + steps / INLINE_TIME_STEPS`, where `steps` is its estimated work. `INLINE_WORK_BYTES_MAX`
+/// keeps that factor at five or less.
 pub(crate) const INLINE_TIME_STEPS: usize = 64;
 /// The maximum number of value bytes that commands may parse on an async worker thread.
 pub(crate) const INLINE_READ_BYTES_MAX: usize = 64 << 10;

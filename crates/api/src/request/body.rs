@@ -168,7 +168,9 @@ pub(super) async fn receive_with_allowance<'a>(
     }
 
     if received.bytes.len() >= long_work::BYTES_MIN {
-        // The flag takes effect when the request is polled again.
+        // The caller runs the request through `long_work::run`, which reads this flag before each
+        // poll. After the yield, the parsing of the body therefore no longer stalls the other
+        // connections of this worker thread.
         api.has_large_body.store(true, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }

@@ -50,7 +50,8 @@ pub(super) async fn rescan(
     let mut expected = context.expected.lock().await;
 
     // Read the status before listing, so that the listing is guaranteed to contain the last
-    // archived record.
+    // archived record. `gaps` counts the *gaps* so far, which are ranges of records that the
+    // archived log lacks. The count reveals below whether another gap occurred during the scan.
     let (archived, gaps_at_start) = {
         let status = context.status.lock();
         (status.archived, status.gaps)
@@ -116,6 +117,7 @@ impl HistoryComparison {
 
         let mut missing = Vec::new();
         for other in &histories {
+            // If this store contains a history's last record, it lacks none of that history.
             if other.end.last == record || context.is_local(other.end.last) {
                 continue;
             }

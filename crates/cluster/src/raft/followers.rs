@@ -129,6 +129,7 @@ impl FollowerTracker {
     pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
         let mut retained_from = self.retained_from.subscribe();
         // The sender is a field of `self`, so the channel stays open.
+        // A *mutant* is a deliberate bug that a test enables to prove that the checks detect it.
         let _ = retained_from
             .wait_for(|retained_from| {
                 previous.next_index() < *retained_from

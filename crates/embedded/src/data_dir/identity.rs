@@ -13,8 +13,8 @@
 //! The formats in the last three rows use the same files. The numbers differ so that a version
 //! refuses to open a directory that may contain a [`DataFeature`] that it lacks.
 //!
-//! The file is text. Only the first two lines below are always present, and a record is written as
-//! its number and its incarnation:
+//! The file is text. Only the first two lines below are always present. A log record is written as
+//! its number and its *incarnation*, which is the random ID of the run that wrote the record:
 //!
 //! ```text
 //! kvstore format <number>
@@ -236,7 +236,8 @@ pub(crate) fn allow_feature(
     let path = root.join("IDENTITY");
     let text = fs::read_to_string(&path)?;
 
-    // Format 1 has different files, so only its conversion may replace that number.
+    // The search covers the formats from 2 to just below `new`. It excludes format 1, which has
+    // different files, so that only the conversion of those files may replace that number.
     let new = owner.format_with(feature);
     let mut older_formats = DATA_FORMAT_WITHOUT_COLLECTIONS..new;
     let Some(offset) = older_formats.find_map(|old| text.find(&format!("{FORMAT_LABEL}{old}")))

@@ -1,4 +1,4 @@
-//! Runs the transaction that writes a commit group.
+//! Runs the transaction that writes a *commit group*, which is a set of concurrent write batches.
 //!
 //! Statements are pipelined in three round trips. The first reads the group's snapshot
 //! (`group_snapshot.rs`). The second has BEGIN, the upserts and a clock reading. The third is
@@ -49,14 +49,18 @@ impl PostgresState {
     ) -> Result<(), AttemptFailure> {
         let rows = plan.rows();
         let records = plan.records();
+        // Database triggers record row changes for the change feed. They cannot see a change that
+        // the same group overwrites, or the deletion of a key without a row, so these *hidden*
+        // changes are logged explicitly.
         let hidden = if self.pool.is_feed_on() { plan.hidden_changes() } else { Vec::new() };
         let mut request = WriteRequest {
             needs_begin: !pooled.in_transaction(),
             upserts: RowArrays::in_chunks(&rows, snapshot.latest_arrival),
             hidden_changes: RowArrays::in_chunks(&hidden, snapshot.latest_arrival),
             records: RecordArrays::build(&records),
-            // The clock query also identifies the server, which is needed because a pooler may have
-            // switched to a different server since the snapshot was read.
+            // The clock query also identifies the server. A connection without session settings
+            // goes through a transaction pooler or to Citus, and a pooler may have switched to a
+            // different server since the snapshot was read.
             needs_clock: plan.deadline.is_some() || !pooled.has_session_settings(),
         };
 
@@ -172,7 +176,8 @@ impl PostgresState {
 }
 
 /// Rolls back the transaction if only a statement failed, so that the connection can be reused, and
-/// converts the error.
+/// converts the error. If a single row or Citus worker may have caused the error, the result is
+/// `BatchSpecific`, which means that the group's batches may still succeed individually.
 pub(super) async fn roll_back_after_error(
     pooled: PooledConnection,
     error: QueryError,

@@ -187,6 +187,8 @@ impl Reconnector {
     }
 
     async fn connect(&self, client: &Client) -> Result<(), ConnectionError> {
+        // The connection identifies Redis's data by an ID that is stored in Redis, so a flush
+        // removes the ID. `fresh_id` is stored if Redis has no ID yet.
         let fresh_id = self.ids.next();
         // Each reply has its own timeout, but a server that is not Redis may keep sending bytes
         // indefinitely.
@@ -203,7 +205,7 @@ impl Reconnector {
     async fn health_check(&self, connection: &Arc<CacheConnection>) {
         let start = Instant::now();
         let result = match connection.check_server().await {
-            // This detects a flush even if no write or fill encounters it.
+            // A missing or different ID reveals a flush, even if no request encounters the flush.
             Ok(_) => connection.check_instance().await,
             Err(error) => Err(error),
         };

@@ -195,7 +195,10 @@ impl RespConnection<'_> {
         let candidates = if is_node_rejecting { only_first } else { requests };
         let mut run = self.next_run(candidates, NO_RATE_LIMIT);
 
-        // The loop repeats at most once, with only the first command.
+        // A successful run returns from inside the loop. After a failure, the run shrinks to its
+        // first command. That command normally gets the error, but is tried once more on its own if
+        // it does not use the store. For example, if `PING` and `GET` are rejected together because
+        // of an overload, `PING` still succeeds.
         let error = loop {
             let error = match self.authorize_run(first, &run, is_node_rejecting) {
                 Err(error) => error,
@@ -305,7 +308,8 @@ impl RespConnection<'_> {
             return self.get_all(session, caller, requests).await;
         }
 
-        // A monitor must see each command once, but `put_all` may leave them to the executor.
+        // `put_all` writes a run of unconditional puts as one batch, or returns `None` if they need
+        // a transaction. Monitors could then see the commands twice, so they disable this path.
         let may_put_all = run.puts == run.len && !self.node.monitors.is_active();
         if may_put_all && let Some(result) = self.put_all(session, requests).await {
             self.pipeline.has_new_writes |= may_be_applied(&result);

@@ -114,8 +114,8 @@ impl ListenerProtocol for RespServer {
         allowed_requests: AllowedRequests,
         closer: &ConnectionCloser,
     ) -> impl Future<Output = ()> + Send {
-        // The Redis protocol has no health probes, so a slot for probes means that the node is
-        // full.
+        // At the connection limit, `kvstore-net` may admit a connection only for health probes.
+        // The Redis protocol has no such probes, so the connection is rejected.
         if allowed_requests == AllowedRequests::Probes {
             return Either::Left(Box::pin(async move {
                 let _permit = permit;
@@ -220,6 +220,7 @@ impl RespConnection<'_> {
                 self.track_incomplete_command(made_progress);
             }
 
+            // `release` tracks the closing of a connection whose node is stopping or cannot serve.
             if self.release.is_rejecting {
                 self.report_unavailable();
             }

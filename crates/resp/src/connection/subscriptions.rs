@@ -70,9 +70,10 @@ impl RespConnection<'_> {
             names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
 
         // An ending subscription must still deliver the message of each `PUBLISH` that has counted
-        // it. No such transaction is unfinished for these subscriptions, so all of their messages
-        // precede the revision at which the new ones start, and they can end there.
-        let finished = self.ending_without_publishers();
+        // it. If all of those transactions have finished by now, their messages precede
+        // `pending.start`, which is read below, so the subscription can safely end at that
+        // revision. The list must therefore be taken before `start_delivery`.
+        let without_publishers = self.ending_without_publishers();
 
         let node = self.node;
         let pending = node.channels.start_delivery(session).await?;
@@ -99,7 +100,7 @@ impl RespConnection<'_> {
         }
 
         self.end_replaced_subscriptions(pending.start);
-        for ending in finished {
+        for ending in without_publishers {
             ending.end.get_or_init(|| pending.start);
         }
         Ok(confirmations)
@@ -235,9 +236,9 @@ impl RespConnection<'_> {
         confirmations
     }
 
-    /// Delays the confirmations until the other nodes count this connection's subscriptions. More
-    /// input ends the wait, because a client that does not wait for its confirmations expects its
-    /// next subscription to start at once.
+    /// Delays the confirmations until the other nodes count this connection's subscriptions, which
+    /// they learn from this node's *announcement*. More input ends the wait, because a client that
+    /// does not wait for its confirmations expects its next subscription to start at once.
     pub(crate) async fn wait_for_other_nodes(&mut self) {
         let Some(counts) = &self.node.channels.cluster else { return };
         let mailbox = self.mailbox();

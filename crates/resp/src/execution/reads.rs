@@ -146,7 +146,8 @@ impl Executor<'_> {
     }
 
     /// Schedules the operations that have no result yet. `is_shared` means that the view also holds
-    /// the values of other operations than the last one that ran.
+    /// the values of other operations than the last one that ran. If that last operation ran out of
+    /// resources in a shared view, its error is withdrawn and the operation is repeated alone.
     #[inline]
     fn schedule_unfinished_reads(
         &mut self,
@@ -277,6 +278,7 @@ fn pool_for<'a>(
     (steps > 0 && view.is_heavy(steps)).then_some(pool)
 }
 
+/// One slice with everything that it needs to run, either inline or on a thread.
 struct ReadSlice<'a> {
     node: &'a RespNode,
     client: &'a Arc<ClientSettings>,
@@ -284,7 +286,6 @@ struct ReadSlice<'a> {
     failures: &'a KnownFailures,
 }
 
-/// One slice with everything that it needs to run, either inline or on a thread.
 impl ReadSlice<'_> {
     /// Runs at least one operation, and more until the replies fill a socket buffer or the time
     /// slice is over. Also returns the client's settings, which a command such as `SELECT` changes.

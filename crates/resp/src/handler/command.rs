@@ -285,6 +285,8 @@ pub(crate) struct RunState {
     pub(crate) hashes: HashCache,
     /// The memory used by the replies so far.
     pub(crate) meter: MemoryMeter,
+    /// The subscriptions that `PUBLISH` has counted as receivers. They cannot end until this value
+    /// is dropped.
     pub(crate) counted: CountedReceivers,
     /// Set if the command removes a range that is too large for one transaction.
     pub(crate) removal: Option<RemovalBatch>,
@@ -398,11 +400,13 @@ impl CommandContext<'_> {
 
     /// Runs a command atomically.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
+        // The flush commands have the flag `NodeLocal`, so they always reach `check_flush`.
         if spec.has(CommandFlag::NodeLocal) || spec.has(CommandFlag::Publishes) {
             self.claim_node(spec)?;
             spec.check_flush(self.client)?;
         }
 
+        // A write may create its keys, so the originals of shortened names must be stored too.
         if spec.writes() && !spec.has(CommandFlag::Deletes) {
             let database = self.client.database;
             spec.key_names(arguments).try_for_each(|name| self.keep_name(database, name))?;

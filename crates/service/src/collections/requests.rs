@@ -2,6 +2,9 @@
 //!
 //! A follower forwards appends to the leader, because only the leader's lock prevents a busy
 //! collection from changing.
+//!
+//! The *head* of a collection is the value under its key. A large collection keeps its elements in
+//! hidden entries, which are called *parts*.
 
 use std::sync::Arc;
 
@@ -19,7 +22,7 @@ use super::{
 };
 use crate::{Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView};
 
-/// The bytes of elements that count as one step of a transaction.
+/// The bytes of elements that count as one *step*, the unit of a transaction's estimated work.
 const BYTES_PER_STEP: usize = 64;
 
 /// A forwarded operation on one collection. The leader declines one that it does not know.
@@ -80,6 +83,8 @@ impl Session<'_> {
             self.check_ttl(ttl, None)?;
         }
 
+        // A forwarded request does not include its caller, so the variant tells the leader about
+        // the `reserve` permission. The leader otherwise treats all variants alike.
         let variant = if self.caller.may_use_reserve(key.as_str()) {
             AppendWithReserve
         } else if append.groups.is_empty() {

@@ -71,7 +71,8 @@ impl TransactionBundle {
             }
         };
 
-        // Jobs that already have their own outcome leave before the commit.
+        // An outcome normally applies to the whole bundle, but running the jobs can give a job its
+        // own outcome. Such jobs take their next step now, before the commit.
         self.settle_own_outcomes();
         if self.jobs.is_empty() {
             // No job is left to receive this outcome, and nothing has been written.
@@ -123,6 +124,8 @@ impl TransactionBundle {
 
         let store = &*service.store;
         let insert = |key: &Key, entry| view.insert(key, entry);
+        // A pipeline consists of independent operations, so its caller can split it. Its read
+        // therefore fails before the values can use up the memory budget.
         let result = if self.jobs.iter().any(|job| job.spec.is_pipeline) {
             let budget_bytes = service.budget().limit();
             Box::pin(read_limited(store, &keys, consistency, insert, budget_bytes)).await
@@ -146,8 +149,9 @@ impl TransactionBundle {
         }
     }
 
-    /// Gives the view the pages of the previous commit, and puts the jobs on paged collections
-    /// under a time limit, because their work is not known in advance.
+    /// Prepares for *paged* collections, whose elements are in separate entries (pages). The view
+    /// gets the pages of the previous commit from `handover`. The jobs on such collections move to
+    /// a slower mode, because their work is not known in advance.
     fn prepare_for_paged_collections(&mut self, view: &mut TransactionView) {
         if let Some(handover) = &mut self.handover
             && let Some(pages) = handover.pages.take()

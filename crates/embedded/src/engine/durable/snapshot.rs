@@ -33,7 +33,8 @@ use crate::{
     },
 };
 
-/// An async worker waits this long for the dirty data, which is enough for a small commit.
+/// How long an async worker waits for the lock on the queue of dirty changes. A small commit
+/// releases the lock within this time.
 const LOCK_TIMEOUT: Duration = Duration::from_micros(100);
 
 /// A storage snapshot with the changes that have not been written back yet.
@@ -183,6 +184,8 @@ impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
     }
 }
 
+// Stores a view together with the `SnapshotSource` from which the view borrows, so that the
+// snapshot can outlive the call that created it.
 self_cell::self_cell!(
     struct OwnedSnapshot {
         owner: Box<dyn SnapshotOwner>,

@@ -1,8 +1,11 @@
 //! Log recovery. Before anything is modified, this module determines where the log ends and whether
 //! it ends in a torn write or in corruption.
 //!
-//! Each group is durable before the next one is appended. So if an unreadable record is followed by
-//! a readable one, the unreadable record was once complete, and acknowledged writes have been
+//! The log consists of files called *segments*, and each record holds one group of writes. A
+//! record's ID is its number and its *incarnation*, the random ID of the run that wrote it.
+//!
+//! Each record is durable before the next one is appended. So if an unreadable record is followed
+//! by a readable one, the unreadable record was once complete, and acknowledged writes have been
 //! corrupted. If no record follows, the unreadable record is assumed to be a torn write that was
 //! never acknowledged. Corruption of an acknowledged final record looks the same, and only the
 //! high-water mark (`mark.rs`) can detect it.
@@ -45,6 +48,7 @@ pub struct WalRecovery {
     applied: RecordId,
     /// The last complete record in sequence, or `applied` if the log has no later record.
     last: RecordId,
+    /// The encoded commit record of `last` without its values, unless `last` is `applied`.
     last_entry_headers: Option<Bytes>,
     /// The segments that contain valid records, oldest first.
     segments: Vec<RecoveredSegment>,
