@@ -20,8 +20,9 @@ use crate::{
 };
 
 impl AcceptedStatus {
-    /// Returns the body size limit. A probe's response should be a single word, so its limit is
-    /// small.
+    /// Returns the body size limit of a call. `AcceptedStatus` names the status other than 2xx that
+    /// the call accepts as a result. `Unready` is the 503 of a readiness probe, whose response
+    /// should be a single word, so its limit is small.
     const fn body_bytes_max(self) -> usize {
         match self {
             Self::Unready => CLIENT_PROBE_BYTES_MAX,
@@ -201,7 +202,9 @@ fn error_to_report(
 }
 
 /// Returns whether an error shows that the last attempt was not applied, but says nothing about
-/// earlier attempts. Such an error occurs before the server looks up the idempotency key.
+/// earlier attempts. Such an error occurs before the server looks up the idempotency key, as with
+/// a failed connection or a rejected token. Any later error also rules out the earlier attempts,
+/// because the lookup would have found an applied attempt and returned its result.
 fn rules_out_only_last_attempt(error: &ClientError) -> bool {
     let precedes_lookup = error.is_retryable()
         || matches!(error, ClientError::Untrusted { .. })

@@ -73,7 +73,8 @@ impl KeyRange {
         reaches_first.then(|| Self { start, ..self.clone() })
     }
 
-    /// Returns whether the range contains `key`.
+    /// Returns whether the range contains `key`. No range contains the key of the access document,
+    /// which is the internal entry that holds the store's tokens.
     #[must_use]
     pub fn contains(&self, key: &Key) -> bool {
         !key.is_of_access_document()

@@ -1,5 +1,10 @@
 //! Decides when to take a snapshot and when to run retention.
 //!
+//! The archive is an object store that holds snapshots and the log of later writes. A *gap* is a
+//! run of log records that could not be archived. The gap is *open* until a *gap marker*, which
+//! stands for those records, has been written to the archive. A snapshot is *usable* if the log
+//! after it has no gap. `status.base` describes the usable snapshots, and is `None` without any.
+//!
 //! A snapshot is due if this store has no usable snapshot, if the newest snapshot is a day old and
 //! there are newer writes, if the log has grown large compared with the data, or if an operator
 //! requests one.
@@ -217,7 +222,9 @@ impl PeriodicScans {
 
         let interval = if is_failing { self.retry_wait } else { SCAN_INTERVAL_MAX };
         let has_interval_elapsed = has_elapsed(interval, self.last, now);
-        // Retention holds back until the clock is trusted, so scan as soon as that happens.
+        // A machine may boot with a clock that is far ahead, which would make every object look
+        // expired. Retention therefore trusts the clock only after the archiver has run for
+        // `CLOCK_TRUST_DELAY`, and a scan is due as soon as that time has passed.
         let has_clock_become_trusted =
             context.is_clock_trusted_at(now) && !context.is_clock_trusted_at(self.last);
         let is_due = has_interval_elapsed || has_clock_become_trusted;
@@ -277,12 +284,14 @@ fn snapshot_trigger(
     }
 
     let is_old = base.newest.taken().is_some_and(|taken| is_old_snapshot(taken, now));
-    // Only a snapshot records the system clock. If that clock was set back, a new snapshot is
-    // needed so that a later restore can warn about it.
+    // The system clock was set back if it is far behind the timestamp of the last write. Only a
+    // snapshot records the system clock, so a later restore can warn about the setback only if a
+    // snapshot was taken during it. `shows_setback` tells whether the newest snapshot was.
     let has_new_setback = is_set_back(now, position.stamp) && !shows_setback(&base.newest);
     let has_new_records = last_record.number > base.newest.last.number;
     let is_outdated = has_new_records && (is_old || has_new_setback);
 
+    // `log_bytes` is the size of the log since the last snapshot.
     let has_maximum_log = status.log_bytes >= SNAPSHOT_LOG_BYTES_MAX;
     // A restored store starts with a snapshot of the store that it was restored from.
     let is_inherited = base.newest.store != *store;

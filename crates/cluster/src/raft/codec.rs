@@ -10,6 +10,15 @@
 //! entry       term, kind (0 blank, 1 data, 2 membership), payload
 //! data        previous revision and timestamp, headers, total length of the values
 //! ```
+//!
+//! A data entry holds the changes of one group of writes, as a `CommitRecord` in two parts. The
+//! *values* are the bytes that clients store, and the *headers* describe the rest of the changes.
+//! The values are not part of the encoded entry. They are stored or sent separately, in the order
+//! of the entries, and the total length tells how many of those bytes belong to each entry.
+//!
+//! The previous revision and timestamp (`evaluated_on`) form the `Position` that the leader's store
+//! had when it computed the changes. A node that reaches the entry at another position has data
+//! that differs from the leader's.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -158,8 +167,8 @@ pub(crate) fn decode_stored_membership(mut bytes: &[u8]) -> Result<StoredMembers
     Ok(StoredMembership::new(id, take_membership(&mut bytes)?))
 }
 
-/// Appends an entry without its values. The index is not encoded, because it follows from the
-/// entry's position.
+/// Appends an entry without its values. The log index is not encoded, because entries are stored
+/// consecutively and the reader counts them from the first index.
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &RaftLogEntry) {
     out.put_varint(entry.log_id.leader_id.term);
     match &entry.payload {

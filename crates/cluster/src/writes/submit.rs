@@ -153,7 +153,8 @@ impl<E: Replica> LocalMember<E> {
         class: SpaceClass,
     ) -> Result<Outcome, StoreError> {
         if !batch.receipts().is_empty() {
-            // Only the nodes that forwarded these transactions may repeat them.
+            // A batch with receipts holds transactions that other nodes have forwarded to this
+            // node. Only those nodes may repeat them, so the batch gets one local attempt.
             return match self.write_locally(batch, class).await {
                 WriteReply::Done(result) => result,
                 WriteReply::NotLeader => Err(RejectionReason::NoLeader.into()),
@@ -281,7 +282,12 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Waits for the log and for the leader's reply, and returns the first outcome that is known.
-    /// If one of the two does not know the outcome, this waits for the other.
+    ///
+    /// - If the log answers first but cannot tell the outcome, for example because this node has
+    ///   installed a snapshot, the reply decides.
+    /// - If the reply comes first but has no outcome, this node keeps waiting for the log. It also
+    ///   asks the leader to revoke the request, which forces an answer from the log. If the wait
+    ///   becomes overdue first, the outcome stays unknown.
     async fn wait_for_outcome<T: SubmissionResult>(
         &self,
         leader: RemoteLeader<'_>,
@@ -363,7 +369,9 @@ impl<E: Replica> LocalMember<E> {
         let body = encoded(|out| put_forward_id(out, last));
         let reply = self.peers.call(id, url, ConnectionPurpose::Control, REVOKE, body).await;
 
-        // A failed call is treated like the empty reply of a leader whose term has ended.
+        // A leader that agrees replies with a number of log entries. Once this node has applied
+        // that many, it has seen every receipt, so the requests up to `last` without one were not
+        // applied. A failed call is treated like the empty reply of a leader whose term has ended.
         let reply = reply.unwrap_or_default();
         if let Ok(count) = (&mut &reply[..]).take_varint() {
             self.wait_until_applied(count).await;

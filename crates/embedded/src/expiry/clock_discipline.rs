@@ -1,5 +1,8 @@
 //! Controls how closely the store clock follows the system clock, which can be wrong because of an
-//! operator, a program or a dead battery.
+//! operator, a program or a dead battery. The *store clock* timestamps writes and decides expiry.
+//!
+//! Both clocks are reached through `Clock`: `wall` reads the system clock, `now` reads the store
+//! clock, and `correct` shifts the store clock by a number of microseconds.
 //!
 //! The store clock is based on `CLOCK_BOOTTIME`, a monotonic clock that keeps running while the
 //! machine is suspended. It is compared with the system clock once per second. If the store clock
@@ -188,10 +191,13 @@ impl ClockDiscipline {
         self.probation.is_some()
     }
 
-    /// Returns whether the probation began before the latest jump or startup. In that case,
-    /// `may_remove` also protects entries that were written earlier in the probation. A rewind must
-    /// then recognize the entries from the wrong clock by their timestamps, so that the expired
-    /// ones among them are deleted and do not become visible again.
+    /// Returns whether the probation began before the latest jump or startup.
+    ///
+    /// A rewind must not revive an entry that was both written and expired under the wrong clock.
+    /// `may_remove` normally allows deleting such an entry, because its revision is later than
+    /// `revision_before`. Each further jump or startup advances `revision_before`, however, so the
+    /// entries from earlier in the probation are protected too. A rewind must then recognize those
+    /// entries by their timestamps, and delete the expired ones.
     pub(crate) fn has_continued_probation(&self) -> bool {
         self.probation.is_some_and(|probation| probation.is_continued)
     }

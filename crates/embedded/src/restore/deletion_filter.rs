@@ -1,9 +1,10 @@
 //! Replays a log as if certain deletions had not happened, so that `kvstore undo` finds each deleted
 //! key with the value that it had last.
 //!
-//! No point in time has that state. A large deletion has many commits with other writes between
-//! them, and even one commit shares its log record with earlier writes. The result is only fit for
-//! reading the deleted keys.
+//! A restore to a point in time cannot produce that state. A large deletion has many commits with
+//! other writes between them, so no single moment precedes the deletion of each key and follows its
+//! last write. Even one commit shares its log record with earlier writes. The result of this replay
+//! is only fit for reading the deleted keys.
 //!
 //! The entry under a collection's key is its *head*. A large (*paged*) collection stores its
 //! elements in hidden entries (*parts*), which a garbage collector deletes after the head is gone.
@@ -72,6 +73,9 @@ impl DeletionFilter {
             return;
         }
 
+        // A record can hold several batches, and all changes of one batch have the same revision. A
+        // batch that deletes parts without any put comes from a garbage collector, because a
+        // client's change to a collection that still exists also stores the head.
         let revisions_with_puts: HashSet<Revision> = changes
             .iter()
             .filter_map(|change| match &change.after {
@@ -96,7 +100,9 @@ impl DeletionFilter {
         change: &KeyChange,
         revisions_with_puts: &HashSet<Revision>,
     ) -> bool {
-        // A transaction may have changed a collection before it deleted the head.
+        // This change belongs to one of the deletions, whose transaction changed a collection
+        // before it deleted the head. The whole transaction is left out, so the parts still match
+        // the head.
         if let Some(revision) = change.batch_revision()
             && self.revisions.contains_key(&revision)
         {
@@ -111,10 +117,10 @@ impl DeletionFilter {
 
         // From then on, replay the changes of clients but not those of the garbage collectors.
         match &change.after {
-            // A collector retires the hidden entry that holds a long key name by giving it a TTL.
+            // A Redis key name that is too long for a key is also kept in a hidden entry. A
+            // collector retires that entry by giving it a TTL, so a put with a TTL is left out.
             NewState::Put(header, _) => header.expires_at.is_none(),
-            // A change to a collection that still exists always stores its head too, whereas a
-            // collector's batch contains only deletes.
+            // A delete comes from a client only if its batch also has a put.
             NewState::Deleted(revision) => revisions_with_puts.contains(revision),
             NewState::Expired => false,
         }

@@ -8,8 +8,14 @@
 //! 2. The store rejects new data that would use the working space (`disk/free_space.rs`).
 //! 3. Compactions that do not fit are paused, for example if another program has filled the disk.
 //!
-//! RocksDB's `SstFileManager` has a similar limit. However, it ignores relocated blobs, and it
-//! assumes that the output is as large as the input, so deleting data would never end its pause.
+//! RocksDB keeps rows in *SST files* and large values in *blob files*. New SST files enter *level
+//! 0*, from which compactions merge them into the *base level*. A *tombstone* is a row that marks a
+//! key as deleted. A *relocation* is a compaction that copies the live values out of old blob
+//! files, so that those files can be deleted (`reclaim.rs`).
+//!
+//! RocksDB's `SstFileManager` can also limit compactions by free space. However, it ignores
+//! relocations, and it assumes that the output is as large as the input, so deleting data would
+//! never end its pause.
 
 use std::{
     path::PathBuf,
@@ -66,12 +72,16 @@ impl WorkingSpace {
         let mut largest_compaction = 0;
         let mut backlog = 0;
 
+        // Each `FileSet` lists the SST files and blob files of one column family.
         for files in &FileSet::read_all(db) {
             // A blob file is freed only after all of its live values have been copied.
             let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
             largest_compaction = largest_compaction.max(self.input_bytes(files) + blob_bytes);
             backlog = backlog.max(files.level_0_compaction_bytes());
 
+            // A column family is paused if its next compaction does not fit. A corrupt SST file
+            // also pauses it, because RocksDB rejects all writes once a compaction has read corrupt
+            // data.
             let must_pause = self.room_beside(files, free).is_none() || damage.affects(files);
             set_paused(db, &mut paused, files.family, must_pause);
         }

@@ -5,8 +5,13 @@
 //! the backing store, and nodes may use the cache only while it is open. A *lease* is a reading of
 //! the fence that a node trusts for a limited time. `mod.rs` describes the protocol.
 //!
-//! The fence reopens only after the nodes have *agreed* to that in their heartbeats. A *server* is
-//! one incarnation of the database server, and an *instance* is one Redis process with its data.
+//! Each node that writes has a row in the fence, which it updates with periodic *heartbeats*. A
+//! closed fence reopens only after every row has *agreed* to that. A node agrees once all of its
+//! in-flight writes have markers. The other nodes remove a row whose heartbeats have stopped.
+//!
+//! A *server* is one incarnation of the database server, which is one run from startup to shutdown.
+//! A failover can roll the fence back, so what a node did on an earlier server does not count. An
+//! *instance* is one Redis process with its data.
 //!
 //! A write passes through these steps:
 //!
@@ -106,6 +111,7 @@ impl CacheCoordinator {
             *self.last_heartbeat.lock() = None;
         }
 
+        // A node joins the fence by writing its own row, which `Close` and `Heartbeat` do.
         let has_joined = match operation {
             FenceOperation::Close | FenceOperation::Heartbeat { agreed: None } => true,
             // This heartbeat carried the node's agreement to reopen the fence. If it reached a new
@@ -287,8 +293,9 @@ impl CacheCoordinator {
     /// Registers `write`, or a new write, as unprotected. Returns its ID and the time since which
     /// the fence has been closed.
     ///
-    /// `register_unprotected` returns `None` unless this node can rely on the fence being closed,
-    /// so each early return below saves a fence operation.
+    /// The node can rely on a closed fence, because the fence cannot reopen without its agreement.
+    /// `register_unprotected` succeeds only if the node already knows of such a closure, so each
+    /// early return below saves a fence operation.
     pub(super) async fn ensure_closed(
         &self,
         write: Option<WriteId>,

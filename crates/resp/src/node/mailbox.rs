@@ -1,12 +1,18 @@
 //! The queue of messages waiting to be sent to one connection, and the limits at which a slow
 //! subscriber is disconnected.
 //!
-//! A connection can delay its replies behind *barriers*, which it passes in order. If the
-//! confirmation of a subscription is delayed, that subscription's messages are *held back*, and so
-//! is everything after them in the queue. For example, a message whose route has `barriers == 2`
-//! stays queued until the connection has passed two barriers.
+//! The reply to a subscriber's `PING` or `UNSUBSCRIBE` must follow the messages that were published
+//! before it. Such a command adds a *barrier*, behind which all further replies wait. The
+//! connection has *passed* the barrier once it has sent those messages and then the waiting
+//! replies.
 //!
-//! A *delivery round* adds the messages of one page of the change feed.
+//! The confirmation of a `SUBSCRIBE` can be one of the waiting replies, and must precede the
+//! subscription's messages. Those messages are therefore *held back*, and so is everything after
+//! them in the queue. For example, a message whose route has `barriers == 2` stays queued until the
+//! connection has passed two barriers.
+//!
+//! Published messages arrive through the store's change feed. A *delivery round* adds the messages
+//! of one page of that feed.
 
 use std::{
     collections::VecDeque,
@@ -115,7 +121,11 @@ impl Mailbox {
         Ok(Some(message_reply(&route, message)))
     }
 
-    /// Moves the last messages of canceled subscriptions ahead of any that are held back.
+    /// Moves the last messages of canceled subscriptions ahead of any that are held back, because
+    /// they must be sent before the reply to `UNSUBSCRIBE`.
+    ///
+    /// For example, a client sends `UNSUBSCRIBE a` and then `SUBSCRIBE b`. A message of `b` waits
+    /// for the barrier of the first command, so the queue `[b, a]` must become `[a, b]`.
     pub(crate) fn release_cancelled(&self, passed_barriers: u64) {
         let entries = &mut self.queue.lock().entries;
         let first_held = entries.iter().position(|(route, _)| route.barriers > passed_barriers);

@@ -1,12 +1,12 @@
 //! The change feed for clients. Each call returns the changes that follow those of the previous
 //! call. A client can also request an initial listing of the existing entries.
 //!
-//! **Initial listing.** The cursor consists of a position in the log and the last key that has been
-//! listed. The invariant is that for every key up to the last listed one, the client has a state
-//! that is at least as recent as the log position. Each page advances both parts of the cursor. It
-//! lists the next entries, and then reads the changes since the log position and returns those for
-//! keys that have already been listed. Other keys will be listed later. This has three
-//! consequences:
+//! **Initial listing.** The cursor consists of a position in the log (`feed`) and the last key that
+//! has been listed (`known`). The invariant is that for every key up to the last listed one, the
+//! client has a state that is at least as recent as the log position. Each page advances both parts
+//! of the cursor. It lists the next entries, and then reads the changes since the log position and
+//! returns those for keys that have already been listed. Other keys will be listed later. This has
+//! three consequences:
 //!
 //! - No change is missed, because a listed entry is never older than the cursor's log position, and
 //!   every later change to a listed key is delivered.
@@ -20,6 +20,10 @@
 //! listing receives all entries again. That page has `reset` set, because no change will report the
 //! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
 //! the flag cannot be lost.
+//!
+//! **Large hashes.** A large collection keeps its elements in hidden entries (*parts*), and the
+//! entry under its key only refers to them. Clients see a hash as one JSON object, so the service
+//! *assembles* that object from the parts before it returns a page.
 
 use std::{sync::Arc, time::Duration};
 
@@ -95,7 +99,9 @@ impl ChangesPage {
         }
     }
 
-    /// Appends changes and advances the cursor. The client is current if they reach `last_record`.
+    /// Appends changes and advances the cursor. `last_record` is the sampled end of the log, and
+    /// the client is current if the changes reach it. With `None`, the page is not marked as
+    /// current.
     fn add_changes(&mut self, changes: ReservedRead<FeedPage>, last_record: Option<u64>) {
         let ReservedRead { value: changes, reservation } = changes;
 
@@ -354,6 +360,8 @@ impl Watcher {
         let consistency = Consistency::Linearizable;
         let ReservedRead { value: mut listed, reservation } =
             read_page(&*self.service.store, &scan, consistency).await?;
+        // If assembling makes the page too large or too slow, the page is cut short, and
+        // `shortened_after` is the last key that it still covers.
         let shortened_after =
             self.service.assemble_documents(&mut listed.entries, projection, consistency).await?;
 
@@ -406,9 +414,11 @@ impl Watcher {
                     query.after = page.value.next;
                 }
                 Ok(AssembledPage::Outdated) => {
-                    // A read that may wait does not necessarily reach the latest change. Asking for
-                    // the end of the feed makes the store catch up before the page is read again.
-                    // This happens at most once, because `documents` keeps the states it has read.
+                    // A hash has changed again since the last change in this page, and only its
+                    // latest state can be assembled, so the page must extend to that change. A read
+                    // that may wait does not necessarily reach it, but asking for the end of the
+                    // feed makes the store catch up. This happens at most once, because `documents`
+                    // keeps the states that it has read.
                     let _ = self.service.store.changes_end().await;
                 }
                 Ok(AssembledPage::TooLarge) => {

@@ -1,10 +1,14 @@
 //! The original names of Redis keys that are stored under a [shortened](redis_names) name.
 //!
-//! A *name record* is a hidden entry whose value is the database number, as one byte, followed by
-//! the name. Every write that uses the original name stores the record in the same batch. It does
-//! not check first whether the record exists, so it cannot race with the collector, and its cost is
-//! proportional to the size of the request. Only listings and notifications read the name. A key
-//! without a record is listed under its shortened name.
+//! A name that does not fit into a key is *shortened* to its beginning and a hash of the whole
+//! name. A *name record* is a hidden entry whose value is the database number, as one byte,
+//! followed by the original name. Only listings and notifications read the name. A key without a
+//! record is listed under its shortened name.
+//!
+//! A garbage collector gives a TTL to the records of keys that no longer exist. Every write that
+//! uses the original name therefore stores the record in the same batch, without checking whether
+//! the record exists. Such a check could race with the collector. The cost of storing the record is
+//! proportional to the size of the request, which contains the name.
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -62,7 +66,8 @@ impl LongName {
         self.record.clone().into()
     }
 
-    /// Returns the write of the record, unless an older node of the cluster would expose it.
+    /// Returns the write of the record. Returns `None` while a node of the cluster runs a version
+    /// without collections, because that version would show hidden entries to clients.
     pub(crate) fn to_item(&self, store: &dyn Store) -> Option<Item> {
         store.supports_collections().then(|| Item {
             key: name_record_key(&self.key),
@@ -72,8 +77,9 @@ impl LongName {
     }
 }
 
-/// Returns the original name, if there is one, for each of the first keys. It covers as many keys
-/// as one read can, and at least one.
+/// Returns the original names of the leading keys of `keys`, with `None` for a key that is not
+/// shortened or has no record. The result covers at least one key, but is shorter than `keys` if
+/// one read cannot fetch all records. The caller must then ask again for the remaining keys.
 pub(crate) async fn read_names(
     store: &dyn Store,
     keys: &[Key],
@@ -101,7 +107,8 @@ pub(crate) async fn record_sizes(
     store: &dyn Store,
     entries: &[Entry],
 ) -> Result<Vec<u64>, StoreError> {
-    // The caller has read the keys from this node, so the node also has their records.
+    // In a store with one order for all writes, a node that has returned a key has also applied the
+    // key's name record. The caller has read the keys from this node, so a stale read is enough.
     let is_local = store.capabilities().store_wide_order;
     let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
 

@@ -1,12 +1,17 @@
 //! Reads that take no locks, so they never wait for another client's commit.
 //!
-//! A view holds the entries of the keys that a read names. The parts of paged collections are read
-//! on demand through the store's caches, and their heads are checked afterward. If a head has
-//! changed, the read runs again on a snapshot, which cannot conflict. Only a store without
-//! snapshots falls back to a transaction.
+//! A *view* (`TransactionView`) holds the entries that a read uses. The keys that the read names in
+//! advance are *declared*, and any other key is fetched on demand.
 //!
-//! The *head* of a paged collection is the entry under its key, and its *parts* are the hidden
-//! entries that hold its elements.
+//! A large collection is *paged*: its *head* is the entry under its key, and its *parts* are the
+//! hidden entries that hold its elements. Parts are read on demand through the store's caches, so
+//! they may be newer than the head in the view. `validate_parts` therefore checks afterward that
+//! the heads are unchanged. If a head has changed, the read runs again on a snapshot, which cannot
+//! conflict. A transaction is the last resort (see `read_snapshot`).
+//!
+//! In a cluster, a linearizable read first waits until this node has applied all acknowledged
+//! writes, which is called the *read barrier*. Passing `has_read` to `allow_undeclared_reads` tells
+//! the view that such a read has finished, so that later reads use this node's data at once.
 //!
 //! A caller takes these steps:
 //!
@@ -216,8 +221,7 @@ impl Session<'_> {
             }
         }
 
-        // In a cluster, a finished read has already waited for the read barrier. `has_read` lets
-        // later reads of other keys use this node's data without waiting again.
+        // Reading any key above has already waited for the read barrier.
         let has_read = !distinct.is_empty();
         view.allow_undeclared_reads(has_read);
         Ok(())
@@ -281,7 +285,13 @@ impl Service {
         Ok(Some(finished.result?))
     }
 
-    /// Repeats a read whose keys have changed. `retries` only applies to a store without snapshots.
+    /// Repeats a read whose keys have changed, on a snapshot if possible. The read runs as a
+    /// transaction with up to `retries` retries in two cases:
+    ///
+    /// - The store has no snapshots, so only a transaction can keep the keys from changing.
+    /// - The read calls `fence_earlier_writes`, which rewrites a key so that transactions that have
+    ///   read the key earlier conflict. That needs a commit, so on a snapshot the call only adds
+    ///   the key to `torn`, the view's list of keys without a consistent result.
     pub(crate) async fn read_snapshot<T: Send + 'static>(
         &self,
         caller: Arc<Caller>,
@@ -292,7 +302,6 @@ impl Service {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
             let finished = read_on_thread(thread, view, read).await?;
-            // `torn` lists the keys for which the read could not get a consistent result.
             if finished.view.torn.is_empty() {
                 return Ok(finished.result);
             }
@@ -301,9 +310,6 @@ impl Service {
             drop(thread);
         }
 
-        // Either the store has no snapshots, so only a transaction can keep the keys from changing,
-        // or the read has called `fence_earlier_writes`. That call needs a commit, so it marks its
-        // key as torn outside a transaction.
         let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
         let manager = TransactionManager::new(self.clone());
         let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;

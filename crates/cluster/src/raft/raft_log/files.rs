@@ -5,6 +5,12 @@
 //! *headers* describe all updates and entries, and the *values* are the stored values of those
 //! entries. The reader always loads the headers, and then asks `has_values_of` whether to load the
 //! values too, because they can be large.
+//!
+//! ```text
+//! headers  format, vote, ID of the last committed entry, updates until the end of the headers
+//! update   ID of the previous entry, number of entries, index of the first entry, entries
+//! values   the values of all entries, in the order of the entries
+//! ```
 
 use std::{io, ops::Range};
 
@@ -67,8 +73,9 @@ impl LogFiles {
         Ok(())
     }
 
-    /// Reads the entries of `range` from the records of `span`. If an index was written more than
-    /// once because the log was truncated, the last entry wins.
+    /// Reads the entries of `range` from the records of `span`. The span starts at the file offset
+    /// `start`, and ends before the record with the number `before` or at the end of the log. If an
+    /// index was written more than once because the log was truncated, the last entry wins.
     pub(super) fn read(
         &self,
         range: &Range<u64>,

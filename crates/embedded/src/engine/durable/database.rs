@@ -1,5 +1,6 @@
-//! A `DatabaseGeneration` combines an open storage engine with its log, entry cache, position and
-//! recent changes. Installing a Raft snapshot replaces all of them atomically.
+//! A `DatabaseGeneration` combines an open storage engine with its log, entry cache, recent changes
+//! and *position*, which is the revision and timestamp that the store has reached. Installing a
+//! Raft snapshot replaces all of them atomically, which starts a new *generation*.
 //!
 //! A log record passes through four stages:
 //!
@@ -105,7 +106,8 @@ pub(crate) struct DatabaseGeneration<T> {
     /// The last applied log record, and the store's counters after that record.
     tip: RwLock<AppliedLogTip>,
     /// The timestamp up to which idempotency records have been deleted since the database was
-    /// opened.
+    /// opened. These records remember the outcomes of writes for retries, and are deleted in
+    /// timestamp order, so the next search for expired records can start here.
     pub(crate) idempotency_deleted_until: AtomicI64,
     pub(crate) full_disk: Arc<FullDisk>,
     pub(crate) space: Arc<FreeSpaceMonitor>,
@@ -310,9 +312,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    /// Recreates the reserve, which is disk space that is kept for recovery, if it was released.
-    /// The reserve normally grows during commits. A cluster follower never commits, so its reserve
-    /// grows here.
+    /// Recreates the reserve if it was released and the disk has enough space. The reserve normally
+    /// grows during commits. A cluster follower never commits, so its reserve grows here.
+    ///
+    /// The reserve must provide the space that a startup needs. `STARTUP_BYTES` is enough while
+    /// little has been logged, and `RUNNING_BYTES` also covers a log of the maximum size.
     pub(crate) fn replenish_reserve(&self) {
         if self.space.free_bytes() > RESERVE_GROWTH_FREE_BYTES_MIN + reserve::STARTUP_BYTES {
             let has_logged_little = self.log.stats().written_bytes() < PURGE_CHECK_INTERVAL_BYTES;

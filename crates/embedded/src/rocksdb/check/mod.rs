@@ -2,10 +2,19 @@
 //! rules in `layout.rs` and against related records in other column families. It modifies nothing
 //! and continues after finding corruption.
 //!
-//! Some records come in pairs, such as an entry and its out-of-line value. The check counts the
-//! entries that need such a value, and looks up the entry of each value that it finds. Only if the
-//! counts differ does it also look up the value of each entry, so an intact store is read just
-//! once.
+//! An *out-of-line* value is stored in a record apart from its entry, so the two must come in
+//! pairs. The check counts the entries that need such a value, and looks up the entry of each value
+//! that it finds. Only if the counts differ does it also look up the value of each entry, so an
+//! intact store is read just once.
+//!
+//! The check also uses these terms:
+//!
+//! - The *position* is the revision and timestamp that the store has reached. The stored *tip*
+//!   holds the position and the ID of the last log record that the database contains.
+//! - The *high-water mark* is a small file next to the database that records the last acknowledged
+//!   write. It reveals a log that has lost its end.
+//! - *Format 1* is the first data format, which uses RocksDB's own write-ahead log. The server
+//!   migrates such a database when it opens it, but the check reads the database as it is.
 //!
 //! The filter blocks of SST files are not checked, because corruption there affects only
 //! performance.

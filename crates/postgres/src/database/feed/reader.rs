@@ -8,6 +8,10 @@
 //! - A read that does not wait requests such a call first, and starts in `ReadPhase::Finishing`.
 //! - A read that waits starts in `ReadPhase::Waiting`, and searches again whenever the tail finds
 //!   commits. At its deadline, it waits briefly for such a call and searches one last time.
+//!
+//! The number of a commit is its *position*. The `record` of a cursor is the position of the last
+//! commit that was read completely. A *segment* is a run of consecutive commits, and its `start` is
+//! the commit before the first one.
 
 use std::{sync::Arc, time::Duration};
 
@@ -99,10 +103,11 @@ impl ChangeFeed {
         wait: Duration,
     ) -> Result<ReservedRead<FeedPage>, StoreError> {
         let started_at = Instant::now();
+        // `call` is the number of the next call to begin, and `tail.end(call)` waits for its end.
         let call = self.tail.next_call();
-        let _follower = if wait.is_zero() { None } else { Some(self.tail.follow(&query)) };
+        // The tail polls the log for new commits until this guard is dropped.
+        let _polling_guard = if wait.is_zero() { None } else { Some(self.tail.follow(&query)) };
 
-        // A commit can only be read once a call of `kv_advance()` has numbered it (`mod.rs`).
         let mut phase = if wait.is_zero() {
             ReadPhase::Finishing { numbering: self.tail.end(call).await.map(drop) }
         } else {
@@ -115,7 +120,8 @@ impl ChangeFeed {
             let PageRead { page, has_more } = self.read_page(&query).await?;
             query.after = page.value.next;
 
-            // A reader that is far behind gets an empty page that advances its cursor.
+            // A reader that is far behind may examine many commits without a match. After the time
+            // limit, that reader gets an empty page that advances its cursor.
             let is_search_over =
                 has_more && started_at.elapsed() > Duration::from_millis(FEED_SEARCH_MS_MAX);
             if !page.value.events.is_empty() || is_stopped || is_search_over {
