@@ -106,8 +106,9 @@ pub struct AppendTarget<'a> {
 impl AppendTarget<'_> {
     /// Appends a JSON array of elements, with as many requests as that takes.
     ///
-    /// The first half of a request inherits its idempotency key. A retry therefore learns from a
-    /// mismatch that the request has been divided, even if the server's limits have been raised.
+    /// The first half of a request inherits its idempotency key. If a retry sends the whole request
+    /// again, the server finds that key with a different body and reports a mismatch. The retry
+    /// then divides the request in the same way, even if the server's limits have been raised.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -148,7 +149,8 @@ impl AppendTarget<'_> {
         let mut options = options.clone();
         options.attached = match element {
             Some(element) => unescaped_strings(element),
-            // Even an empty attachment raises the size limit for a long name.
+            // The request has no element, but its Redis name (the original of a shortened key) may
+            // be long. The server allows extra JSON bytes beside any attachment, even an empty one.
             None => Some(Vec::new()),
         };
 
@@ -168,7 +170,8 @@ impl AppendTarget<'_> {
         let mut result = self.client.append_elements(self.key, self.kind, array, options).await;
 
         // A small hash turns into a JSON object when its last field TTL expires, and the server
-        // then rejects appends. Convert the object back to a hash and try once more.
+        // then rejects appends with 409. Convert the object back to a hash and try once more. An
+        // append with a `stage` goes to a hidden copy instead of the key, so it is not retried.
         let may_be_object = self.kind == CollectionKind::Hash
             && options.stage.is_none()
             && result.as_ref().is_err_and(|error| error.status() == Some(409));

@@ -175,8 +175,9 @@ impl CommitLog for QuorumLog {
 
         let evaluated_on = state.position();
         if record.position == evaluated_on {
-            // Nodes detect divergence by comparing positions (`RaftProposal::evaluated_on`), so
-            // every record must change the revision or the timestamp.
+            // A position is the store's revision and timestamp. Each proposal carries the position
+            // on which its record was evaluated, and nodes detect divergence by comparing that
+            // position with their own. Every record must therefore change the position.
             record.position.stamp = record.position.stamp.next();
         }
         copy_values(&mut record);
@@ -219,8 +220,9 @@ impl CommitLog for QuorumLog {
     /// the engine has flushed, and `shortfall_bytes` is the disk space that must be freed.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
         // Nothing is deleted here, because `log_retention.rs` deletes the log files. A file is no
-        // longer retained if space is short or enough log follows the file. A flush helps if the
-        // newest such file ends after `persisted`, because unflushed entries cannot be deleted.
+        // longer retained if space is short or the newer files (`later_bytes`) already hold the
+        // amount of log to retain. Such a file can be deleted only after all of its entries have
+        // been flushed, so a flush helps if the newest such file ends after `persisted`.
         self.raft_log
             .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes)
             .is_some_and(|file| file.end > persisted)

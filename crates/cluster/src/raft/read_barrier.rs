@@ -129,9 +129,11 @@ impl<E: Replica> LocalMember<E> {
         let mut applied = self.state.applied();
         let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
 
+        // `now` only decides whether a key is due. The writer's clock (`time.now`) is frozen while
+        // a group of writes commits, but a follower can already show that group. If the writer's
+        // clock has not passed the timestamp of the last applied entry (`stamp`), also consult the
+        // underlying clock, which keeps running.
         let mut now = writer.time.now();
-        // The writer's clock is frozen while a group of writes commits. A follower can already show
-        // that group, so use the running clock if the writer's has not passed the last entry.
         if now <= self.engine.position().stamp {
             now = now.max(writer.time.underlying_time());
         }

@@ -2,8 +2,9 @@
 //! format 2 introduced and that later formats share.
 //!
 //! Format 1 uses RocksDB's own write-ahead log, which RocksDB replays and deletes when it opens the
-//! database. Entries and idempotency records are identical in both formats. The position record
-//! differs, and in format 1 the expiry index and the idempotency queue may have empty values.
+//! database. Entries and idempotency records are identical in both formats. The *position record*,
+//! which stores the revision and timestamp that the database has reached, differs. In format 1, the
+//! expiry index and the idempotency queue may also have empty values.
 //!
 //! RocksDB's recovery silently drops everything after corruption in its log. This module therefore
 //! reads the log first, and fails startup if complete records follow the ones that RocksDB
@@ -64,7 +65,9 @@ pub(crate) struct TornTail {
     pub(crate) from: u64,
 }
 
-/// Compares a database's log and high-water mark with the last recovered sequence number.
+/// Compares a database's log and high-water mark with `recovered`, the last sequence number that
+/// RocksDB recovers. The *high-water mark* is a separate file with the last acknowledged sequence
+/// number, so it reveals a loss even if the log files are gone.
 pub(crate) fn inspect_logs(
     database: &Path,
     store: &str,
@@ -106,6 +109,7 @@ pub(crate) fn prepare(
     resources: &SharedResources,
 ) -> Result<(), OpenError> {
     let root = directory.root();
+    // The operator accepts the loss of acknowledged writes by creating `ACCEPT_LOSS_FILE`.
     let accepts_loss = mark::accepts_loss(root);
     let identity =
         fs::read_to_string(root.join("IDENTITY")).map_err(|error| unusable(root, error))?;

@@ -1,5 +1,8 @@
 //! Returns the space of deleted data to the file system.
 //!
+//! Rows are stored in SST files, which the code calls *tables*. Large values are stored in *blob
+//! files*, and their rows only refer to them. A *tombstone* is the row that records a deletion.
+//!
 //! RocksDB compacts in response to new writes, and it counts tombstones instead of the bytes that
 //! they delete. This module therefore starts two kinds of manual compaction:
 //!
@@ -405,7 +408,8 @@ impl Reclaimer {
         property(&self.db, ENTRIES, "rocksdb.background-errors")
     }
 
-    /// Gives the reserved space to compactions, because only they can free more.
+    /// Deletes the *reserve*, which is space that was preallocated for a full disk, if less than
+    /// `free_bytes` is free. Compactions get that space, because only they can free more.
     pub(super) fn release_reserve_below(&self, free_bytes: u64) {
         if self.space.free_bytes() < free_bytes {
             // If this fails, the compaction reports a lack of space.

@@ -151,8 +151,8 @@ impl RespConnection<'_> {
         let mut commands_to_admit = 1;
         let mut turn = None;
         let mut permit = None;
-        // A cluster node that is cut off sees no pushes, so it reads once more before it reports
-        // a timeout.
+        // A cluster node that is cut off is not told about new elements, so the client makes one
+        // more attempt before it reports a timeout.
         let mut needs_last_attempt = node.service.is_replicated();
 
         let result = loop {
@@ -266,8 +266,9 @@ impl RespConnection<'_> {
     /// is chosen if a close could make the client resend an earlier write of its pipeline.
     fn close_or_reply(&mut self, error: CommandError) -> io::Result<CommandError> {
         // Workers often block directly after a pipeline of writes. One command that arrived
-        // separately, after the preceding reply, therefore counts as the end of that pipeline. Even
-        // an error that is returned below can then still be replaced by a close before it is sent.
+        // separately, after the preceding reply, therefore counts as the end of that pipeline. In
+        // that case, an error that is returned below is *withheld*: if the client then stays
+        // silent, `close_with_last_reply` discards the error and closes the connection instead.
         let separate_commands_min = 1;
         self.withhold_error_after_single_commands(separate_commands_min);
         if !self.pipeline.may_have_written() {

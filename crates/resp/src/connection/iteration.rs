@@ -5,7 +5,8 @@
 //! because a client that loses its connection earlier would resend writes that were applied. The
 //! estimate delays the *release*, in which a node that stops or cannot serve closes the connection.
 //!
-//! A *barrier* holds a subscriber's replies back until earlier messages have been sent.
+//! A *barrier* holds a subscriber's replies back until earlier messages have been sent. A
+//! subscriber's *mailbox* is the queue of published messages that wait to be sent to it.
 
 use std::{future::poll_fn, io, ops::Range, sync::atomic::Ordering, task::Poll};
 
@@ -53,7 +54,8 @@ impl RespConnection<'_> {
     pub(super) async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
         let limits = self.update_input_limits();
         if !self.socket.input.is_empty() {
-            // Once the connection is about to be closed, further input continues its last pipeline.
+            // Input after a pause normally starts a new pipeline. Once the release has begun
+            // (`since` is set), all further input counts as part of the last pipeline.
             let may_start_new_pipeline = self.release.since.is_none();
             self.pipeline.receive(may_start_new_pipeline);
         }
@@ -74,11 +76,15 @@ impl RespConnection<'_> {
         } else {
             self.execute_pipeline(&requests).await?;
         }
+        // A release waits only a limited time for a pipeline. If the input exceeds one iteration,
+        // the delay is caused by this node and not by the client, so that time limit restarts.
         let is_behind_input = has_backlog || requests.len() == ITERATION_COMMANDS_MAX;
         if is_behind_input {
             self.extend_release();
         }
 
+        // While the socket has the mailbox, a slow subscriber is normally limited by the size of
+        // that mailbox instead of the send timeout.
         self.socket.set_subscriber(self.mailbox());
         let has_unsubscribed = if self.subscriptions.is_some() {
             Box::pin(self.pass_open_barriers()).await?

@@ -104,7 +104,8 @@ impl RespConnection<'_> {
             return false;
         }
 
-        // The last piece of a pipeline can be a single command, so one such command proves nothing.
+        // An error is withheld only after two commands in a row have each arrived separately. The
+        // last piece of a pipeline can be a single command, so one such command proves nothing.
         self.withhold_error_after_single_commands(2);
         !self.pipeline.may_have_written()
     }
@@ -133,6 +134,7 @@ impl RespConnection<'_> {
     /// loss by dropping its other connections, including a reply that carries a job.
     pub(crate) async fn close_with_last_reply(&mut self) {
         let withholds_error = std::mem::take(&mut self.release.withholds_error);
+        // `queue` holds the commands of an open `MULTI`, and `watched` holds the keys of `WATCH`.
         let has_state =
             self.queue.is_some() || self.watched.is_some() || self.subscriptions.is_some();
         if has_state && !withholds_error {

@@ -8,6 +8,13 @@
 //! - Its *time limit* covers one run, so that the job cannot delay others. A job that passes the
 //!   limit is `TooSlow`, and runs again on a thread or in a bundle of its own. A `Quick` job has no
 //!   time limit, and neither has a job that is alone on a thread.
+//!
+//! A job's `JobMode` says where the job runs. The modes are ordered, and a job only moves down:
+//!
+//! 1. `Quick` is known to be short.
+//! 2. `Trial` may be slow, and tries an async worker under the *inline* time limit.
+//! 3. `Thread` runs on a blocking thread, which is what "on a thread" means in this file.
+//! 4. `Alone` runs on a blocking thread in a bundle of its own.
 
 use std::{sync::Arc, time::Instant};
 

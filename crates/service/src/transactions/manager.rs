@@ -98,8 +98,9 @@ impl TransactionManager {
     /// Starts a job, or queues it if another job holds one of its keys.
     fn submit(&self, job: TransactionJob) {
         let Some(job) = self.service.transactions.locks.lock(job) else {
-            // The job is now in the lock queue. `returning` counts the clients that are expected to
-            // send another job after a reply, and the watcher ends jobs that wait for too long.
+            // The job is now in the lock queue. After a slow commit, a bundle may keep its locks
+            // until most of its clients have sent their next jobs, so that those jobs share a
+            // commit. Any queued job counts as such a client. The watcher ends overdue jobs.
             self.service.transactions.returning.record_arrival();
             watch_lock_queue(&self.service);
             return;

@@ -9,6 +9,10 @@
 //! A batch is *large* if it exceeds `IMPORT_SMALL_BATCH_BYTES_MAX`, and large batches have a lower
 //! concurrency limit. A batch that restores metadata or exceeds `REQUEST_JSON_BYTES_MAX` starts
 //! only when no other batch is in flight.
+//!
+//! A batch holds either ordinary entries or one *append*, which is an input line that adds elements
+//! to a collection. If `--skip-invalid` skips such a line, the later lines of that collection are
+//! skipped too, because the collection would otherwise have a gap.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -385,7 +389,8 @@ impl BatchSender {
             self.bytes_read = batch.bytes_read;
 
             // Repeat the updates of `self.collections` on the saved copy, so that a resumed import
-            // skips the same collections. The returned plan is not needed here.
+            // skips the same collections. `plan` is called only for its side effect: a line that
+            // replaces its key starts a new collection, so the key is no longer skipped.
             if let Some(request) = &batch.append {
                 self.state.collections.plan(request);
                 if rejected > 0 {

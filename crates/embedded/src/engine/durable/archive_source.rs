@@ -9,6 +9,15 @@
 //! A record therefore has a *local ID* and an *archive ID*, with the same number. The
 //! `ArchiveSource` methods use archive IDs, while the log and the change feed use local IDs and
 //! call the incarnation `run` in a cursor. `id_mapper` converts a local ID to an archive ID.
+//!
+//! A store's *lineage* describes the earlier stores from which its data descends:
+//!
+//! - `origins` has the names of those stores in an archive.
+//! - `continued` is the archive ID of the last record that a restore took from an archive.
+//! - `abandoned` is the last record of the history that a point-in-time restore discarded.
+//!
+//! To *bootstrap* is to create a cluster from existing data. `bootstrap_record` is the last record
+//! that the data contained at that time.
 
 use std::{io, sync::Arc};
 
@@ -160,6 +169,8 @@ impl<E: Engine, T: StorageEngine> ArchiveSource for EngineArchiveSource<E, T> {
         self.database.load().log.stats().written_bytes()
     }
 
+    /// Returns the records that an archive may already contain: the last one saved as archived, the
+    /// last one at a standalone node's startup, and the last one that was restored.
     fn resume_points(&self) -> Vec<RecordId> {
         let is_standalone = self.cluster_number().is_none();
         let opened_at = is_standalone.then(|| self.id_mapper()(self.feed.opened_at()));

@@ -1,8 +1,13 @@
 //! Reclaims expired entries and expired idempotency records by deleting them with an ordinary
 //! write.
 //!
-//! The expiry index is updated atomically with the entries. An entry that is still in the index has
-//! therefore not been overwritten, so it can be deleted without reading its record from disk.
+//! The *expiry index* lists the entries that have a TTL, in order of expiry. It is updated
+//! atomically with the entries. An entry that is still in the index has therefore not been
+//! overwritten, so it can be deleted without reading its record from disk.
+//!
+//! A committed write reaches the storage engine, and thus the index, only at *write-back*. The
+//! methods here therefore run write-back before they read the index. `WhenFull` selects whether
+//! write-back waits or fails on a full disk.
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
@@ -67,7 +72,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
     /// Deletes `expired_entries` unless they have been overwritten, and the idempotency records
     /// that had expired by `confirmed`, which is the latest time that is known to have really
-    /// passed.
+    /// passed. The commit gets the timestamp `proposed_stamp`, unless the store's is already later,
+    /// and only the entries that have expired by the commit's timestamp are deleted.
     pub(super) fn reclaim(
         &self,
         expired_entries: &[ExpiredEntry],
