@@ -9,7 +9,10 @@
 //!   members.
 //! - `node_status` is this node's own response to a poll.
 //!
-//! A node is *excluded* if it was removed from the cluster or its data has diverged.
+//! A node is *excluded* if it was removed from the cluster or its data has diverged. Each node
+//! polls the other members in *rounds*, and a *contact* is the response of one member. A *dial* is
+//! an attempt to connect to a node. Each response lists the dials that failed for its sender, which
+//! is how this node learns that others cannot connect to it.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -109,13 +112,15 @@ impl<E: Replica> LocalMember<E> {
             return LeaderEligibility::CannotWrite;
         }
 
+        // A mutant is a deliberate bug that tests enable. These two ignore the disk's condition.
         if mutant::is_enabled("leads-without-room")
             || mutant::is_enabled("gathers-unsynced-entries")
         {
             return LeaderEligibility::Eligible;
         }
 
-        // Greater values are worse, so an unreachable node is at best impaired.
+        // The order from best to worst is `Eligible`, `Impaired`, `BelowReserve`, `CannotWrite` and
+        // `Excluded`. `max` picks the worse value, so an unreachable node is at best impaired.
         let from_disk = self.disk_health().eligibility;
         if is_unreachable { from_disk.max(LeaderEligibility::Impaired) } else { from_disk }
     }
@@ -160,6 +165,7 @@ impl<E: Replica> LocalMember<E> {
 
         // Low space only rejects new data. The node can still append to its log and commit deletes.
         if let WriteAvailability::Low(shortage) = availability {
+            // Below the reserve, even the writes that keep queue workers running are rejected.
             let is_below_reserve = self.engine.free_bytes() < RESERVE_FREE_BYTES_MIN;
             let eligibility = if is_below_reserve { BelowReserve } else { Impaired };
             return DiskHealth::full(eligibility, shortage.to_string());

@@ -10,6 +10,9 @@
 //! batch has its outcome. The committer then briefly delays the next group until the successor is
 //! queued. This delay is a *hold* ([`CommitHold`]). Without it, a busy key would take part in only
 //! every second sync.
+//!
+//! A *bulk write* is a medium or large batch. It needs a `BulkPermit` before it is queued, which
+//! bounds the work that a small write can have to wait for.
 
 use std::{
     sync::{
@@ -75,7 +78,9 @@ pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Se
 
 struct PendingWrite {
     proposal: WriteProposal,
+    /// The approximate size of the batch in bytes, which counts toward `GROUP_BYTES_MAX`.
     weight: usize,
+    /// The permit of a bulk write, or `None` for a small write.
     permit: Option<Box<BulkPermit>>,
     reply: oneshot::Sender<OutcomeDelivery>,
 }
@@ -348,8 +353,9 @@ impl<E: Engine> CommitWorker<E> {
         Ok(())
     }
 
-    /// Collects queued writes into a group, up to the group size limits. A large write does not join
-    /// smaller ones, because they may already have waited for the previous large write.
+    /// Collects queued writes into a group, up to the group size limits. A large write may only
+    /// join a group that starts with a large write. Smaller writes at the front of the queue may
+    /// already have waited for one large write, and must not wait for a second one.
     fn gather(&self, first: PendingWrite) -> Vec<PendingWrite> {
         let mut bytes = first.weight;
         let admits_large = first.is_large();

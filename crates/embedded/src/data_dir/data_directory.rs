@@ -54,18 +54,22 @@ use crate::{
 /// The marker file of an unfinished restore.
 pub(crate) const RESTORING: &str = "RESTORING";
 
-/// Raft term of records written before the store joined a cluster.
+/// The Raft term of the bootstrap record, which is the last record that a standalone store wrote
+/// before a cluster was created from its data.
 const BOOTSTRAP_TERM: u64 = 1;
 
 /// A data directory that this process has locked.
 pub struct DataDirectory {
     root: PathBuf,
+    /// Whether a standalone node or a cluster orders the writes to this directory.
     owner: DirectoryOwner,
     identity: String,
     /// The last revision of the backup that the directory was restored from.
     restored_at: Option<Revision>,
     /// See [`bootstrap_record`].
     bootstrap_record: Option<RecordId>,
+    /// The earlier stores that this data descends from, whose archive this store may continue.
+    /// Its `origins` are the names under which those stores were archived.
     lineage: Lineage,
     current: Mutex<CurrentFile>,
     is_new: bool,
@@ -193,7 +197,8 @@ impl DataDirectory {
         self.bootstrap_record == Some(record)
     }
 
-    /// Returns the ID that `record` has in the Raft log, where the incarnation is a Raft term. The
+    /// Returns the ID that `record` has in the Raft log. An ID consists of a sequence number and an
+    /// *incarnation*, which is random on a standalone node and is the Raft term in a cluster. The
     /// bootstrap record was written before the cluster existed, so it gets `BOOTSTRAP_TERM`.
     pub(crate) fn to_raft_id(&self, record: RecordId) -> RecordId {
         if self.is_bootstrap_record(record) {

@@ -1,5 +1,6 @@
 //! RocksDB's settings, and the resources that all database generations share: the block cache, the
-//! write buffer manager and the statistics.
+//! write buffer manager and the statistics. A *generation* is one opened database. A cluster node
+//! opens a new generation when it installs a snapshot, while readers may still use the old one.
 //!
 //! Compaction runs at a slightly lower priority than requests, and writes in small chunks because a
 //! log sync has to wait for the current chunk. It writes through the page cache, because updates and
@@ -68,6 +69,8 @@ pub(crate) struct SharedResources {
 pub(crate) struct SstFileOptions {
     /// The number of threads into which a compaction of level 0 is divided.
     threads: u64,
+    /// The number of separate compactions that may run at once. This is at most `threads`, and is 0
+    /// if the disk has less than `FREE_BYTES_PER_COMPACTION` of free space.
     concurrent_compactions: u64,
     /// Whether the file system never frees unused preallocated space.
     keep_preallocated: bool,
@@ -85,7 +88,8 @@ pub(super) struct CompactionSizes {
     pub(super) base_level_bytes: u64,
     /// RocksDB cuts files so that a compaction below level 0 rarely exceeds this size.
     pub(super) compaction_bytes: u64,
-    /// The number of compactions that can run at once.
+    /// The number of compactions that can run at once. This is `concurrent_compactions` of
+    /// `SstFileOptions`, raised to at least 1.
     pub(super) concurrent: u64,
 }
 
@@ -149,8 +153,8 @@ impl SharedResources {
         // write.
         options.set_atomic_flush(true);
         options.set_paranoid_checks(true);
-        // Format 1 databases were written with this option and cannot be opened read-only without
-        // it.
+        // Databases in format 1, which is kvstore's first data format, were written with this
+        // option and cannot be opened read-only without it.
         options.set_track_and_verify_wals_in_manifest(true);
 
         // Only one thread writes.

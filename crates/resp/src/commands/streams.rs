@@ -86,6 +86,9 @@ fn choose_id(
 
     // The addition cannot overflow, because `next_id` has found a higher ID.
     let lowest = stream.last_id() + 1;
+
+    // `InMillisecond` stands for `<millis>-*` and holds the ID `<millis>-0`. If the last ID is
+    // `5-3`, then `5-*` becomes `5-4`, `6-*` becomes `6-0`, and `4-*` is rejected below.
     let id = match requested {
         NewId::Automatic => automatic,
         NewId::InMillisecond(first) if millis_of(first) == millis_of(lowest) => lowest,
@@ -133,8 +136,9 @@ fn trim(
 
     let removed = remove_range(context, stream, 0..count, Forward)?;
 
-    // A large removal runs in batches. If the trim limit applies, do not run another batch, because
-    // the batches together would exceed that limit.
+    // A large removal is split into several transactions, and the command is repeated while
+    // `is_incomplete` is set. Each repetition would get the whole trim limit again, so a trim that
+    // the limit has cut short must not be repeated.
     if count < excess
         && let Some(batch) = &mut context.state.removal
     {

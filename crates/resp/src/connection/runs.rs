@@ -23,8 +23,9 @@ pub(crate) struct CommandRun {
     pub(crate) metered: usize,
     /// The index in the command table of the first command that uses the store.
     pub(crate) first_use_of_store: Option<usize>,
-    /// The number of commands up to the last `EXEC`. Commands that are queued later outlive the
-    /// run.
+    /// The number of commands up to and including the run's last `EXEC`, or 0 without one. In
+    /// `MULTI, SET, EXEC, MULTI, SET`, it is 3. The second `SET` must stay in memory after this
+    /// run, because its `EXEC` belongs to a later run.
     pub(crate) through_last_exec: usize,
     /// The number of `GET` commands.
     pub(crate) gets: usize,
@@ -39,7 +40,8 @@ pub(crate) struct CommandRun {
 }
 
 impl CommandRun {
-    /// Returns the resources that admission control must reserve for the run.
+    /// Returns the resources that admission control must reserve for the run. During an overload,
+    /// an `Entries` run can be rejected, but a `Control` run cannot.
     pub(crate) const fn demand(&self) -> ResourceDemand {
         if self.first_use_of_store.is_none() {
             return ResourceDemand::Control;
@@ -117,7 +119,8 @@ impl RespConnection<'_> {
                 run.add_executed(request, spec, needs.keys);
             }
 
-            // Only the first command can have these needs, and no other command may join it.
+            // A command that needs its own run or has too many keys only gets here as the first
+            // command, which is always accepted. No other command may join that command.
             if needs.is_separate_run || run.keys > RUN_KEYS_MAX {
                 break;
             }
@@ -156,7 +159,9 @@ impl ConnectionPreview {
         }
     }
 
-    /// Moves past a command, and returns the requirements that it places on its run.
+    /// Moves past a command, and returns the requirements that it places on its run. A command that
+    /// is queued in a `MULTI` block requires nothing yet. Its requirements collect in `block`, and
+    /// `EXEC` returns their total together with the watched keys, which `EXEC` must check.
     #[inline]
     fn advance(&mut self, spec: &CommandSpec, arguments: usize) -> RunNeeds {
         use ConnectionAction::{Discard, Exec, Multi, Unwatch};

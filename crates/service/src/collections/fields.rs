@@ -13,6 +13,10 @@
 //! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
 //! ```
 //!
+//! A *reminder* is a stored note of the time at which fields may have to be reclaimed.
+//! `head.reminder` is `Written` with that time if no field expires earlier, `Missing` if saving the
+//! hash must write a new reminder, and `Unused` if the hash does not use field TTLs.
+//!
 //! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
 //! a read had reported the field as expired in between, the field would seem to come back. An
 //! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
@@ -112,6 +116,7 @@ impl Collection {
     }
 
     /// Like [`Self::expired_ranks`], for a caller that writes the hash if any field has expired.
+    /// That write already makes earlier writes conflict, so `confirm_expiry` is not needed.
     pub(super) fn ranks_to_reclaim(
         &self,
         view: &mut TransactionView,
@@ -355,6 +360,7 @@ impl Collection {
             return Ok((rank, self.head.last_key));
         };
 
+        // If this deadline precedes the written reminder, the hash needs a new reminder.
         self.head.reminder.admit(deadline);
         let Some(&head) = self.head.paged() else {
             // An inline field follows the other fields with the same deadline.

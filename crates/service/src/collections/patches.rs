@@ -66,7 +66,7 @@ enum PatchTargets {
     Changed,
 }
 
-/// The result of computing one patch of a batch.
+/// The result of computing one patch of a batch. `Failed` is reported to the client.
 enum MergeStep {
     Merged,
     /// The hash has changed, so the batch must be repeated.
@@ -124,7 +124,9 @@ impl Service {
         Ok(outcome)
     }
 
-    /// Makes one attempt. Returns `None` if an entry has changed and the batch must be repeated.
+    /// Performs steps 2 and 3 of the module overview once. `Some` is the final outcome for the
+    /// client, which may be a rejection. `None` means that the caller must repeat the original
+    /// batch, because an entry has changed or a condition has failed.
     async fn merge_into_hashes(
         &self,
         batch: &WriteBatch,
@@ -143,7 +145,9 @@ impl Service {
         let _locks = manager.lock_keys(keys()).await?;
         let mut _leader_locks = None;
         if is_retry && self.is_follower() {
-            // A follower gets here only if its leader has declined the merge, as older versions do.
+            // Local locks do not stop the clients of other nodes from changing the hash, so a retry
+            // also locks the keys on the leader. A follower gets here only if its leader has
+            // declined the merge, as older versions do.
             _leader_locks = Some(LeaderLocks::acquire(&self.store, keys().collect()).await);
         }
 
@@ -217,6 +221,7 @@ impl Service {
         let result =
             self.read_parts_of(head, move |view| patch_hash(view, key.clone(), &patch)).await?;
 
+        // `None` means that the head changed while the parts were being read.
         match result {
             None => Ok(MergeStep::Changed),
             Some(Err(reason)) => Ok(MergeStep::Failed(reason)),
@@ -307,7 +312,9 @@ fn report_documents(applied: &mut Applied, batch: &WriteBatch, documents: Vec<(u
     applied.values.sort_by_key(|(index, _)| *index);
 }
 
-/// Computes a patch without committing it.
+/// Computes a patch without committing it. The inner error means that the patch does not apply to
+/// this hash, and becomes the outcome of the batch. The outer error means that the computation
+/// itself could not finish, for example because a read failed.
 fn patch_hash(
     view: &mut TransactionView,
     key: Key,

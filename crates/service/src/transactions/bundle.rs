@@ -1,7 +1,10 @@
 //! A bundle of jobs that hold their locks. It makes attempts, and takes the step that
 //! [`next_step`] chooses for each job, until no job is left.
 //!
-//! A *job* is one transaction. The jobs of a bundle share one read and one commit per attempt.
+//! A *job* is one transaction. The jobs of a bundle share one read and one commit per attempt. A
+//! `Single` bundle has one job, the jobs of a `Queued` bundle are connected by shared keys, and a
+//! `Combined` bundle joins several such bundles that share no keys. An attempt *conflicts* if a key
+//! that it has read changes before the commit.
 //!
 //! After an attempt, a job that has not ended continues in one of four ways:
 //!
@@ -142,8 +145,8 @@ impl TransactionBundle {
         }
     }
 
-    /// A `Queued` bundle consists of jobs that are connected by shared keys. Its last job counts as
-    /// a `Single` bundle when `next_step` decides how that job continues.
+    /// Turns a `Queued` bundle with one remaining job into a `Single` bundle, so that `next_step`
+    /// treats that job like any other job that runs alone.
     fn become_single_if_one_job_is_left(&mut self) {
         if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
             self.kind = BundleKind::Single;
@@ -178,7 +181,9 @@ impl TransactionBundle {
         }
     }
 
-    /// Returns whether this node is a follower on which a job's write has conflicted.
+    /// Returns whether this node is a follower on which a job's write has conflicted. A bundle's
+    /// locks only exclude the jobs of this node, so the leader's clients could cause a conflict in
+    /// every attempt unless the leader locks the keys too.
     fn needs_leader_locks(&self) -> bool {
         self.jobs.iter().any(|job| job.state.conflicts > 0 && job.state.has_written)
             && self.service.is_follower()
@@ -274,8 +279,9 @@ fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, hando
     let may_combine = handover.pages.is_none();
 
     for (kind, jobs) in ready.into_iter().flat_map(|jobs| bundle_released(jobs, may_combine)) {
-        // The store must not wait for a job that may be slow. The modes up to `Trial` run on an
-        // async worker, and the later ones need a blocking thread.
+        // The store must not wait for a job that may be slow. `Quick` and `Trial` jobs run on an
+        // async worker, and are known to be short or have a time limit. The later modes need a
+        // blocking thread, so their bundles do not get the hold.
         let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
         let hold = if is_short { handover.hold.clone() } else { None };
 

@@ -2,6 +2,9 @@
 //! applies it through the `AppliedState` trait.
 //!
 //! A `DatabaseGeneration` is the open database, and a *group* is the batches that share one sync.
+//! The *position* is the revision and timestamp (`stamp`) that the database has reached. The *tip*
+//! combines that position with the last applied log record, after which a startup resumes replay.
+//!
 //! On a standalone node, a group passes through these steps:
 //!
 //! 1. `commit_group` evaluates the batches into one record.
@@ -195,7 +198,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
             // Removing an expired entry uses no revision, so a prefetch before the removal would
             // look as recent as one after the removal. Such a change is therefore recorded under
-            // the revision after this record, which is later than any prefetch so far.
+            // the revision after this record, which is later than any prefetch so far. For example,
+            // a removal at revision 7 is recorded as 8, which invalidates a header prefetched at 7.
             let changed_at = if revision > revision_before {
                 revision
             } else {

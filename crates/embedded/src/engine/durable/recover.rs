@@ -1,5 +1,9 @@
 //! Crash recovery. Replays the log into the storage engine, and fails startup if acknowledged
 //! writes are missing.
+//!
+//! A *position* is a revision and a timestamp. The *tip* is the last log record that the storage
+//! engine contains, together with the position after that record. Replay starts after the tip.
+//! Replayed changes are *dirty* data in memory until *write-back* copies them to the engine.
 
 use std::{path::Path, sync::Arc};
 

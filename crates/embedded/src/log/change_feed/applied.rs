@@ -1,5 +1,9 @@
 //! An applied log record in the form that watchers read. A record that is cached in memory also has
 //! a key index, which all watchers share.
+//!
+//! A record's ID consists of a sequence number and an *incarnation*, which is a random number
+//! chosen each time the log is opened. A crash or a restore can cause a sequence number to be used
+//! twice, and the incarnation tells such records apart.
 
 use std::sync::OnceLock;
 
@@ -19,6 +23,7 @@ const CHANGE_BYTES: usize = 256;
 /// A log record that has been applied.
 pub(super) struct AppliedRecord {
     pub(super) id: RecordId,
+    /// The incarnation of the record before this one.
     pub(super) predecessor_incarnation: u64,
     pub(super) keys: Vec<KeyChange>,
     /// Whether the values that readers need are present. If not, all values are empty.
@@ -128,7 +133,9 @@ pub(super) fn scan_for_prefix(changes: &[KeyChange], prefix: &str, from: usize) 
     matches.map(|(index, _)| index).collect()
 }
 
-/// Returns the cursor after the record `id`.
+/// Returns the cursor after the record `id`. `store` identifies the store that issues the cursor,
+/// and `next` is the location of the following record in the log files. The cursor's `changes`
+/// counts the changes already read from that following record, so it starts at 0.
 pub(super) const fn cursor_after(store: u32, id: RecordId, next: LogOffset) -> FeedCursor {
     FeedCursor {
         store,
