@@ -51,8 +51,8 @@ pub struct FeedCursor {
     pub record: u64,
     /// Distinguishes the last record that was read, completely or partially, from other records
     /// with the same number. Record numbers can be reused if the store's history forks, for example
-    /// after a restore. The embedded store uses the record's incarnation, and PostgreSQL uses its
-    /// timestamp.
+    /// after a restore. The embedded store uses the record's *incarnation*, a random number that is
+    /// chosen each time the log is opened. PostgreSQL uses the record's timestamp.
     pub run: u64,
     /// The number of changes already read from the record after `record`.
     pub changes: u64,

@@ -101,7 +101,9 @@ impl ArchiverContext {
             || check_log_continues_from(&*self.source, record).is_ok()
     }
 
-    /// Returns whether the archiver has run for `CLOCK_TRUST_DELAY` at this time.
+    /// Returns whether the archiver has run for `CLOCK_TRUST_DELAY` at this time. Retention waits
+    /// that long before it trusts the clock, because a machine may boot with a clock that is far
+    /// ahead, which would make every object look expired.
     pub(super) fn is_clock_trusted_at(&self, time: Timestamp) -> bool {
         has_elapsed(CLOCK_TRUST_DELAY, self.started, time)
     }

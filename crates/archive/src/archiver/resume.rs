@@ -3,12 +3,19 @@
 //! node may have uploaded more log, or the data directory may have been rolled back. The content of
 //! the archive therefore takes precedence.
 //!
-//! A *session* is one period of archiving, and its *cursor* is the last archived record. The
-//! candidates for the cursor are the last archived record of each run of the log writer, and the
-//! store's *resume points*: the saved upload progress, the last record at startup, and the record
-//! from which the store was restored. `find_cursor` picks the highest candidate that the archive
-//! contains and that the local log continues from. The *origins* of a store are the stores that it
-//! was restored from, and their objects provide candidates too.
+//! This module uses the following terms:
+//!
+//! - A *session* is one period of archiving, and its *cursor* is the last archived record.
+//! - A *position* is the revision and the timestamp that the store has reached after a record.
+//! - An *incarnation* is one run of the log writer. A *history* is one timeline of records, which
+//!   can span several incarnations.
+//! - The *origins* of a store are the stores that it was restored from.
+//! - The *resume points* of a store are the saved upload progress, the last record at startup, and
+//!   the record from which the store was restored.
+//!
+//! The candidates for the cursor are the resume points, and the last archived record of each
+//! incarnation of the store and its origins. `find_cursor` picks the highest candidate that the
+//! archive contains and that the local log continues from.
 //!
 //! No log is uploaded until the location has been listed, which takes one request per 1,000 objects
 //! (about 70 requests for a busy week). After a startup or a leader change, the lag can therefore
@@ -147,8 +154,10 @@ async fn try_resume(
     Ok(cursor)
 }
 
-/// Lists the location and checks that this store may archive to it. If a bucket has been emptied,
-/// this writes the marker again and reports the deletion.
+/// Lists the location and checks that this store may archive to it. The first startup writes an
+/// empty object, `MARKER`, so a location without that object has been emptied or unmounted. For a
+/// directory, this is an error. For a bucket, this writes the marker again and reports the
+/// deletion.
 async fn list_own_location(
     context: &ArchiverContext,
     store: &str,

@@ -3,6 +3,9 @@
 //! During an upgrade, a cluster contains nodes of two versions. Fields may be appended to a
 //! message, because older nodes ignore trailing bytes. Any other change needs a new message kind,
 //! which may only be sent to nodes that state a high enough version in the handshake.
+//!
+//! A node *forwards* the requests of its clients to the leader. A *tracked* request also carries a
+//! `ForwardId`, under which the leader logs a *receipt*, a copy of the request's replies.
 
 #[cfg(test)]
 mod tests;
@@ -56,9 +59,12 @@ pub(crate) const HAS_ENTRY: u8 = 22;
 // Version 2 sends these two kinds instead of `CHANGE_MEMBERS` and `WRITE` for some requests.
 pub(crate) const REQUEST_LEADERSHIP_TRANSFER: u8 = 21;
 pub(crate) const TIMED_WRITE: u8 = 23;
-/// The body of a `WRITE` or a forwarded request, followed by its kind and a `ForwardId`.
+/// Wraps a `WRITE` or a forwarded request. The message holds that request's body, its kind and a
+/// `ForwardId`, in this order.
 pub(crate) const TRACKED: u8 = 24;
-/// A `ForwardId`. The reply is a number of applied entries, or empty if the term has ended.
+/// Makes the leader reject the sender's tracked requests up to the `ForwardId` in the body. The
+/// reply is a number of applied entries that contain all receipts of those requests, or is empty if
+/// the term has ended.
 pub(crate) const REVOKE: u8 = 25;
 /// The kind of a forwarded request is this number plus its topic, so that the body needs no header.
 pub(crate) const FORWARD: u8 = 128;
@@ -70,6 +76,12 @@ pub(crate) const fn is_forwarded(kind: u8) -> bool {
 
 /// Encodes an append request. `known_end` is the last committed entry that the recipient is known
 /// to have had on disk (see `log_ends.rs`). It comes last because version 2 does not send it.
+///
+/// The values follow all headers, so that the recipient can slice them out without copying them:
+///
+/// ```text
+/// headers length | vote, previous ID, commit ID, count, entry headers, known_end | values
+/// ```
 pub(crate) fn encode_append(
     request: &AppendEntriesRequest<Types>,
     known_end: Option<LogId>,

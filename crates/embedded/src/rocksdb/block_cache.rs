@@ -1,7 +1,9 @@
 //! RocksDB's block cache, which shrinks when the key filter or the entry cache needs its memory.
 //!
-//! The write buffers are charged to it too. It always has space for the indexes and filters of the
-//! SST files, up to its limit, because a lookup would otherwise load several blocks instead of one.
+//! The *key filter* is one Bloom filter over all keys, and the *entry cache* keeps whole entries in
+//! memory. RocksDB's write buffers are charged to the block cache too. Up to its limit, the block
+//! cache always has space for the indexes and filters of the SST files, because a lookup would
+//! otherwise load several blocks instead of one.
 //!
 //! The cache is *squeezed* while it has given part of its memory to the entry cache. The entry
 //! cache then keeps the entries that lookups find, and their blocks would be evicted before anyone

@@ -2,6 +2,10 @@
 //! server's warnings, because a warning during a commit means that the outcome is unknown. Aborting
 //! that task closes the socket immediately.
 //!
+//! In *session* mode, a connection keeps its server session, with its settings and prepared
+//! statements. A *transaction pooler*, such as PgBouncer, may use another session for each
+//! transaction. The table is *distributed* if the Citus extension has sharded it across workers.
+//!
 //! Row-level security could make stored keys look missing, so a connection is refused if rows are
 //! hidden from its role. An open connection detects a later change in one of three ways:
 //!
@@ -96,6 +100,7 @@ impl ConnectionManager {
         let warnings = Arc::new(AtomicUsize::new(0));
         let task = tokio::spawn(drive(driver, Arc::clone(&warnings))).abort_handle();
 
+        // The guard cancels the setup statements if this future is dropped during `prepare`.
         let mut cancel_guard = CancelOnDrop {
             session: Some((client.cancel_token(), task.clone())),
             target: &self.target,

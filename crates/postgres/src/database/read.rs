@@ -12,7 +12,11 @@
 //!
 //! `retried!(self, pooled => ...)` runs a statement on a pooled connection, and repeats it once
 //! after a broken connection or a serialization failure. Each entry's row includes the database's
-//! clock in the column `ENTRY_CLOCK`, which `self.time.at` converts to the store clock.
+//! clock in the column `ENTRY_CLOCK`. `self.time.at` converts that value to the *store clock*,
+//! which is the database's clock but is never earlier than the latest saved expiry time.
+//!
+//! A *sweep* is the background job that *reclaims* expired entries, which means removing them. The
+//! table is *distributed* if Citus has split it into shards.
 
 use std::{
     collections::HashMap,
@@ -168,7 +172,8 @@ impl PostgresState {
             drop(previous_reservation.take());
             let mut reservation = ResponseReservation::new(&self.budget);
             for entry in keys.iter().filter_map(|key| live.get(key)) {
-                // A retry reads this value with its header, even if it has doubled in size by then.
+                // This affects only a retry, which reads the value in its first query even if the
+                // value has doubled in size by then.
                 inline_max = inline_max.max(bigint(entry.header.value_len * 2));
                 reservation
                     .reserve(&entry.key, entry.header.value_len)

@@ -131,7 +131,8 @@ impl PostgresState {
         Ok(clock)
     }
 
-    /// Runs a read or a fence operation, and retries it after lock timeouts. All such retries
+    /// Runs a read, or an operation on the *fence*, which is the row that tells all nodes whether
+    /// they may use the Redis cache. The statement is retried after lock timeouts. All such retries
     /// take turns, so that a row that stays locked cannot make them occupy the whole pool.
     pub(super) async fn retry_lock_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
         &self,

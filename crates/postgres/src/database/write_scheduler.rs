@@ -32,6 +32,8 @@ use crate::queued_write::WriteClaim;
 pub(super) trait QueuedWrite {
     fn batch(&self) -> &Arc<WriteBatch>;
 
+    /// Returns the flag that decides a race for a queued write. Either the scheduler *claims* the
+    /// write for a group, or the caller *withdraws* the write, which is then never applied.
     fn claim(&self) -> &WriteClaim;
 }
 

@@ -307,6 +307,7 @@ fn make_paged_and_update(
     let key = context.key(name)?;
     context.view.caller().check_key(Permission::Write, &key)?;
 
+    // Write the cached edits of earlier commands to the view before checking the hash's form.
     context.state.hashes.evict(context.view, &key)?;
     if is_collection(context, &key)? {
         return Ok(None);

@@ -1,4 +1,7 @@
 //! Defines `Operation`, the unit that gets one reply and is atomic, and runs it on a view.
+//!
+//! A *view* holds the reads and pending writes of a transaction. To *charge* bytes is to reserve
+//! them from the node's memory budget for replies, and the *meter* counts the charged bytes.
 
 use std::{
     ops::{Deref, Range},
@@ -173,6 +176,7 @@ pub(super) fn prefetch_members<'a>(
             && let Some(kind) = Collection::paged_kind(&head)
             && let Ok(collection) = Collection::open(view, key, kind)
         {
+            // `prefetch` takes the items and the index of the next one, and reads ahead from there.
             let from_start = (&*members, 0);
             let _ = collection.prefetch(view, from_start, |(member, usage)| (member, *usage));
         }
@@ -240,7 +244,8 @@ fn run_call(
     if is_out_of_memory
         && context.state.meter.bytes() as u64 > context.node.reply_budget.limit() / 2
     {
-        // The replies themselves have used up the memory, so a retry would fail in the same way.
+        // The replies occupy more than half of the budget, so a retry would fail in the same way.
+        // Clear the failure that the view has recorded, so that the client gets this error instead.
         context.view.take_memory_failure();
         return Err(REPLY_TOO_LARGE);
     }

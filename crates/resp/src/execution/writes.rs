@@ -44,6 +44,9 @@ impl Executor<'_> {
             return Some(CommandResults::one(result));
         }
 
+        // The *shape* says whether the operations are a pipeline, a command that may have a patch,
+        // a range removal or anything else. It selects the number of retries and the fallback.
+        //
         // The loop repeats at most once, for a command that turns out to have no equivalent patch.
         // That command then gets the full number of retries. `Patch` and `RemoveInBatches` occur
         // only for a single command, so `single?` never returns early.

@@ -101,9 +101,10 @@ pub(crate) struct PendingSubscriber<'a> {
 /// The subscribers of a node.
 pub(crate) struct Channels {
     registry: Mutex<SubscriptionRegistry>,
-    /// Each `PendingSubscriber` holds this lock for reading.
+    /// Each `PendingSubscriber` holds this lock for reading. The delivery task briefly takes it for
+    /// writing before it delivers a page, and thereby waits for the new subscriptions.
     pub(super) subscribing: RwLock<()>,
-    /// Exists only in a cluster.
+    /// The numbers of subscribers on the nodes of a cluster, or `None` outside a cluster.
     pub(crate) cluster: Option<SubscriberCounts>,
     pub(crate) event_flags: Mutex<EventFlags>,
     pub(super) notification_task: Mutex<Weak<NotificationTask>>,
@@ -384,7 +385,8 @@ impl Channels {
             self.delivered.send_replace(record);
 
             // A long-polling read only reports its progress when it finds a message, so use a
-            // non-blocking read if a connection is waiting for progress.
+            // non-blocking read if a connection is in `wait_until_delivered`. If a connection
+            // starts to wait during a long poll, abandon the poll and make this choice again.
             let is_awaited = *awaited.borrow_and_update() > record;
             let page = if is_awaited {
                 watcher.next(Duration::ZERO).await

@@ -14,7 +14,9 @@
 //! | Frees space, or keeps a popped job | `Essential` | `JOB_RECORD_BYTES_MAX` |
 //! | Any other | `Reserve` | `WORKER_RECORD_BYTES_MAX` |
 //!
-//! The first row has the larger allowance and needs less free space, so its writes fail last.
+//! The first row has the larger allowance and needs less free space, so its writes fail last. A
+//! write *keeps a popped job* if rejecting it would lose a job that a worker has already taken from
+//! its queue.
 
 mod job_libraries;
 mod key_change;
@@ -185,6 +187,8 @@ impl SpaceException {
         let keys = &changes.keys;
         let growth = changes.growth();
         let rewritten_bytes = changes.rewritten_bytes.cast_signed();
+        // A batch *takes a job* if it removes a key or an element. Streams do not count, because
+        // producers trim them while they add jobs.
         let takes_job = keys.iter().any(KeyChange::takes_job);
         // This recognizes the writes of the workers of known job queue libraries, such as Sidekiq.
         let library = job_libraries::recognize(batch, keys, now);

@@ -5,6 +5,9 @@
 //! (its *head*). For the list `["a","bc"]`, `text` is `"a","bc"` and `ends` is `[3, 8]`. An element
 //! of a sorted set is `["member","score"]`, and one of a hash is `["field","value"]`, with the
 //! deadline as a third string if the field has a TTL.
+//!
+//! A decoded `Element` has a *sort key*, the number by which its collection orders it, such as the
+//! score in a sorted set or the ID in a stream. A list has no sort keys.
 
 use std::ops::Range;
 
@@ -74,10 +77,10 @@ impl InlineElements {
         let json = self.slice(index..index + 1)?;
         let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
 
-        // Without escapes, the common kinds can be decoded without the JSON parser.
+        // ASCII text without escapes needs no JSON parser, because its quotes only delimit strings.
         // The arms match `"text"`, `["member","score"]` and `["field","value"...]`. The first
-        // argument of each constructor is the sort key. Where it is 0, a set or a hash gets its
-        // real sort key below.
+        // argument of each constructor is the sort key. A list keeps the placeholder 0, whereas a
+        // set or a hash gets its real sort key below.
         let mut element = match (kind, json) {
             (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
                 Element::new(0, Bytes::copy_from_slice(text))

@@ -10,6 +10,10 @@
 //! A *read barrier* makes a cluster node's data current before a read. A bundle on busy keys may
 //! skip it (`may_be_stale`), because a successful write validates the reads too. Such a bundle has
 //! a *handover*, which is the state that it has received from the previous holder of its locks.
+//!
+//! A job *declares* the keys that it expects to use, and the bundle locks those keys before it
+//! runs. A job that another node has forwarded has a *receipt*, a copy of its replies that is
+//! logged with the batch.
 
 use std::{sync::Arc, time::Instant};
 
@@ -146,6 +150,7 @@ impl TransactionBundle {
         view.insert_all(&keys, read);
         // Each key occupies one slot of the view, and all of them come from the same snapshot.
         view.snapshot_slot_count = keys.len();
+        // The read that has just finished tells the next attempt that it needs no further barrier.
         let has_read = true;
         view.allow_undeclared_reads(has_read);
         Ok(Some(view))
@@ -187,6 +192,7 @@ impl TransactionBundle {
                 let keys: HashSet<Key> = items.map(|item| item.key.clone()).collect();
                 if keys.is_empty() { Err(ServiceError::unexpected_outcome()) } else { Ok(keys) }
             }
+            // These outcomes name no failed condition, so the commit has no conflict to report.
             BatchWriteOutcome::Unchanged | BatchWriteOutcome::PatchConflict(_) => {
                 Ok(HashSet::new())
             }
@@ -249,7 +255,7 @@ fn only_checks(batch: &WriteBatch) -> bool {
 }
 
 fn used_only_declared_keys(job: &TransactionJob) -> bool {
-    // A quick job is not allowed to use undeclared keys, so its keys need no comparison.
+    // A *quick* job is known to be short and may not use undeclared keys, so it needs no check.
     job.state.mode == JobMode::Quick || job.keys().eq(&job.usage.keys)
 }
 

@@ -9,6 +9,9 @@
 //! pending write if there is one, so a job sees the writes of the earlier jobs in its bundle.
 //! Otherwise, the read makes the entry's revision or presence a condition of the commit. *Declared*
 //! keys are loaded before the jobs run, and any other key is read on first use.
+//!
+//! A *read barrier* makes a cluster node's data current before a read. A *message* is a Pub/Sub
+//! message, which the commit carries as an entry with its own key.
 
 mod clock;
 mod cost;

@@ -1,5 +1,10 @@
 //! Opens a [`DurableEngine`]. This locks the data directory, opens the database in it, and starts
 //! the background threads.
+//!
+//! A `DatabaseGeneration` is an open storage engine together with its log and entry cache. The
+//! *reserve* is preallocated disk space, which is released if startup needs it on a full disk. Of
+//! the threads, `WriteBack` moves logged data from memory into the storage engine, and
+//! `MemorySharing` divides memory between the entry cache and the storage engine.
 
 use std::{path::Path, sync::Arc};
 
@@ -158,6 +163,9 @@ fn start_cluster_node<T: StorageEngine>(
     let directory = &context.directory;
     let tip = stored_tip(&storage).map_err(startup_error)?;
 
+    // `tip.record` is the last log record that the storage engine contains. If the cluster was
+    // created from this data at that record, the record has no Raft term of its own, so
+    // `to_raft_id` assigns a fixed one.
     let log = open_log(OpenLogParams {
         root: directory.root(),
         identity: directory.identity(),

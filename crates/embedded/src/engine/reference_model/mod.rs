@@ -1,5 +1,9 @@
 //! The reference model of [`Engine`], against which other engines are tested. It is deliberately
 //! simple: it keeps maps under one lock, has no files, and ignores prefetched headers.
+//!
+//! The engine's *position* is the revision and the *stamp* (timestamp) that its writes have
+//! reached. A write proposes a stamp, which `next_stamp` raises if necessary to be later than the
+//! previous stamp.
 
 mod contents;
 mod records;
@@ -73,6 +77,8 @@ impl Engine for MemoryEngine {
             }
         }
 
+        // `confirmed` is the latest time that is known to have really passed, so a clock that is
+        // ahead cannot remove an idempotency record early.
         let idempotency_records = contents.records.remove_expired(confirmed);
         if entries + idempotency_records > 0 {
             contents.position.stamp = stamp;

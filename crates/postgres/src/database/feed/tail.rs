@@ -9,6 +9,10 @@
 //! - A reader that waits for changes holds the guard from `follow` and subscribes to `recent`. The
 //!   task then polls the log and keeps the recent commits in memory, so that the load on the
 //!   database does not grow with the number of readers.
+//!
+//! A commit's number is its *position*, and a `Segment` is a run of consecutive commits. After a
+//! restore or a failover, a position can be assigned to another commit, so a commit's ID also
+//! includes its timestamp.
 
 use std::{
     collections::{HashMap, VecDeque},
