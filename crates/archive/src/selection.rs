@@ -320,6 +320,7 @@ fn last_in_object_at<'a>(
     }
 
     let positions = positions.get(&object.to_string()).ok_or(SelectionError::Unread(object))?;
+    // The object's records have consecutive numbers, and their IDs differ only in that number.
     let records = (object.first()..=last.number).zip(positions.iter().copied());
     let found = records.filter(|(_, position)| at.includes(*position)).last();
 
@@ -420,6 +421,10 @@ pub(crate) fn plan_restore<'a>(
 }
 
 /// Returns the plan that starts at `snapshot`, or `None` if the log does not reach the target.
+///
+/// A `RecordId` is a record's number and its *incarnation*, which identifies the run of the log
+/// writer. Two histories that have branched can use the same number, but not the same ID. All
+/// records of one log object have the same incarnation.
 fn plan_from<'a>(
     snapshot: &'a ArchiveObject,
     target: &RestoreEndRecord<'a>,

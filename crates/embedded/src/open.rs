@@ -1,5 +1,9 @@
 //! Functions that open a store. This is the only module in the crate that selects concrete
 //! backends.
+//!
+//! A *position* is a store's revision and timestamp after a write. The file `IDENTITY` in a data
+//! directory names the store and records its *lineage*, which describes the earlier stores that
+//! its data was restored from.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -153,7 +157,7 @@ pub fn contains_store(data_dir: &Path) -> bool {
 
 /// Returns the names that identify a standalone store and its ancestors in an archive. An ancestor
 /// is an earlier store whose data this store took over, for example through a restore. The list is
-/// empty if the directory contains no store. Blocks.
+/// empty if the directory contains no store. The lineage calls the ancestors `origins`. Blocks.
 #[must_use]
 pub fn archive_names(data_dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).unwrap_or_default();
@@ -179,6 +183,8 @@ pub fn restore_point(data_dir: &Path) -> Option<RestorePoint> {
     let text = std::fs::read_to_string(data_dir.join("IDENTITY")).ok()?;
     let lineage = Lineage::parse(&text);
 
+    // `continued` is the last record that was restored from the archive. A store that was not
+    // restored from an archive has none. `abandoned` is the last record that the restore left out.
     let mut point = RestorePoint::default();
     point.record = lineage.continued?;
     point.position.revision = restored_at(&text)?;

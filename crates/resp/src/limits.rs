@@ -96,7 +96,8 @@ pub(crate) const OPEN_CURSORS_MAX: usize = 32_768;
 pub(crate) const OPEN_CURSORS_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of unused cursors that belong to one connection.
 pub(crate) const CONNECTION_CURSORS_MAX: usize = 16;
-/// The number of further cursors that a node keeps, such as used ones.
+/// The number of cursors that a node keeps although they are probably no longer needed, such as
+/// used ones. They are kept apart, so that they cannot evict the unused cursors.
 pub(crate) const SPARE_CURSORS_MAX: usize = 4_096;
 /// The maximum total size of the key names that `KEYS` returns.
 pub(crate) const KEYS_BYTES_MAX: usize = 16 << 20;
@@ -133,7 +134,8 @@ pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 pub(crate) const REMOVAL_BATCH_ELEMENTS: u64 = 10_000;
 /// A consumer that reads new stream entries without `COUNT` gets at most this much at a time.
 pub(crate) const BACKLOG_REPLY_BYTES_MAX: usize = 8 << 20;
-/// The limit for a consumer's other reads and pops. It stays clear of `REPLIES_BYTES_MAX`.
+/// The reply size for a read or pop whose client has said how many elements it wants. The limit
+/// stays clear of `REPLIES_BYTES_MAX`.
 pub(crate) const COUNTED_REPLY_BYTES_MAX: usize = 48 << 20;
 /// The number of elements in such a reply. It stays clear of the limits of a transaction.
 pub(crate) const COUNTED_REPLY_ELEMENTS_MAX: usize = 100_000;
@@ -179,7 +181,8 @@ pub(crate) const MAILBOX_BYTES_MAX: u64 = 32 << 20;
 /// disconnected.
 pub(crate) const DELIVERY_WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Once the replies that wait for earlier messages have this size, further commands wait too.
+/// The reply to a subscriber's command is *deferred* until earlier Pub/Sub messages have been
+/// delivered. Once the deferred replies exceed this size, further commands wait too.
 pub(crate) const DEFERRED_REPLIES_BYTES_MAX: usize = 256 << 10;
 
 /// The maximum number of connections that can use `MONITOR` on one node.

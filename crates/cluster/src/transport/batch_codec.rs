@@ -43,8 +43,14 @@ const DONE: u8 = 1;
 const FAILED: u8 = 2;
 
 // A batch's `SpaceClass` is encoded as two bytes after its items. The first byte is `FREES_SPACE`
-// if the batch may use the space below the free-space threshold. The second byte then selects the
-// class, and message version 5 ignores it.
+// if the batch may use the space below the free-space threshold, even if the batch adds data. The
+// second byte then selects the class, and a node with message version 5 ignores that byte.
+//
+//   bytes   class       writes
+//   1 0     Removal     pops and trims, whose items are not all deletes
+//   1 1     Reserve     writes that keep a worker of a job queue running
+//   1 2     Essential   writes whose rejection would lose a job or block the recovery
+//   0 0     implied     ordinary writes and plain deletes, which `SpaceClass::of` tells apart
 const FREES_SPACE: u8 = 1;
 const REMOVAL: u8 = 0;
 const RESERVE: u8 = 1;

@@ -1,5 +1,12 @@
 //! The RocksDB storage engine. Each table is a column family, RocksDB's own log is disabled, and
 //! all column families are flushed atomically.
+//!
+//! Two kinds of corrupt data are tracked separately:
+//!
+//! - *Corruption* makes the store read-only, for example after a compaction has read corrupt data.
+//! - *Damage* does not stop writes, because compactions are kept away from the corrupt data.
+//!
+//! The *key filter* is a Bloom filter over all keys, which saves lookups of missing keys.
 
 use std::{ops::ControlFlow, path::Path, sync::Arc};
 
@@ -88,6 +95,8 @@ impl RocksStorage {
         }
     }
 
+    /// Converts a read error and records any damage that the error shows. `value_key` is set if the
+    /// failed read was the lookup of that one key in `Table::Values`.
     fn read_error(&self, error: Error, value_key: Option<&[u8]>) -> EngineError {
         self.record_damage(&error, value_key);
         read_error(error)
@@ -122,6 +131,9 @@ impl StorageEngine for RocksStorage {
             check_manifest_exists(path)?;
         }
 
+        // A `predecessor` is the open database that this one replaces, and both share their caches.
+        // Without one, compactions start paused if a corrupt SST file is known (`has_tables`),
+        // because RocksDB would reject all writes once a compaction had read that file.
         let damage = KnownDamage::load(path);
         let resources = match predecessor {
             Some(predecessor) => Arc::clone(&predecessor.resources),
@@ -132,7 +144,9 @@ impl StorageEngine for RocksStorage {
             }
         };
 
-        // Cluster nodes and archive restores never use format 1, which predates them.
+        // Format 1 is the data format that uses RocksDB's own log. Such a database is migrated in
+        // two steps, one before and one after it is opened. Cluster nodes and archive restores
+        // never use format 1, which predates them.
         let may_have_format_1 =
             directory.owner() == DirectoryOwner::Standalone && !directory.is_restoring();
         if may_have_format_1 {

@@ -26,12 +26,15 @@ use super::{
     shared::PostgresState,
 };
 
-/// The columns of `fence_read.sql`. The saved time follows the clock.
+/// The columns of `fence_read.sql`.
 const STORE_ID: usize = 0;
 const EPOCH: usize = 1;
 const IS_OPEN: usize = 2;
 const INSTANCE: usize = 3;
+/// The database's clock. The next column holds the store time that is saved in `kv_meta`, and has
+/// no constant because `PostgresStoreClock::read` reads both columns.
 const CLOCK: usize = 4;
+/// The start time of the database server. It identifies one *incarnation*, or run, of the server.
 const SERVER: usize = 6;
 const DATABASE_OID: usize = 7;
 
@@ -62,8 +65,9 @@ impl PostgresState {
 
         let result = with_response_timeout(run_transaction(&pooled, node, operation)).await;
         let (fence, nodes) = pooled.check_result(result).map_err(QueryError::into_store_error)?;
+        // The server sends a warning if a standby did not confirm the commit. A failover could then
+        // undo the operation.
         if pooled.warnings() != warnings_before {
-            // A standby did not confirm the commit, so a failover could undo the operation.
             return Err(RejectionReason::DatabaseUnavailable
                 .caused_by("the database did not confirm a cache fence operation"));
         }

@@ -1,4 +1,7 @@
 //! The set commands. Members are returned in the order in which they were added.
+//!
+//! A member's *rank* is its index in that order, and its *payload* is its bytes. `detached` copies
+//! a payload, so that a reply does not keep the whole page that stores the member in memory.
 
 use std::collections::HashSet;
 
@@ -56,6 +59,7 @@ pub(super) fn sadd(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     update(context, name, Set, |context, set| {
         let mut added = 0_u64;
         for (index, member) in members.iter().enumerate() {
+            // This reads ahead for a group of members at a time, and does nothing in between.
             set.prefetch(context.view, (members, index), |member| (member, MemberUse::Lookup))?;
             context.check_deadline()?;
             if set.add_member(context.view, member.clone())? {
@@ -165,6 +169,7 @@ pub(super) fn sunion(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
 
     for name in names {
         let set = open(context, name, Set)?;
+        // The closure adds the replies for one member, and returns whether to continue.
         let added = replies_while(context, &set, 0..set.len(), Forward, |element, replies| {
             // A single set has no duplicates to filter out.
             if names.len() == 1 {

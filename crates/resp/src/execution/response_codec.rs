@@ -42,7 +42,11 @@ const COMMITTED: u8 = 3;
 
 impl TransactionOutcome {
     /// Encodes the response. Returns `None` if the leader declines the request, which leaves the
-    /// transaction to the node of the client.
+    /// transaction to the *origin*, the node that the client is connected to.
+    ///
+    /// An `Obstacle` is the reason why nothing was applied. The leader declines a transaction that
+    /// must run on its origin, and a pipeline that contains a flush. A pipeline whose values are
+    /// too large to be read together has no outcome byte of its own, and is sent as a conflict.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
         let mut details = Vec::new();
@@ -61,7 +65,8 @@ impl TransactionOutcome {
                 put_results(&mut out, &mut details, done.results.iter().collect());
             }
             Self::PartlyRemoved(done, indexes) => {
-                // The indexes of an incomplete removal are sent as one more result.
+                // The start and stop indexes for the next removal batch are sent as one more
+                // result. The array is empty if the command takes no indexes.
                 let indexes = indexes.iter().flatten().copied().map(Reply::Integer);
                 let extra = Ok(Reply::Array(indexes.collect()));
                 out.push(COMMITTED);
@@ -101,6 +106,7 @@ impl TransactionOutcome {
     /// Returns the response that a transaction with this outcome will have if it commits. The
     /// caller attaches this *receipt* to the transaction's writes.
     pub(super) fn receipt(&self) -> Receipt {
+        // The wire size of the successful replies rules out a large receipt without encoding it.
         if let Self::Committed(done) = self
             && done.results.iter().flatten().map(Reply::wire_bytes).sum::<usize>()
                 > Receipt::BYTES_MAX

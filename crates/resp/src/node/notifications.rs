@@ -25,8 +25,10 @@ use crate::{
 };
 
 const FEED_WAIT: Duration = Duration::from_secs(1);
-/// A mailbox checks its limits whenever the number of the delivery round changes. Notifications
-/// therefore number their rounds from here, far from the rounds of published messages.
+/// A *delivery round* adds the messages of one page of the change feed to the *mailboxes*, which
+/// are the outgoing queues of the connections. A mailbox checks its size limit whenever the round
+/// number changes. Published messages count their rounds from 1, so notifications count from this
+/// distant number, and a mailbox never mistakes two rounds for one.
 const FIRST_ROUND: u64 = 1 << 63;
 
 /// Returns whether a channel or pattern asks for notifications. The pattern `*` does not.
@@ -78,12 +80,14 @@ impl Channels {
             }
         }
 
-        // Events have been missed, so the subscribers are disconnected to make them notice. The
-        // loop also catches a connection that got this task just before it failed. Subscriptions
-        // own the task, so the loop is aborted once the last subscriber is disconnected.
-        let failed = std::mem::take(&mut *self.notification_task.lock());
+        // Events have been missed, so the subscribers are disconnected to make them notice.
+        //
+        // Clearing `notification_task` makes later subscriptions start a new task. A connection may
+        // have obtained this task just before that and subscribe later, so the loop repeats. The
+        // loop needs no exit, because the subscriptions own this task and the last one aborts it.
+        let failed_task = std::mem::take(&mut *self.notification_task.lock());
         loop {
-            self.disconnect_subscribers_of(&failed);
+            self.disconnect_subscribers_of(&failed_task);
             tokio::time::sleep(BLOCKED_RETRY_INTERVAL).await;
         }
     }

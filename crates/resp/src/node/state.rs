@@ -69,6 +69,7 @@ pub(crate) struct RespNode {
     pub(crate) transactions: TransactionManager,
     pub(crate) channels: Arc<Channels>,
     pub(crate) monitors: Monitors,
+    /// Disconnects the clients while this cluster node cannot serve.
     pub(crate) outage: OutageMonitor,
     /// Whether the clients must move to other nodes (`connection/release.rs`).
     pub(crate) is_stopping: AtomicBool,
@@ -80,21 +81,28 @@ pub(crate) struct RespNode {
     /// The part of the memory budget for replies and parsed hashes. The rest stays available for
     /// writes even if clients do not read their replies.
     pub(crate) reply_budget: Budget,
+    /// The memory for state that outlives its command, with a separate share for each kind.
     pub(crate) shares: MemoryShares,
     pub(crate) stats: InfoStats,
     pub(crate) metrics: CommandMetrics,
+    /// The estimated key counts for `INFO`.
     pub(crate) keyspace: Keyspace,
+    /// Logs each unsupported command once.
     pub(crate) unsupported: UnsupportedCommands,
     /// The listener's address. Its port is 0 if the Redis port is off.
     pub(crate) address: SocketAddr,
     /// Changes at each startup, from which clients learn that their scripts are gone.
     pub(crate) run_id: String,
     pub(crate) started_at: Instant,
+    /// The clock behind the `TIME` command.
     pub(crate) time: UniqueTime,
     /// The settings of each connection, keyed by connection ID.
     pub(crate) clients: Mutex<BTreeMap<u64, Arc<ClientSettings>>>,
+    /// The last key of each `SCAN` in progress.
     pub(crate) cursors: Mutex<ScanCursors>,
+    /// The clients that are blocked on keys.
     pub(crate) waiters: Arc<WaitQueues>,
+    /// The counts of watched keys, for `INFO` and `CLIENT LIST`.
     pub(crate) watches: Arc<WatchCounts>,
     pub(crate) scripts: Mutex<ScriptCache>,
 }
@@ -162,6 +170,10 @@ impl RespNode {
         affected
     }
 
+    /// Returns the connections that are not killed and match every field that the filter sets.
+    ///
+    /// `user` is the name of a connection's token. `listed_user` is the name that `CLIENT LIST`
+    /// shows, which is `default` for a connection with the root token or without a token.
     pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
         let ClientFilter {
             user,

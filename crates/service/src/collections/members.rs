@@ -116,13 +116,15 @@ impl Collection {
         Ok(self.locate(view, sort_key, member)?.0)
     }
 
-    /// Like [`Self::rank_of_member`], but also returns the cell at that rank if it was at hand.
+    /// Like `rank_of_member`, but also returns the cell at that rank if the search has read it.
     fn locate(
         &self,
         view: &mut TransactionView,
         sort_key: u128,
         member: &[u8],
     ) -> Result<(u64, Option<LeafCell>), ViewError> {
+        // `start` is the first rank whose sort key is at least `sort_key`. Only a sorted set has
+        // equal sort keys, so in any other collection `start` is the result.
         let (start, first) = match self.head.paged() {
             Some(head) => self.paged(view, *head).seek(sort_key)?,
             None => (self.rank_of(view, sort_key)?, None),
@@ -131,7 +133,8 @@ impl Collection {
             return Ok((start, first));
         }
 
-        // Most scores are unique, so the first candidate usually decides.
+        // The member belongs at `start` unless the cell there has the same score and a member that
+        // sorts earlier. Most scores are unique, so this one cell usually decides.
         let first = match first {
             Some(cell) => cell,
             None => self.cell_at(view, start)?,
@@ -147,11 +150,13 @@ impl Collection {
             return Ok((start, Some(first)));
         }
 
+        // Search all members with this score, which have the ranks `start..end`.
         let end = self.rank_after(view, sort_key)?;
         Ok((self.partition_point(view, start..end, |other| other < member)?, None))
     }
 
-    /// Returns the cell with this rank, without reading its overflow value.
+    /// Returns the cell with this rank, without reading its *overflow value*, which is the separate
+    /// entry that holds a member that is too large for a leaf.
     pub(super) fn cell_at(
         &self,
         view: &mut TransactionView,
@@ -256,7 +261,7 @@ impl Collection {
         let mut json = Vec::with_capacity(size);
         let reverse = false;
         self.visit(view, 0..self.len(), reverse, |_, element| {
-            // A comma precedes the field, and a colon precedes the value.
+            // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
             for (text, separator) in element.fields().zip([b',', b':']) {
                 json.push(if json.is_empty() { b'{' } else { separator });
                 write_json_string(&text, &mut json);

@@ -1,9 +1,14 @@
 //! Optimistic transactions, and the life of a Redis command.
 //!
 //! `resp` collects the commands that have arrived on a connection. If none of them writes, they run
-//! as a read without locks, which starts again after it has waited for a page (`reads.rs`).
-//! Plain puts of unlocked keys go straight to the store. Anything else becomes one *job*: a closure,
-//! and the keys that it declares.
+//! as a read without locks. If that read has to wait for a *page*, which is one stored piece of a
+//! large collection, the read starts again afterward (`reads.rs`). Plain puts of unlocked keys go
+//! straight to the store. Anything else becomes one *job*: a closure, and the keys that it
+//! declares.
+//!
+//! A *view* holds the entries that jobs have read and their pending writes. An *async worker* is a
+//! runtime thread that must not block, and a *thread* below means a blocking thread. A *read
+//! barrier* waits until a cluster node has applied every acknowledged write.
 //!
 //! 1. **Lock.** The job locks its keys on this node, or waits for them in arrival order.
 //! 2. **Bundle.** A *bundle* is a list of jobs that share one read and one commit. Jobs that leave
@@ -163,6 +168,8 @@ impl Session<'_> {
         name: Option<LongName>,
         patch: Patch,
     ) -> Result<BatchOutcome, ServiceError> {
+        // A write of a key under `pubsub:` is published as a message, unless its batch also has a
+        // silence marker. `name` is the original Redis name of a key that had to be shortened.
         let marker = self.silence_marker_if_needed(&key);
         let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
         self.check_item(0, &item)?;

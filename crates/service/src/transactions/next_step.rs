@@ -47,8 +47,11 @@ pub(super) enum AttemptOutcome {
     Committed,
     /// A key that the bundle read has changed.
     Conflict,
-    /// The batch is unusable, so the job must run again. Either another job has left the bundle
-    /// while the batch contained its writes, or possibly stale reads had no write to validate them.
+    /// The job must run again, for one of two reasons:
+    ///
+    /// - Another job has left the bundle, but the batch contained that job's writes.
+    /// - The bundle read without waiting for this node to catch up with the cluster. Only a commit
+    ///   can validate such reads, but the bundle has nothing to write.
     Invalidated,
     /// The job must wait for a read, or its bundle ran out of time before the job began.
     NeedsThread,
@@ -76,9 +79,11 @@ pub(super) enum NextStep {
     Retry,
     /// Return to the job's original place in the lock queue.
     Requeue(JobMode),
-    /// Start a new bundle at once with the jobs that share its keys, which takes over their locks.
+    /// Leave a combined bundle. The job's original single or queued bundle continues at once on its
+    /// own, and keeps its locks.
     Split,
-    /// Commit separately after the earlier jobs of the bundle, which keeps all locks.
+    /// Run with a commit of its own after the earlier jobs of the bundle. The bundle keeps all of
+    /// its locks meanwhile.
     RunInTurn,
 }
 
@@ -134,7 +139,9 @@ fn after_bundle_failure(error: &ServiceError, job: JobState, bundle: BundleKind)
     NextStep::Fail(error.clone())
 }
 
-/// Nothing was applied after these errors. A store error, such as corruption, may concern one key.
+/// Returns whether some jobs may succeed if they run separately. For example, a full disk still
+/// accepts a delete, and a store error such as corruption may concern only one key. Nothing was
+/// applied after these errors, so the jobs can safely run again.
 fn may_spare_some_jobs(error: &ServiceError) -> bool {
     error.may_succeed_in_parts() || matches!(error, ServiceError::Store(_))
 }

@@ -66,6 +66,13 @@ impl ExportLine {
         let WireLine { key, redis_name, value, encoding, content_type, expires_at } =
             serde_json::from_slice(line).context(INVALID_ENTRY)?;
 
+        // `value` is raw JSON, and `encoding` is present only for base64:
+        //
+        //   {"a":1}                               a document
+        //   "hello" with the JSON media type      a document that consists of one string
+        //   "..." with that type and `encoding`   a document in base64
+        //   "hello"                               text
+        //   "..." with `encoding`                 binary data, which stays in base64
         let is_document =
             content_type.as_deref() == Some(MediaType::JSON) || !value.get().starts_with('"');
         let content = if is_document {
@@ -155,8 +162,9 @@ impl ListedForm {
     }
 }
 
-/// Returns a document with the spaces around it, which belong to the value. `document` must be
-/// borrowed from `line`, because its address determines its position.
+/// Returns a document with the spaces around it, which belong to the stored value but which
+/// `RawValue` omits. For `"value": 1 ,`, the result includes the space on each side of the `1`.
+/// `document` must be borrowed from `line`, because its address determines its position.
 fn with_spaces<'a>(line: &'a [u8], document: &RawValue) -> Option<&'a str> {
     let offset = document.get().as_ptr().addr().checked_sub(line.as_ptr().addr())?;
     let (before, from_document) = line.split_at_checked(offset)?;

@@ -1,8 +1,11 @@
 //! The production [`Engine`], which works with any [`StorageEngine`]. Each write is evaluated,
 //! logged and added to the entry cache. It is written back to the storage engine later.
 //!
-//! The committer is responsible for ordering writes. This module must not depend on a specific
-//! storage engine.
+//! The committer, which calls this engine, is responsible for ordering writes. This module must not
+//! depend on a specific storage engine.
+//!
+//! The *reserve* is disk space that the engine keeps for recovering from a full disk. The
+//! *shortfall* is the amount of retained log that must be deleted so that new writes fit.
 
 mod admission;
 mod archive_source;
@@ -138,6 +141,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let database = self.database.load();
 
         let (outcome, record) = restore(&**database, batch, proposed_stamp)?;
+        // A cluster logs even a restore that changed nothing. The rejection reveals the leader's
+        // state, and a later read on another node must not see an older state.
         if database.log.logs_rejections() || !record.is_empty() {
             database.commit(record)?;
         }
@@ -310,8 +315,9 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         let Some(writer) = self.write_lock.try_lock() else { return Ok(()) };
         let database = self.database.load();
 
-        // Delete old log files. After a failed write, try to free a fixed amount, because the
-        // measured free space does not reflect quotas and may show no shortfall.
+        // Delete old log files. After a failed write, try to free the full size of the reserve,
+        // because the measured free space does not reflect quotas and may show no shortfall.
+        // Only flushed records can be deleted, so `purge_log` returns whether a flush would help.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let shortfall_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };

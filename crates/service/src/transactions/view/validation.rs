@@ -1,5 +1,7 @@
 //! Determines which of a view's reads must be validated, and checks them.
 //!
+//! A *view* holds what transactions (*jobs*) have read and written, in one *slot* for each key.
+//!
 //! The *parts* of a paged collection hold its elements. They are valid for as long as the *head*,
 //! the entry under the collection's key, is unchanged.
 //!
@@ -27,7 +29,8 @@ impl TransactionView {
     /// is the list of jobs that share this view and its commit.
     ///
     /// The job must still wait if it may have seen an earlier job's uncommitted write
-    /// (`may_see_others`), or if the view was read without a read barrier (`may_be_stale`).
+    /// (`may_see_others`), or if the view was read without a *read barrier* (`may_be_stale`). A
+    /// read barrier waits until a cluster node has applied every acknowledged write.
     pub(in crate::transactions) fn detach_single_read(&mut self, usage: &KeyUsage) -> bool {
         let [key] = &*usage.keys else { return false };
         let only_read_store = usage.writes == 0 && !usage.may_see_others;
@@ -87,6 +90,8 @@ impl TransactionView {
         let keeps_pages =
             !self.reads_locally && self.resources.store.capabilities().common_snapshot;
 
+        // `incomplete` names a collection of which the view has seen only a part of a commit, so
+        // that key counts as torn.
         PendingCommit {
             batch: if needs_nothing { None } else { WriteBatch::last_of_each(items).ok() },
             torn: self.torn.into_iter().chain(self.parts.incomplete.take()).collect(),
@@ -104,7 +109,7 @@ impl TransactionView {
     }
 
     /// Returns whether the parts that were read since the last call belong to their heads. If they
-    /// do, their inner pages are shared with later reads.
+    /// do, the inner (non-leaf) pages of the collections' trees are shared with later reads.
     pub(in crate::transactions) async fn validate_parts(&mut self) -> Result<bool, ServiceError> {
         let pages = std::mem::take(&mut self.parts.unshared_pages);
         let is_valid = self.are_heads_unchanged().await?;
