@@ -11,23 +11,22 @@
 //! that expired only because of the jump are kept during that time, in case the clock is set back.
 
 use std::{
-    sync::{
-        Arc, Weak,
-        mpsc::{RecvTimeoutError, SyncSender, sync_channel},
-    },
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use kvstore_storage::{EngineError, limits::RECLAIM_ITEMS_MAX, metrics};
+use kvstore_types::Timestamp;
 use parking_lot::Mutex;
 
 use crate::{
-    commit::{
-        committer::{Committer, CommitterTask},
-        queue::EnqueueError,
-    },
+    commit::committer::Committer,
     engine::{Engine, ExpiredEntry, ReclaimCounts},
-    expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock},
+    expiry::{
+        clock_discipline::ClockDiscipline,
+        committer_call::{StoreClosed, pause, run_on_committer},
+        store_clock::StoreClock,
+    },
     limits::{RECLAIM_ITEMS_PER_WRITTEN, RECLAIM_PASS_ITEMS_MIN},
     util::stop_signal::{StopSignal, StoppableThread},
 };
@@ -35,8 +34,6 @@ use crate::{
 /// How often the search restarts from the oldest entry. A restart finds entries that were skipped
 /// while the clock was on probation, and restored entries that had already expired.
 const RESTART_INTERVAL: Duration = Duration::from_secs(60);
-/// How often the sweeper checks for shutdown while it waits for the committer.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the thread. If `interval` is `None`, no thread is started and nothing is reclaimed.
 pub(crate) fn start<E: Engine>(
@@ -64,10 +61,17 @@ struct SweeperThread<E> {
     committer: Weak<Committer>,
     time: Arc<StoreClock>,
     signal: Arc<StopSignal>,
+    /// Decides how the store clock follows the system clock. A cluster node has none.
     discipline: Option<ClockDiscipline>,
-    /// The last expired entry that the search has seen.
-    last: Option<ExpiredEntry>,
-    restarted_at: Instant,
+    /// The last expired entry that the search has seen, or `None` to start at the oldest one.
+    search_cursor: Option<ExpiredEntry>,
+    search_restarted_at: Instant,
+}
+
+/// Whether another pass may find more to delete.
+enum SweepProgress {
+    More,
+    Finished,
 }
 
 impl<E: Engine> SweeperThread<E> {
@@ -84,80 +88,103 @@ impl<E: Engine> SweeperThread<E> {
             time: Arc::clone(time),
             signal,
             discipline,
-            last: None,
-            restarted_at: Instant::now(),
+            search_cursor: None,
+            search_restarted_at: Instant::now(),
         }
     }
 
     fn run(mut self, interval: Duration) {
         while self.signal.wait(interval) {
-            let is_store_open = self.run_maintenance(interval).is_some();
-            if !is_store_open {
+            if let Err(StoreClosed) = self.run_maintenance(interval) {
                 return;
             }
         }
     }
 
-    /// Runs maintenance until no expired entries are left. Returns `None` if the store has been
-    /// dropped or is shutting down.
-    fn run_maintenance(&mut self, interval: Duration) -> Option<()> {
-        let mut maintained_at = None::<Instant>;
-        loop {
-            // A long backlog of expired entries must not delay the periodic work.
-            if maintained_at.is_none_or(|time| time.elapsed() >= interval) {
-                maintained_at = Some(Instant::now());
-                self.maintain_engine()?;
-                self.adjust_clock()?;
-            }
+    /// Does the periodic work, and then runs passes until no expired entries are left.
+    fn run_maintenance(&mut self, interval: Duration) -> Result<(), StoreClosed> {
+        let mut periodic_work_started = Instant::now();
+        self.run_periodic_work()?;
 
-            let started = Instant::now();
+        loop {
+            let pass_started = Instant::now();
             let progress = self.reclaim()?;
             kvstore_storage::job_health::record("reclaim expired entries", &progress);
-            if !matches!(progress, Ok(SweepProgress::More)) {
-                return Some(());
+            match progress {
+                Ok(SweepProgress::More) => {}
+                Ok(SweepProgress::Finished) | Err(_) => return Ok(()),
             }
 
             // Sleep for as long as the pass took, to leave the committer to client writes.
-            self.pause(started.elapsed())?;
+            pause(&self.signal, pass_started.elapsed())?;
+
+            // A long backlog of expired entries must not delay the periodic work.
+            if periodic_work_started.elapsed() >= interval {
+                periodic_work_started = Instant::now();
+                self.run_periodic_work()?;
+            }
         }
     }
 
-    /// Maintains the disk and publishes the engine's gauges. Returns `None` if the store has been
-    /// dropped or must stop.
-    fn maintain_engine(&self) -> Option<()> {
-        let engine = self.engine.upgrade()?;
+    fn run_periodic_work(&mut self) -> Result<(), StoreClosed> {
+        self.maintain_engine()?;
+        self.adjust_clock()
+    }
+
+    /// Maintains the disk and publishes the engine's gauges.
+    fn maintain_engine(&self) -> Result<(), StoreClosed> {
+        let engine = self.engine.upgrade().ok_or(StoreClosed)?;
 
         if let Err(error) = engine.maintain_disk() {
             // Submit a task that only returns the error, which makes the committer stop the store.
             // If the queue is full, the next check tries again.
-            let submitted = self.committer.upgrade()?.submit_task(Box::new(|| Err(error)));
+            let committer = self.committer.upgrade().ok_or(StoreClosed)?;
+            let submitted = committer.submit_task(Box::new(|| Err(error)));
             if submitted.is_ok() {
-                return None;
+                return Err(StoreClosed);
             }
         }
 
         metrics::publish(engine.stats());
-        Some(())
+        Ok(())
     }
 
-    /// Runs one pass that deletes a bounded number of expired entries. Returns `None` if the store
-    /// has been dropped or is shutting down.
-    fn reclaim(&mut self) -> Option<Result<SweepProgress, EngineError>> {
-        let engine = self.engine.upgrade()?;
-        let committer = self.committer.upgrade()?;
+    /// Corrects the store clock and persists the clock state for the next startup.
+    fn adjust_clock(&mut self) -> Result<(), StoreClosed> {
+        let Some(discipline) = &mut self.discipline else { return Ok(()) };
+        let Some(step) = discipline.check() else { return Ok(()) };
+
+        let discipline = discipline.clone();
+        let engine = self.engine.upgrade().ok_or(StoreClosed)?;
+        let committer = self.committer.upgrade().ok_or(StoreClosed)?;
+        let time = Arc::clone(&self.time);
+        let stepped = run_on_committer(&committer, &self.signal, move || {
+            time.take_step(&*engine, &discipline, step)
+        })?;
+        match stepped {
+            Ok(next) => self.discipline = Some(next),
+            // The next check repeats the step, and health reports why the store cannot write.
+            Err(error) => tracing::debug!(%error, "could not persist the clock state"),
+        }
+
+        // A step changes which entries may be deleted, so restart the search from the oldest entry.
+        self.search_cursor = None;
+        Ok(())
+    }
+
+    /// Runs one pass, which deletes a bounded number of expired entries. The sweeper keeps running
+    /// after an `EngineError`.
+    fn reclaim(&mut self) -> Result<Result<SweepProgress, EngineError>, StoreClosed> {
+        let engine = self.engine.upgrade().ok_or(StoreClosed)?;
+        let committer = self.committer.upgrade().ok_or(StoreClosed)?;
         self.restart_search_if_due();
 
         let now = self.time.now();
-        let limit =
-            (committer.take_written() * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_PASS_ITEMS_MIN);
-        let mut expired = match engine.expired_entries(self.last.as_ref(), now, limit) {
+        let mut expired = match self.continue_search(&engine, &committer, now) {
             Ok(expired) => expired,
-            Err(error) => return Some(Err(error)),
+            Err(error) => return Ok(Err(error)),
         };
-        let is_search_finished = expired.is_empty();
-        if let Some(last) = expired.last() {
-            self.last = Some(last.clone());
-        }
+        let has_found_entries = !expired.is_empty();
 
         // During probation, keep the entries that may not have really expired. `confirmed` is the
         // latest time that is known to have passed, and decides which idempotency records expire.
@@ -168,110 +195,47 @@ impl<E: Engine> SweeperThread<E> {
         }
 
         let time = Arc::clone(&self.time);
-        let reclaimed = self.run_on_committer(&committer, move || {
-            let reclaimed = engine.reclaim(&expired, confirmed, now)?;
+        let deleted = run_on_committer(&committer, &self.signal, move || {
+            let counts = engine.reclaim(&expired, confirmed, now)?;
             time.advance_to(engine.position().stamp);
-            Ok(reclaimed)
+            Ok(counts)
         })?;
-        let ReclaimCounts { entries, idempotency_records } = match reclaimed {
+        let ReclaimCounts { entries, idempotency_records } = match deleted {
             Ok(counts) => counts,
-            Err(error) => return Some(Err(error)),
+            Err(error) => return Ok(Err(error)),
         };
-
         metrics::record_reclaimed(entries);
+
         // `Engine::reclaim` finds the expired idempotency records itself. If it has deleted as many
         // as one call allows, more of them may remain.
-        let may_have_more_records = idempotency_records >= RECLAIM_ITEMS_MAX;
-        let is_finished = is_search_finished && !may_have_more_records;
-        Some(Ok(if is_finished { SweepProgress::Finished } else { SweepProgress::More }))
+        let may_have_more = has_found_entries || idempotency_records >= RECLAIM_ITEMS_MAX;
+        let progress = if may_have_more { SweepProgress::More } else { SweepProgress::Finished };
+        Ok(Ok(progress))
     }
 
     fn restart_search_if_due(&mut self) {
-        if self.restarted_at.elapsed() >= RESTART_INTERVAL {
-            self.last = None;
-            self.restarted_at = Instant::now();
+        if self.search_restarted_at.elapsed() >= RESTART_INTERVAL {
+            self.search_cursor = None;
+            self.search_restarted_at = Instant::now();
         }
     }
 
-    /// Corrects the store clock and persists the clock state for the next startup. Returns `None`
-    /// if the store has been dropped or is shutting down.
-    fn adjust_clock(&mut self) -> Option<()> {
-        let Some(discipline) = &mut self.discipline else { return Some(()) };
-        let Some(step) = discipline.check() else { return Some(()) };
-
-        let discipline = discipline.clone();
-        let engine = self.engine.upgrade()?;
-        let committer = self.committer.upgrade()?;
-        let time = Arc::clone(&self.time);
-        let taken =
-            self.run_on_committer(&committer, move || time.take_step(&*engine, &discipline, step))?;
-        match taken {
-            Ok(next) => self.discipline = Some(next),
-            // The next check repeats the step, and health reports why the store cannot write.
-            Err(error) => tracing::debug!(%error, "could not persist the clock state"),
-        }
-
-        // A step changes which entries may be deleted, so restart the search from the oldest entry.
-        self.last = None;
-        Some(())
-    }
-
-    /// Runs `action` on the committer thread between two groups and waits for the result. Returns
-    /// `None` if the store is shutting down.
-    fn run_on_committer<T: Send + 'static>(
-        &self,
+    /// Returns the next entries that have expired at `now`, and moves the search past them.
+    fn continue_search(
+        &mut self,
+        engine: &E,
         committer: &Committer,
-        action: impl Fn() -> Result<T, EngineError> + Send + Sync + 'static,
-    ) -> Option<Result<T, EngineError>> {
-        let action = Arc::new(action);
-        let (reply, receiver) = sync_channel(1);
+        now: Timestamp,
+    ) -> Result<Vec<ExpiredEntry>, EngineError> {
+        let written_items = committer.take_written();
+        let limit = (written_items * RECLAIM_ITEMS_PER_WRITTEN).max(RECLAIM_PASS_ITEMS_MIN);
 
-        loop {
-            let task = replying_task(Arc::clone(&action), reply.clone());
-            match committer.submit_task(task) {
-                Ok(()) => break,
-                Err(EnqueueError::Closed) => return None,
-                Err(EnqueueError::Full) => self.pause(POLL_INTERVAL)?,
-            }
+        let expired = engine.expired_entries(self.search_cursor.as_ref(), now, limit)?;
+        if let Some(last) = expired.last() {
+            self.search_cursor = Some(last.clone());
         }
-
-        // The task now has the only sender, so the channel disconnects if the task is discarded.
-        drop(reply);
-
-        loop {
-            match receiver.recv_timeout(POLL_INTERVAL) {
-                Ok(result) => return Some(result),
-                Err(RecvTimeoutError::Disconnected) => return None,
-                Err(RecvTimeoutError::Timeout) => self.pause(Duration::ZERO)?,
-            }
-        }
+        Ok(expired)
     }
-
-    /// Sleeps for `duration`. Returns `None` as soon as the sweeper must stop.
-    fn pause(&self, duration: Duration) -> Option<()> {
-        self.signal.wait(duration).then_some(())
-    }
-}
-
-/// Returns a task that sends the result of `action` to `reply`. The committer also gets any error,
-/// so that it can stop after a fatal one.
-fn replying_task<T: Send + 'static>(
-    action: Arc<impl Fn() -> Result<T, EngineError> + Send + Sync + 'static>,
-    reply: SyncSender<Result<T, EngineError>>,
-) -> CommitterTask {
-    Box::new(move || {
-        let result = action();
-        let failure = result.as_ref().err().cloned();
-
-        // Sending fails only if the sweeper is no longer waiting.
-        let _ = reply.send(result);
-        failure.map_or(Ok(()), Err)
-    })
-}
-
-enum SweepProgress {
-    More,
-    Finished,
 }
 
 #[cfg(test)]

@@ -75,7 +75,8 @@ mod tests {
     use super::*;
     use crate::rocksdb::{
         column_families::{VALUES, flush},
-        options::{SharedResources, SstFileOptions},
+        options::SharedResources,
+        sst_file_options::SstFileOptions,
     };
 
     #[test]

@@ -201,7 +201,7 @@ mod tests {
     use kvstore_storage::MemoryPlan;
 
     use super::*;
-    use crate::rocksdb::options::{SharedResources, SstFileOptions};
+    use crate::rocksdb::{options::SharedResources, sst_file_options::SstFileOptions};
 
     #[test]
     fn required_memory_grows_with_indexes_and_filters() {

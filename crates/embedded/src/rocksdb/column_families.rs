@@ -53,6 +53,11 @@ pub(super) fn flush(db: &DB, wait: bool) -> Result<(), EngineError> {
     db.flush_cfs_opt(&column_families(db)?.each_ref(), &options).map_err(write_error)
 }
 
+/// Like [`flush`], and returns once the flush has finished.
+pub(super) fn flush_and_wait(db: &DB) -> Result<(), EngineError> {
+    flush(db, true)
+}
+
 /// Returns a numeric property of a column family, or 0 if it is unavailable.
 pub(super) fn property(db: &DB, column_family: &str, name: &str) -> u64 {
     db.cf_handle(column_family)

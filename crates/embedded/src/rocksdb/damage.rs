@@ -2,7 +2,7 @@
 //! all writes once a compaction has read corrupt data (`corruption.rs`).
 //!
 //! - A value in a blob file is read only by a *relocation*, the compaction that copies live values
-//!   to new blob files (`reclaim.rs`). A relocation checks its files first, and is suspended until
+//!   to new blob files (`relocation.rs`). A relocation checks its files first, and is suspended until
 //!   each corrupt value has been deleted or overwritten.
 //! - An SST file is read by every compaction of its keys, and cannot be repaired. The compactions of
 //!   its column family are therefore paused. The file `DAMAGED` keeps them paused after a restart.
@@ -22,10 +22,10 @@ use rocksdb::{DB, Error, IteratorMode, ReadOptions};
 use super::{
     blob_checksums,
     column_families::VALUES,
+    column_family_options::BLOB_BYTES_MIN,
     corruption::data_file_in_error,
     errors::is_corruption,
     file_set::{BlobFile, FileSet},
-    options::BLOB_BYTES_MIN,
 };
 use crate::{
     limits::DAMAGED_VALUES_MAX,

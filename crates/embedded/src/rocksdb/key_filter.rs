@@ -9,24 +9,24 @@
 //! of deleted keys. Its memory comes from the block cache and is limited, so a growing share of new
 //! keys passes the filter of a very large store.
 
-use std::{
-    hash::BuildHasher,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+mod bloom_filter;
+mod size;
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
-use foldhash::quality::RandomState;
 use parking_lot::RwLock;
 use rocksdb::{DB, ReadOptions};
 
+use self::{bloom_filter::BloomFilter, size::FilterSize};
 use super::{
     column_families::{ENTRIES, property},
     options::SharedResources,
 };
 use crate::{
-    limits::{KEY_FILTER_BYTES_MIN, KEY_FILTER_MISSES_MIN, KEY_FILTER_TABLE_BYTES_MIN},
+    limits::{KEY_FILTER_MISSES_MIN, KEY_FILTER_TABLE_BYTES_MIN},
     util::stop_signal::StopSignal,
     write_back::write_set::WriteSet,
 };
@@ -36,10 +36,6 @@ const SCANNED_BYTES_PER_LOOKUP: u64 = 1 << 10;
 /// A scan takes a new iterator after this much, because an iterator keeps flushed write buffers in
 /// memory and compacted files on the disk.
 const SCAN_STEP_BYTES: usize = 4 << 20;
-/// The size of a new filter, which stays effective until the store has grown eightfold.
-const BYTES_PER_KEY: u64 = 8;
-/// With more keys than this, a filter rejects too few lookups to be worth its scan.
-const KEYS_PER_BYTE_MAX: u64 = 5;
 
 pub(super) struct KeyFilter {
     resources: Arc<SharedResources>,
@@ -81,7 +77,7 @@ impl KeyFilter {
                 new_keys += 1;
             }
         }
-        bloom.keys.fetch_add(new_keys, Ordering::Relaxed);
+        bloom.count_keys(new_keys);
     }
 
     pub(super) fn bytes(&self) -> u64 {
@@ -117,13 +113,13 @@ impl KeyFilter {
         let bloom = Arc::new(BloomFilter::new(bytes));
         self.replace(Some(Arc::clone(&bloom)));
 
-        let scanned = bloom.insert_stored_keys(db, stop);
+        let scanned = insert_stored_keys(&bloom, db, stop);
         if scanned.is_err() {
             self.replace(None);
         }
         self.misses.store(0, Ordering::Relaxed);
 
-        let is_complete = scanned?;
+        let is_complete = scanned? == ScanOutcome::Finished;
         bloom.is_complete.store(is_complete, Ordering::Release);
         Ok(())
     }
@@ -135,115 +131,40 @@ impl KeyFilter {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-struct FilterSize {
-    keys: u64,
-    bytes: u64,
+#[derive(PartialEq, Eq)]
+enum ScanOutcome {
+    Finished,
+    Stopped,
 }
 
-impl FilterSize {
-    fn for_keys(keys: u64, bytes_max: u64) -> Self {
-        Self {
-            keys,
-            bytes: keys.saturating_mul(BYTES_PER_KEY).max(KEY_FILTER_BYTES_MIN).min(bytes_max),
+/// Inserts all keys of the database into the filter.
+fn insert_stored_keys(
+    bloom: &BloomFilter,
+    db: &DB,
+    stop: &StopSignal,
+) -> Result<ScanOutcome, rocksdb::Error> {
+    let mut from = Vec::new();
+    while !stop.is_stopped() {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut cursor = db.raw_iterator_opt(options);
+        cursor.seek(&from);
+
+        let mut bytes = 0;
+        while bytes < SCAN_STEP_BYTES
+            && let Some((key, record)) = cursor.item()
+        {
+            bloom.insert(key);
+            bloom.count_keys(1);
+            bytes += key.len() + record.len();
+            cursor.next();
         }
+
+        cursor.status()?;
+        let Some(next) = cursor.key() else { return Ok(ScanOutcome::Finished) };
+        from = next.to_vec();
     }
-
-    /// Returns whether a filter of this size is worth building in place of the current one.
-    fn improves_on(self, current: Option<Self>) -> bool {
-        let is_useful = self.keys < self.bytes * KEYS_PER_BYTE_MAX;
-        let Some(current) = current else { return is_useful };
-
-        // With more than one key per byte, over 4% of the new keys pass the filter.
-        let is_current_crowded = current.keys > current.bytes;
-        let is_at_most_half_as_full = self.keys_per_kib() * 2 <= current.keys_per_kib();
-        is_useful && is_current_crowded && is_at_most_half_as_full
-    }
-
-    fn keys_per_kib(self) -> u64 {
-        self.keys / (self.bytes >> 10).max(1)
-    }
-}
-
-/// Each key sets three bits of one word. The share of false positives is 1% with two bytes per key,
-/// 4% with one byte, and 32% with a third of a byte.
-struct BloomFilter {
-    words: Box<[AtomicU64]>,
-    hasher: RandomState,
-    /// The approximate number of keys, including those that have been deleted.
-    keys: AtomicU64,
-    /// Whether the keys that are older than the filter have been added.
-    is_complete: AtomicBool,
-}
-
-impl BloomFilter {
-    fn new(bytes: u64) -> Self {
-        Self {
-            words: (0..bytes / 8).map(|_| AtomicU64::new(0)).collect(),
-            hasher: RandomState::default(),
-            keys: AtomicU64::new(0),
-            is_complete: AtomicBool::new(false),
-        }
-    }
-
-    fn size(&self) -> FilterSize {
-        FilterSize {
-            keys: self.keys.load(Ordering::Relaxed),
-            bytes: size_of_val(&*self.words) as u64,
-        }
-    }
-
-    fn excludes(&self, key: &[u8]) -> bool {
-        if !self.is_complete.load(Ordering::Acquire) {
-            return false;
-        }
-        let Some((word, mask)) = self.bits(key) else { return false };
-        let has_all_bits = word.load(Ordering::Acquire) & mask == mask;
-        !has_all_bits
-    }
-
-    fn insert(&self, key: &[u8]) {
-        if let Some((word, mask)) = self.bits(key) {
-            word.fetch_or(mask, Ordering::Release);
-        }
-    }
-
-    /// Returns `false` if the scan was stopped.
-    fn insert_stored_keys(&self, db: &DB, stop: &StopSignal) -> Result<bool, rocksdb::Error> {
-        let mut from = Vec::new();
-        while !stop.is_stopped() {
-            let mut options = ReadOptions::default();
-            options.fill_cache(false);
-            let mut cursor = db.raw_iterator_opt(options);
-            cursor.seek(&from);
-
-            let mut bytes = 0;
-            while bytes < SCAN_STEP_BYTES
-                && let Some((key, record)) = cursor.item()
-            {
-                self.insert(key);
-                self.keys.fetch_add(1, Ordering::Relaxed);
-                bytes += key.len() + record.len();
-                cursor.next();
-            }
-
-            cursor.status()?;
-            let Some(next) = cursor.key() else { return Ok(true) };
-            from = next.to_vec();
-        }
-        Ok(false)
-    }
-
-    /// The high bits of the hash choose the word, and its low bits choose the mask. Returns `None`
-    /// only for a filter without words, which excludes nothing.
-    fn bits(&self, key: &[u8]) -> Option<(&AtomicU64, u64)> {
-        let hash = self.hasher.hash_one(key);
-        // Multiplying and shifting scales the hash to the number of words without a division.
-        let index = (u128::from(hash) * self.words.len() as u128) >> 64;
-        // Each group of six bits selects one of the word's 64 bits.
-        let mask = 1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63);
-        Some((self.words.get(index as usize)?, mask))
-    }
+    Ok(ScanOutcome::Stopped)
 }
 
 #[cfg(test)]

@@ -12,30 +12,32 @@ use std::{ops::ControlFlow, path::Path, sync::Arc};
 
 use kvstore_storage::{CompactionError, CompactionReporter, EngineError, MemoryPlan, OpenError};
 use rocksdb::{
-    ColumnFamily, DB, DBPinnableSlice, Error, ErrorKind, ReadOptions, ReadTier, Snapshot,
-    WriteBatch, checkpoint::Checkpoint,
+    ColumnFamily, DB, DBPinnableSlice, Error, ReadOptions, ReadTier, Snapshot, WriteBatch,
+    checkpoint::Checkpoint,
 };
 
 use super::{
     backpressure,
     column_families::{
-        self, BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, MEMTABLE_BYTES, VALUES, column_families,
-        column_family, property, property_sum, select_for_table,
+        self, BLOB_BYTES, COLUMN_FAMILIES, MEMTABLE_BYTES, VALUES, column_families, column_family,
+        property, property_sum, select_for_table,
     },
-    corruption::{CorruptionState, data_file_in_error},
+    corruption::CorruptionState,
     damage::KnownDamage,
-    errors::{is_corruption, open_error, read_error, write_error},
-    files::{check_blob_files, check_manifest_exists, contains_data_files},
-    format_1,
+    deleted_blobs::blob_bytes_deleted_by,
+    errors::{open_error, read_error, write_error},
+    files::check_manifest_exists,
     key_filter::KeyFilter,
     maintenance::Maintenance,
-    options::{SharedResources, SstFileOptions, without_wal},
+    open_database::{create_resources, has_data_files, open_and_migrate},
+    options::{SharedResources, without_wal},
+    sst_file_options::SstFileOptions,
     stats,
     working_space::WorkingSpace,
 };
 use crate::{
     config::EmbeddedConfig,
-    data_dir::{data_directory::DataDirectory, identity::DirectoryOwner, open_errors::file_error},
+    data_dir::data_directory::DataDirectory,
     engine::{EngineStats, durable::DurableEngine, write_pressure::WritePressure},
     limits::SCAN_CACHED_RECORDS_MAX,
     tables::{ReadMode, ScanRange, StorageEngine, Table},
@@ -46,12 +48,271 @@ use crate::{
 pub type RocksEngine = DurableEngine<RocksStorage>;
 
 pub struct RocksStorage {
-    /// `None` if the database is read-only or was corrupt at startup.
+    /// The background threads. `None` if the database is read-only or was corrupt at startup.
     maintenance: Option<Maintenance>,
     pub(super) db: Arc<DB>,
     resources: Arc<SharedResources>,
     corruption: Arc<CorruptionState>,
     pub(super) key_filter: Arc<KeyFilter>,
+}
+
+impl StorageEngine for RocksStorage {
+    type Snapshot<'a> = Snapshot<'a>;
+    type Value<'a> = DBPinnableSlice<'a>;
+
+    fn open(
+        path: &Path,
+        directory: &DataDirectory,
+        config: &EmbeddedConfig,
+        predecessor: Option<&Self>,
+    ) -> Result<Self, OpenError> {
+        let must_exist = predecessor.is_some() || !directory.is_new();
+        if must_exist || has_data_files(path)? {
+            check_manifest_exists(path)?;
+        }
+
+        let damage = KnownDamage::load(path);
+        let resources = match predecessor {
+            // This database replaces an open one, and both share their caches.
+            Some(predecessor) => Arc::clone(&predecessor.resources),
+            None => Arc::new(create_resources(directory, config, &damage)?),
+        };
+        let corruption = Arc::<CorruptionState>::default();
+        let db = open_and_migrate(path, directory, &resources, &corruption)?;
+
+        let db = Arc::new(db);
+        let key_filter = KeyFilter::new(&resources);
+        if corruption.description().is_some() {
+            return Ok(Self { maintenance: None, key_filter, db, resources, corruption });
+        }
+
+        let space = WorkingSpace::new(path.into(), config.min_free_space_bytes, resources.files);
+        let maintenance =
+            Maintenance::start(&db, space, damage, &corruption, directory, &key_filter, &resources)
+                .map_err(|error| OpenError::Other(error.to_string()))?;
+        Ok(Self { maintenance: Some(maintenance), key_filter, db, resources, corruption })
+    }
+
+    fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
+        check_manifest_exists(path)?;
+
+        let plan = MemoryPlan::from_mb(memory_mb);
+        let resources =
+            SharedResources::new(plan, SstFileOptions::default()).map_err(open_error)?;
+        let resources = Arc::new(resources);
+
+        let db = resources.open_read_only(path).map_err(open_error)?;
+
+        Ok(Self {
+            maintenance: None,
+            key_filter: KeyFilter::new(&resources),
+            db: Arc::new(db),
+            resources,
+            corruption: Arc::default(),
+        })
+    }
+
+    fn snapshot(&self) -> Snapshot<'_> {
+        self.db.snapshot()
+    }
+
+    fn get(
+        &self,
+        table: Table,
+        key: &[u8],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        let family = self.column_family_of(table)?;
+        let options = self.lookup_options(table, snapshot, mode);
+        let found = self
+            .db
+            .get_pinned_cf_opt(family, key, &options)
+            .map_err(|error| self.lookup_error(error, table, key))?;
+
+        self.count_miss(table, snapshot, found.as_ref());
+        Ok(found)
+    }
+
+    fn lacks_entry(&self, key: &[u8]) -> bool {
+        self.key_filter.excludes(key)
+    }
+
+    fn get_many(
+        &self,
+        table: Table,
+        keys: &[&[u8]],
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+    ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, EngineError> {
+        if keys.len() == 1 || mode == ReadMode::MemoryOnly {
+            // MultiGet costs more for one key, and it would not stop at the first key that needs
+            // the disk.
+            return keys.iter().map(|key| self.get(table, key, snapshot, mode)).collect();
+        }
+
+        let family = self.column_family_of(table)?;
+        let options = self.lookup_options(table, snapshot, mode);
+        let are_keys_sorted = false;
+        let results = self.db.batched_multi_get_cf_opt(family, keys, are_keys_sorted, &options);
+
+        results
+            .into_iter()
+            .map(|result| {
+                let found = result.map_err(|error| self.read_error(error))?;
+                self.count_miss(table, snapshot, found.as_ref());
+                Ok(found)
+            })
+            .collect()
+    }
+
+    fn scan<B>(
+        &self,
+        table: Table,
+        span: ScanRange,
+        snapshot: Option<&Self::Snapshot<'_>>,
+        mode: ReadMode,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
+    ) -> Result<Option<B>, EngineError> {
+        if span.is_empty() {
+            return Ok(None);
+        }
+
+        let ScanRange { lower, upper, reverse } = span;
+        let mut options = read_options(snapshot, mode);
+        options.set_iterate_lower_bound(lower);
+        if let Some(upper) = upper {
+            options.set_iterate_upper_bound(upper);
+        }
+
+        let mut cursor = self.db.raw_iterator_cf_opt(self.column_family_of(table)?, options);
+        if reverse {
+            cursor.seek_to_last()
+        } else {
+            cursor.seek_to_first()
+        }
+
+        while let Some((key, value)) = cursor.item() {
+            if let ControlFlow::Break(found) = visit(key, value)? {
+                return Ok(Some(found));
+            }
+            if reverse { cursor.prev() } else { cursor.next() }
+        }
+
+        // Iteration stopped either at the end of the span or because a read failed.
+        cursor.status().map_err(|error| self.read_error(error))?;
+        Ok(None)
+    }
+
+    fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
+        let families = column_families(&self.db)?;
+        let mut batch = WriteBatch::with_capacity_bytes(changes.bytes());
+        changes.for_each_row(|table, key, value| match value {
+            Some(value) => batch.put_cf(select_for_table(table, families), key, value),
+            None => batch.delete_cf(select_for_table(table, families), key),
+        });
+
+        // The sizes of the deleted values can be looked up only before the write.
+        let maintenance = self.maintenance.as_ref();
+        let deleted_blob_bytes =
+            if maintenance.is_some() { blob_bytes_deleted_by(&self.db, changes) } else { 0 };
+        let bytes = batch.size_in_bytes() as u64;
+        self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
+
+        self.key_filter.add(changes);
+        if let Some(maintenance) = maintenance {
+            maintenance.record_write(bytes, deleted_blob_bytes);
+        }
+        Ok(())
+    }
+
+    fn flush(&self, wait: bool) -> Result<(), EngineError> {
+        column_families::flush(&self.db, wait)
+    }
+
+    fn get_flushed(
+        &self,
+        table: Table,
+        key: &[u8],
+    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::Persisted);
+
+        let family = self.column_family_of(table)?;
+        self.db.get_pinned_cf_opt(family, key, &options).map_err(|error| self.read_error(error))
+    }
+
+    fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
+        Checkpoint::new(&*self.db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
+            .map_err(write_error)
+    }
+
+    fn used_bytes(&self) -> u64 {
+        property_sum(&self.db, "rocksdb.total-sst-files-size")
+            + property(&self.db, VALUES, BLOB_BYTES)
+    }
+
+    fn required_memory(&self) -> u64 {
+        self.resources.block_cache.required_bytes()
+    }
+
+    fn limit_memory(&self, bytes: u64) {
+        self.resources.block_cache.set_limit(bytes);
+    }
+
+    fn working_bytes(&self) -> u64 {
+        self.maintenance.as_ref().map_or(0, |maintenance| maintenance.space().bytes())
+    }
+
+    fn unflushed_bytes(&self) -> u64 {
+        property_sum(&self.db, MEMTABLE_BYTES)
+    }
+
+    fn compact(&self, reporter: CompactionReporter) {
+        match self.healthy_maintenance() {
+            Some(maintenance) => maintenance.request(reporter),
+            None => reporter.finish(Err(CompactionError::Failed("the data is corrupt".into()))),
+        }
+    }
+
+    fn write_pressure(&self, bytes: u64) -> WritePressure {
+        let Some(maintenance) = self.healthy_maintenance() else { return WritePressure::None };
+        if backpressure::awaits_flush(&self.resources.write_buffers, &self.db, bytes) {
+            return WritePressure::Full;
+        }
+        match maintenance.throttle().bulk_rate() {
+            Some(bytes_per_second) => WritePressure::Limited(bytes_per_second),
+            None => WritePressure::None,
+        }
+    }
+
+    fn wait_for_capacity(&self) {
+        if let Some(maintenance) = self.healthy_maintenance() {
+            backpressure::wait_for_capacity(&self.resources.write_buffers, &self.db);
+            maintenance.throttle().wait();
+        }
+    }
+
+    fn corruption(&self) -> Option<&str> {
+        self.corruption.description()
+    }
+
+    fn damage(&self) -> Option<String> {
+        self.maintenance.as_ref()?.damage()
+    }
+
+    fn record_corruption(&self, error: &str) {
+        self.corruption.record(&error);
+    }
+
+    fn stats(&self) -> EngineStats {
+        let waited_us =
+            self.maintenance.as_ref().map_or(0, |maintenance| maintenance.throttle().waited_us());
+        let mut stats = stats::collect(&self.db, &self.resources, waited_us);
+        stats.extend([("engine_key_filter_bytes", self.key_filter.bytes() as f64)]);
+        stats
+    }
 }
 
 impl RocksStorage {
@@ -95,10 +356,16 @@ impl RocksStorage {
         }
     }
 
-    /// Converts a read error and records any damage that the error shows. `value_key` is set if the
-    /// failed read was the lookup of that one key in `Table::Values`.
-    fn read_error(&self, error: Error, value_key: Option<&[u8]>) -> EngineError {
+    /// Like [`Self::read_error`], but can attribute the damage to one large value.
+    fn lookup_error(&self, error: Error, table: Table, key: &[u8]) -> EngineError {
+        let value_key = if table == Table::Values { Some(key) } else { None };
         self.record_damage(&error, value_key);
+        read_error(error)
+    }
+
+    /// Converts a read error and records any damage that the error shows.
+    fn read_error(&self, error: Error) -> EngineError {
+        self.record_damage(&error, None);
         read_error(error)
     }
 
@@ -111,291 +378,6 @@ impl RocksStorage {
         if let Some(maintenance) = &self.maintenance {
             maintenance.record_damage(error, value_key);
         }
-    }
-}
-
-impl StorageEngine for RocksStorage {
-    type Snapshot<'a> = Snapshot<'a>;
-    type Value<'a> = DBPinnableSlice<'a>;
-
-    fn open(
-        path: &Path,
-        directory: &DataDirectory,
-        config: &EmbeddedConfig,
-        predecessor: Option<&Self>,
-    ) -> Result<Self, OpenError> {
-        let must_exist = predecessor.is_some()
-            || !directory.is_new()
-            || contains_data_files(path).map_err(|error| file_error(path.display(), &error))?;
-        if must_exist {
-            check_manifest_exists(path)?;
-        }
-
-        // A `predecessor` is the open database that this one replaces, and both share their caches.
-        // Without one, compactions start paused if a corrupt SST file is known (`has_tables`),
-        // because RocksDB would reject all writes once a compaction had read that file.
-        let damage = KnownDamage::load(path);
-        let resources = match predecessor {
-            Some(predecessor) => Arc::clone(&predecessor.resources),
-            None => {
-                let mut files = SstFileOptions::detect(directory.root(), config.memory);
-                files.starts_paused |= damage.has_tables();
-                Arc::new(SharedResources::new(config.memory, files).map_err(open_error)?)
-            }
-        };
-
-        // Format 1 is the data format that uses RocksDB's own log. Such a database is migrated in
-        // two steps, one before and one after it is opened. Cluster nodes and archive restores
-        // never use format 1, which predates them.
-        let may_have_format_1 =
-            directory.owner() == DirectoryOwner::Standalone && !directory.is_restoring();
-        if may_have_format_1 {
-            format_1::prepare(path, directory, &resources)?;
-        }
-        let corruption = Arc::<CorruptionState>::default();
-        let db = open_db(path, &resources, &corruption)?;
-        if may_have_format_1 {
-            format_1::convert(&db, path, directory, &resources, &corruption)?;
-        }
-
-        let db = Arc::new(db);
-        let key_filter = KeyFilter::new(&resources);
-        if corruption.description().is_some() {
-            return Ok(Self { maintenance: None, key_filter, db, resources, corruption });
-        }
-
-        let space = WorkingSpace::new(path.into(), config.min_free_space_bytes, resources.files);
-        let maintenance =
-            Maintenance::start(&db, space, damage, &corruption, directory, &key_filter, &resources)
-                .map_err(|error| OpenError::Other(error.to_string()))?;
-        Ok(Self { maintenance: Some(maintenance), key_filter, db, resources, corruption })
-    }
-
-    fn open_read_only(path: &Path, memory_mb: u64) -> Result<Self, OpenError> {
-        check_manifest_exists(path)?;
-
-        let plan = MemoryPlan::from_mb(memory_mb);
-        let resources =
-            SharedResources::new(plan, SstFileOptions::default()).map_err(open_error)?;
-        let resources = Arc::new(resources);
-
-        let families = resources.column_family_descriptors();
-        let error_if_log_exists = false;
-        let db = DB::open_cf_descriptors_read_only(
-            &resources.options,
-            path,
-            families,
-            error_if_log_exists,
-        )
-        .map_err(open_error)?;
-
-        Ok(Self {
-            maintenance: None,
-            key_filter: KeyFilter::new(&resources),
-            db: Arc::new(db),
-            resources,
-            corruption: Arc::default(),
-        })
-    }
-
-    fn snapshot(&self) -> Snapshot<'_> {
-        self.db.snapshot()
-    }
-
-    fn get(
-        &self,
-        table: Table,
-        key: &[u8],
-        snapshot: Option<&Self::Snapshot<'_>>,
-        mode: ReadMode,
-    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        let family = self.column_family_of(table)?;
-        let options = self.lookup_options(table, snapshot, mode);
-        let found = self.db.get_pinned_cf_opt(family, key, &options).map_err(|error| {
-            let value_key = (table == Table::Values).then_some(key);
-            self.read_error(error, value_key)
-        })?;
-
-        self.count_miss(table, snapshot, found.as_ref());
-        Ok(found)
-    }
-
-    fn lacks_entry(&self, key: &[u8]) -> bool {
-        self.key_filter.excludes(key)
-    }
-
-    fn get_many(
-        &self,
-        table: Table,
-        keys: &[&[u8]],
-        snapshot: Option<&Self::Snapshot<'_>>,
-        mode: ReadMode,
-    ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, EngineError> {
-        if keys.len() == 1 || mode == ReadMode::MemoryOnly {
-            // MultiGet costs more for one key, and it would not stop at the first key that needs
-            // the disk.
-            return keys.iter().map(|key| self.get(table, key, snapshot, mode)).collect();
-        }
-
-        let family = self.column_family_of(table)?;
-        let options = self.lookup_options(table, snapshot, mode);
-        let are_keys_sorted = false;
-        let results = self.db.batched_multi_get_cf_opt(family, keys, are_keys_sorted, &options);
-
-        results
-            .into_iter()
-            .map(|result| {
-                let found = result.map_err(|error| self.read_error(error, None))?;
-                self.count_miss(table, snapshot, found.as_ref());
-                Ok(found)
-            })
-            .collect()
-    }
-
-    fn scan<B>(
-        &self,
-        table: Table,
-        span: ScanRange,
-        snapshot: Option<&Self::Snapshot<'_>>,
-        mode: ReadMode,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<B>, EngineError>,
-    ) -> Result<Option<B>, EngineError> {
-        if span.is_empty() {
-            return Ok(None);
-        }
-
-        let ScanRange { lower, upper, reverse } = span;
-        let mut options = read_options(snapshot, mode);
-        options.set_iterate_lower_bound(lower);
-        if let Some(upper) = upper {
-            options.set_iterate_upper_bound(upper);
-        }
-
-        let mut cursor = self.db.raw_iterator_cf_opt(self.column_family_of(table)?, options);
-        if reverse {
-            cursor.seek_to_last()
-        } else {
-            cursor.seek_to_first()
-        }
-
-        while let Some((key, value)) = cursor.item() {
-            if let ControlFlow::Break(found) = visit(key, value)? {
-                return Ok(Some(found));
-            }
-            if reverse { cursor.prev() } else { cursor.next() }
-        }
-
-        // Iteration stopped either at the end of the span or because a read failed.
-        cursor.status().map(|()| None).map_err(|error| self.read_error(error, None))
-    }
-
-    fn write(&self, changes: &WriteSet) -> Result<(), EngineError> {
-        let families = column_families(&self.db)?;
-        let mut batch = WriteBatch::with_capacity_bytes(changes.bytes());
-        changes.for_each_row(|table, key, value| match value {
-            Some(value) => batch.put_cf(select_for_table(table, families), key, value),
-            None => batch.delete_cf(select_for_table(table, families), key),
-        });
-
-        // The sizes of the deleted values can be looked up only before the write.
-        let maintenance = self.maintenance.as_ref();
-        let deleted_blob_bytes =
-            maintenance.map_or(0, |maintenance| maintenance.blob_bytes_deleted_by(changes));
-        let bytes = batch.size_in_bytes() as u64;
-        self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
-
-        self.key_filter.add(changes);
-        if let Some(maintenance) = maintenance {
-            maintenance.record_write(bytes, deleted_blob_bytes);
-        }
-        Ok(())
-    }
-
-    fn flush(&self, wait: bool) -> Result<(), EngineError> {
-        column_families::flush(&self.db, wait)
-    }
-
-    fn get_flushed(
-        &self,
-        table: Table,
-        key: &[u8],
-    ) -> Result<Option<DBPinnableSlice<'_>>, EngineError> {
-        let mut options = ReadOptions::default();
-        options.set_read_tier(ReadTier::Persisted);
-
-        let family = self.column_family_of(table)?;
-        self.db
-            .get_pinned_cf_opt(family, key, &options)
-            .map_err(|error| self.read_error(error, None))
-    }
-
-    fn checkpoint(&self, path: &Path) -> Result<(), EngineError> {
-        Checkpoint::new(&*self.db)
-            .and_then(|checkpoint| checkpoint.create_checkpoint(path))
-            .map_err(write_error)
-    }
-
-    fn used_bytes(&self) -> u64 {
-        property_sum(&self.db, "rocksdb.total-sst-files-size")
-            + property(&self.db, VALUES, BLOB_BYTES)
-    }
-
-    fn required_memory(&self) -> u64 {
-        self.resources.block_cache.required_bytes()
-    }
-
-    fn limit_memory(&self, bytes: u64) {
-        self.resources.block_cache.set_limit(bytes);
-    }
-
-    fn working_bytes(&self) -> u64 {
-        self.maintenance.as_ref().map_or(0, |maintenance| maintenance.space().bytes())
-    }
-
-    fn unflushed_bytes(&self) -> u64 {
-        property_sum(&self.db, MEMTABLE_BYTES)
-    }
-
-    fn compact(&self, reporter: CompactionReporter) {
-        match self.healthy_maintenance() {
-            Some(maintenance) => maintenance.request(reporter),
-            None => reporter.finish(Err(CompactionError::Failed("the data is corrupt".into()))),
-        }
-    }
-
-    fn write_pressure(&self, bytes: u64) -> WritePressure {
-        let Some(maintenance) = self.healthy_maintenance() else { return WritePressure::None };
-        if backpressure::awaits_flush(&self.resources.write_buffers, &self.db, bytes) {
-            return WritePressure::Full;
-        }
-        maintenance.throttle().bulk_rate().map_or(WritePressure::None, WritePressure::Limited)
-    }
-
-    fn wait_for_capacity(&self) {
-        if let Some(maintenance) = self.healthy_maintenance() {
-            backpressure::wait_for_capacity(&self.resources.write_buffers, &self.db);
-            maintenance.throttle().wait();
-        }
-    }
-
-    fn corruption(&self) -> Option<&str> {
-        self.corruption.description()
-    }
-
-    fn damage(&self) -> Option<String> {
-        self.maintenance.as_ref()?.damage()
-    }
-
-    fn record_corruption(&self, error: &str) {
-        self.corruption.record(&error);
-    }
-
-    fn stats(&self) -> EngineStats {
-        let waited_us =
-            self.maintenance.as_ref().map_or(0, |maintenance| maintenance.throttle().waited_us());
-        let mut stats = stats::collect(&self.db, &self.resources, waited_us);
-        stats.extend([("engine_key_filter_bytes", self.key_filter.bytes() as f64)]);
-        stats
     }
 }
 
@@ -415,45 +397,4 @@ fn read_options(snapshot: Option<&Snapshot<'_>>, mode: ReadMode) -> ReadOptions 
         options.set_snapshot(snapshot);
     }
     options
-}
-
-/// Opens a database. If an SST file is corrupt, reopens the database leniently so that the other
-/// files remain readable.
-fn open_db(
-    path: &Path,
-    resources: &SharedResources,
-    corruption: &CorruptionState,
-) -> Result<DB, OpenError> {
-    let families = resources.column_family_descriptors();
-    let mut opened = DB::open_cf_descriptors(&resources.options, path, families);
-    if let Err(error) = &opened
-        && is_corrupt_data_file(error, path)
-    {
-        corruption.record(error);
-        let families = resources.column_family_descriptors();
-        opened = DB::open_cf_descriptors(&resources.lenient(), path, families);
-    }
-
-    let db = opened.map_err(open_error)?;
-    check_blob_files(path, || property(&db, VALUES, BLOB_BYTES))?;
-
-    if let Some(entries) = db.cf_handle(ENTRIES) {
-        // Tombstones in the memtable slow down scans until they are flushed and compacted away.
-        let early_flush = ("memtable_op_scan_flush_trigger", "10000");
-        // A large store often loads index partitions, and should not have to decompress them.
-        let plain_indexes = ("block_based_table_factory", "{enable_index_compression=false}");
-        db.set_options_cf(entries, &[early_flush, plain_indexes]).map_err(open_error)?;
-    }
-    Ok(db)
-}
-
-/// Returns whether an error reports a corrupt or unreadable SST or blob file of this database.
-fn is_corrupt_data_file(error: &Error, database: &Path) -> bool {
-    if !is_corruption(error) {
-        return false;
-    }
-    let Some(file) = data_file_in_error(error.as_ref()) else { return false };
-
-    // An I/O error can also mean that the file is missing. Only an existing file is unreadable.
-    error.kind() == ErrorKind::Corruption || database.join(file).exists()
 }

@@ -4,14 +4,14 @@
 //! space of deleted data. It must therefore always find room, which is called its *working space*.
 //! As the disk fills up, three measures apply in this order:
 //!
-//! 1. Writes are throttled, so that level 0 stays small (`backpressure.rs`).
+//! 1. Writes are throttled, so that level 0 stays small (`compaction_throttle.rs`).
 //! 2. The store rejects new data that would use the working space (`disk/free_space.rs`).
 //! 3. Compactions that do not fit are paused, for example if another program has filled the disk.
 //!
 //! RocksDB keeps rows in *SST files* and large values in *blob files*. New SST files enter *level
 //! 0*, from which compactions merge them into the *base level*. A *tombstone* is a row that marks a
 //! key as deleted. A *relocation* is a compaction that copies the live values out of old blob
-//! files, so that those files can be deleted (`reclaim.rs`).
+//! files, so that those files can be deleted (`relocation.rs`).
 //!
 //! RocksDB's `SstFileManager` can also limit compactions by free space. However, it ignores
 //! relocations, and it assumes that the output is as large as the input, so deleting data would
@@ -29,7 +29,7 @@ use super::{
     column_families::{COLUMN_FAMILIES, set_option},
     damage::KnownDamage,
     file_set::FileSet,
-    options::{CompactionSizes, SstFileOptions},
+    sst_file_options::{CompactionSizes, SstFileOptions},
 };
 use crate::{
     disk::{free_space::threshold_bytes, usage::free_bytes_at},
@@ -45,7 +45,7 @@ pub(super) struct WorkingSpace {
     paused: Mutex<Vec<&'static str>>,
     /// The space that the largest next compaction of any column family needs, as last measured.
     compaction_bytes: AtomicU64,
-    /// The size of the blobs that `reclaim.rs` is relocating.
+    /// The size of the blobs that `relocation.rs` is relocating.
     pub(super) relocation_bytes: AtomicU64,
     /// The size of the next level 0 compaction, as a percentage of the size that throttles writes.
     backlog_percent: AtomicU64,

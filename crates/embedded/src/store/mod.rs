@@ -146,7 +146,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
         // While the clock could still move back, read at time zero, at which no entry has expired.
-        let time = self.writer.time.settled_time().unwrap_or(Timestamp::ZERO);
+        let time = self.writer.time.confirmed_time().unwrap_or(Timestamp::ZERO);
         self.reads.read(key, projection, time).await
     }
 

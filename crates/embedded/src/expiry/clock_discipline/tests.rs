@@ -2,7 +2,12 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use super::*;
+use kvstore_types::{DecodeError, Revision};
+
+use super::{
+    micros::{JUMP_THRESHOLD_MICROS, add_micros},
+    *,
+};
 
 const START: Timestamp = Timestamp::from_micros(1_795_000_000_000_000);
 const HOUR: i64 = 3_600;

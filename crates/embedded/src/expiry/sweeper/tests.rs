@@ -244,7 +244,7 @@ async fn search_does_not_revisit_deleted_entries() {
     let search = || {
         assert_eq!(
             engine
-                .expired_entries(harness.sweeper.last.as_ref(), harness.time.now(), 1_000)
+                .expired_entries(harness.sweeper.search_cursor.as_ref(), harness.time.now(), 1_000)
                 .expect("the index"),
             []
         )

@@ -11,10 +11,7 @@ use crate::{
         commit_record::CommitRecord,
         wal::{WalRecovery, mark::StoredHighWaterMark},
     },
-    rocksdb::{
-        format_1::{self, TornTail},
-        storage::RocksStorage,
-    },
+    rocksdb::{format_1, storage::RocksStorage},
 };
 
 impl IntegrityCheck<'_> {
@@ -49,7 +46,7 @@ impl IntegrityCheck<'_> {
             return self.finding("the log", None, message);
         }
 
-        for TornTail { file, from } in remainder.torn {
+        for format_1::TornTail { file, from } in remainder.torn {
             self.note_torn_write(format_args!("{} from offset {from} on", file.display()));
         }
     }

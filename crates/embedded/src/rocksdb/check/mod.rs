@@ -46,7 +46,7 @@ use crate::{
         database::{stored_meta, stored_tip},
         read_only::ReadOnlyDatabase,
     },
-    expiry::clock_discipline::{CLOCK_METADATA_KEY, ClockRecord},
+    expiry::clock_record::{CLOCK_METADATA_KEY, ClockRecord},
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, mark::StoredHighWaterMark},
     tables::{

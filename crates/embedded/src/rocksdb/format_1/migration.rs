@@ -18,7 +18,7 @@ use crate::{
     log::commit_record::idempotency_bytes,
     rocksdb::{
         backpressure,
-        column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, column_family, flush},
+        column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, column_family, flush_and_wait},
         corruption::CorruptionState,
         errors::{read_error, write_error},
         options::{SharedResources, without_wal},
@@ -67,8 +67,7 @@ impl Format1Migration<'_> {
 
         // The migration bypasses RocksDB's log, so only a flush makes its writes durable. The flush
         // is atomic, so the new tip becomes durable only together with all earlier writes.
-        let wait_until_done = true;
-        flush(self.db, wait_until_done)
+        flush_and_wait(self.db)
     }
 
     /// Rewrites the expiry index record of each entry that has a TTL, so that the record says

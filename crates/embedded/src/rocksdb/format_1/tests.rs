@@ -12,7 +12,8 @@ use self::fixture::{CorruptLog, Format1Writer, ID, START, check, header, key};
 use super::{
     super::{
         column_families::{COLUMN_FAMILIES, ENTRIES, EXPIRY, column_family, flush},
-        options::{SharedResources, SstFileOptions, without_wal},
+        options::{SharedResources, without_wal},
+        sst_file_options::SstFileOptions,
     },
     log,
 };

@@ -1,6 +1,7 @@
 //! Tests that the filter never hides a key, and when it is built.
 
 use std::{
+    hash::BuildHasher,
     ops::Range,
     time::{Duration, Instant},
 };

@@ -2,9 +2,8 @@
 
 use std::fs;
 
-use rocksdb::DB;
-
 use super::*;
+use crate::rocksdb::sst_file_options::compaction_threads;
 
 fn open(dir: &Path, threads: u64) -> DB {
     let files = SstFileOptions { threads, concurrent_compactions: threads, ..Default::default() };

@@ -21,7 +21,8 @@ use crate::{
         RocksEngine, check_embedded,
         column_families::{ENTRIES, EXPIRY, IDEMPOTENCY, META, VALUES, column_family},
         format_1::log,
-        options::{SharedResources, SstFileOptions},
+        options::SharedResources,
+        sst_file_options::SstFileOptions,
     },
     tables::layout::{
         EntryRecord, POSITION_KEY, expiry_key, idempotency_record_key, queue_key, value_key,

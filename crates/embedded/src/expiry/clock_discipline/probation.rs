@@ -1,0 +1,55 @@
+//! The hour after a large forward jump of the system clock, during which the jump may still turn out
+//! to be wrong. Entries that expired only because of the jump are hidden, but not deleted yet.
+//!
+//! For example, the system clock jumps from 10:00 to 15:00, while the *confirmed* time keeps
+//! counting from 10:00. An earlier entry that expires at 12:00 is now hidden. If the system clock is
+//! corrected to 10:20, the entry is visible again. Otherwise, probation ends at about 16:00 and the
+//! entry is deleted.
+
+use kvstore_types::{Revision, Timestamp};
+
+use super::micros::{MICROS_PER_SECOND, add_micros};
+use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
+
+const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND;
+
+#[derive(Clone, Copy)]
+pub(super) struct ClockProbation {
+    /// A lower bound on the real time, which advances without the system clock.
+    pub(super) confirmed: Timestamp,
+    /// Microseconds until the system clock is trusted.
+    remaining_micros: i64,
+    /// The last revision before the latest jump or startup.
+    revision_before: Revision,
+    /// Whether the clock was already on probation before that jump or startup.
+    pub(super) is_continued: bool,
+}
+
+impl ClockProbation {
+    /// Starts the hour after a jump or a startup.
+    pub(super) const fn start(
+        confirmed: Timestamp,
+        revision_before: Revision,
+        is_continued: bool,
+    ) -> Self {
+        Self { confirmed, remaining_micros: PROBATION_MICROS, revision_before, is_continued }
+    }
+
+    /// Accounts for time that has really passed.
+    pub(super) const fn advance(&mut self, elapsed_micros: i64) {
+        self.confirmed = add_micros(self.confirmed, elapsed_micros);
+        self.remaining_micros -= elapsed_micros;
+    }
+
+    pub(super) const fn is_over(&self) -> bool {
+        self.remaining_micros <= 0
+    }
+
+    /// Returns whether an expired entry may be deleted although the clock could be wrong.
+    pub(super) fn may_remove(&self, entry: &ExpiredEntry) -> bool {
+        // For such an entry, the same clock has set the expiry time and found it expired.
+        let is_written_since_jump = entry.revision > self.revision_before;
+        let has_really_expired = entry.expires_at <= self.confirmed;
+        is_written_since_jump || has_really_expired
+    }
+}
