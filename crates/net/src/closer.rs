@@ -12,18 +12,18 @@ use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
     sync::atomic::{AtomicUsize, Ordering},
-    task::{Context, Poll},
+    task::Poll,
     time::Duration,
 };
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    sync::{Semaphore, futures::Notified},
+    sync::Semaphore,
 };
 
 use crate::{
-    connection_limit::ConnectionPermit, drop_reason::DropReason, request_tracker::RequestTracker,
-    shutdown_signal::ShutdownSignal,
+    close_signals::CloseSignals, connection_limit::ConnectionPermit,
+    request_tracker::RequestTracker, shutdown_signal::ShutdownSignal,
 };
 
 /// How long the server keeps reading after it closes a connection on which the client is still
@@ -91,14 +91,9 @@ impl ConnectionCloser {
         protocol: &mut P,
         finish: impl Fn(&mut P),
     ) -> CloseReason<P::Output> {
-        let state = &permit.state;
-        let mut drain = pin!(self.drain.token.cancelled());
-        // This is `None` until the drain starts, and then holds the future that waits for the
-        // abort. An abort always follows a drain, so an idle connection needs no memory for that
-        // future before then.
-        let mut abort = None;
-        let mut close_requested = pin!(state.notify_close.notified());
-        let mut is_waker_registered = false;
+        let drain_started = pin!(self.drain.token.cancelled());
+        let close_requested = pin!(permit.state.notify_close.notified());
+        let mut signals = CloseSignals::new(permit, close_requested, drain_started);
 
         let reason = poll_fn(|cx| {
             // Poll the protocol first, so that a connection with a pending request is not evicted
@@ -107,22 +102,16 @@ impl ConnectionCloser {
                 return Poll::Ready(CloseReason::Protocol(result));
             }
 
-            // The first poll registers the waker with `drain` and `close_requested`. After that,
-            // reading two flags is enough to see that neither signal has fired.
-            if is_waker_registered && !self.drain.is_set() && !state.is_close_requested() {
+            if !signals.need_polling(&self.drain) {
                 return Poll::Pending;
             }
-            is_waker_registered = true;
-            state.task.get_or_init(|| cx.waker().clone());
+            signals.register(cx);
 
-            let eviction = poll_eviction(permit, close_requested.as_mut(), cx);
-            if eviction.is_ready() {
+            if signals.poll_eviction(cx).is_ready() {
                 return Poll::Ready(CloseReason::Evicted);
             }
 
-            let has_begun_draining = abort.is_some();
-            if !has_begun_draining && drain.as_mut().poll(cx).is_ready() {
-                abort = Some(Box::pin(self.abort.token.cancelled()));
+            if signals.poll_drain_start(cx, &self.abort).is_ready() {
                 finish(protocol);
                 // Poll again, because an idle protocol can now complete immediately.
                 if let Poll::Ready(result) = Pin::new(&mut *protocol).poll(cx) {
@@ -130,14 +119,13 @@ impl ConnectionCloser {
                 }
             }
 
-            let Some(abort) = &mut abort else { return Poll::Pending };
-            if abort.as_mut().poll(cx).is_ready() {
-                Poll::Ready(CloseReason::Aborted)
-            } else if tracker.can_close_immediately() {
-                Poll::Ready(CloseReason::Evicted)
-            } else {
-                Poll::Pending
+            if signals.poll_abort(cx).is_ready() {
+                return Poll::Ready(CloseReason::Aborted);
             }
+            if signals.is_draining() && tracker.can_close_immediately() {
+                return Poll::Ready(CloseReason::Evicted);
+            }
+            Poll::Pending
         })
         .await;
 
@@ -167,23 +155,6 @@ impl ConnectionCloser {
         let _ = io.shutdown().await;
         self.linger(io).await;
     }
-}
-
-/// Completes once the connection has been asked to close and is still evictable. If the connection
-/// has become busy instead, `close_requested` is renewed to wait for the next request to close.
-fn poll_eviction<'a>(
-    permit: &'a ConnectionPermit,
-    mut close_requested: Pin<&mut Notified<'a>>,
-    cx: &mut Context<'_>,
-) -> Poll<()> {
-    while close_requested.as_mut().poll(cx).is_ready() {
-        if permit.confirm_eviction() {
-            permit.state.report_drop(DropReason::ConnectionLimit);
-            return Poll::Ready(());
-        }
-        close_requested.set(permit.state.notify_close.notified());
-    }
-    Poll::Pending
 }
 
 /// Closes a connection whose last response must not be lost. Unlike [`ConnectionCloser::reject`],

@@ -3,53 +3,27 @@
 //! It only assumes that the protocol has requests, made of headers and an optional body, and that
 //! each request is followed by a response. The protocol records these boundaries in the
 //! `RequestTracker`.
-//!
-//! Two protocol handlers can take turns on one connection, such as a fast path for simple HTTP
-//! requests and a complete HTTP server. A handoff has these steps:
-//!
-//! 1. The current handler calls `RequestTracker::set_between_requests`, which enables the check.
-//! 2. A read finds the start of a request that the predicate of `with_handoff` accepts. The read
-//!    pushes those bytes back and returns `Pending`.
-//! 3. The current handler sees `RequestTracker::is_handoff_pending` and stops without closing the
-//!    socket. The other handler then reads the same bytes.
-//!
-//! Headers and bodies are limited differently. The protocol buffers all headers of a request, so
-//! their total size must fit in `buffer_limit`, and the read fails if that limit cannot grow. For a
-//! body, `buffer_limit` only bounds the size of each read, so growing it is optional.
 
 use std::{
     future::poll_fn,
     io::{self, IoSlice},
     pin::Pin,
-    sync::{Arc, atomic::Ordering},
-    task::{Context, Poll, Waker, ready},
-    time::Duration,
+    sync::Arc,
+    task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::{
     drop_reason::DropReason,
+    input_progress::RequestPart,
+    read_ahead::ReadAhead,
+    read_limit::ReadLimit,
     request_tracker::RequestTracker,
-    send_progress::{SendProgress, SendQueue},
+    send_progress::SendQueue,
+    write_timeout::{SendTimeouts, WriteTimeout},
 };
-
-/// The buffer size that a connection may use without reserving memory. It fits most request headers
-/// and small bodies.
-const INITIAL_BUFFER_BYTES: usize = 8 << 10;
-
-/// The size up to which the buffer for a request body grows if memory is available.
-pub const BUFFER_BYTES_MAX: usize = 64 << 10;
-
-/// The time within which a write must make progress.
-#[derive(Debug, Clone, Copy)]
-pub struct SendTimeouts {
-    /// The timeout for ordinary responses.
-    pub response: Duration,
-    /// The timeout for streaming responses, which continue until the server shuts down.
-    pub streaming: Duration,
-}
 
 /// A stream with write timeouts and a memory limit for reads. `R` reserves memory for the
 /// protocol's read buffers, which may keep their largest size for the lifetime of the connection.
@@ -57,16 +31,9 @@ pub struct SendTimeouts {
 pub struct GuardedIo<S, R> {
     stream: S,
     tracker: Arc<RequestTracker>,
-    reserve: R,
-    /// The number of bytes that the read buffers may hold.
-    buffer_limit: usize,
-    timeouts: SendTimeouts,
-    /// Set while a write is waiting for the peer.
-    blocked_write: Option<SendProgress>,
-    /// The waker of a read that is paused while a write is waiting.
-    read_waker: Option<Waker>,
-    /// Bytes that were read ahead, or that another protocol handler has read but not consumed.
-    unread: Bytes,
+    read_limit: ReadLimit<R>,
+    write_timeout: WriteTimeout,
+    read_ahead: ReadAhead,
     /// Returns whether a request that starts with these bytes should be handed to the other
     /// protocol handler.
     should_hand_off: fn(&[u8]) -> bool,
@@ -82,12 +49,9 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
         Self {
             stream,
             tracker,
-            reserve,
-            buffer_limit: INITIAL_BUFFER_BYTES,
-            timeouts,
-            blocked_write: None,
-            read_waker: None,
-            unread: Bytes::new(),
+            read_limit: ReadLimit::new(reserve),
+            write_timeout: WriteTimeout::new(timeouts),
+            read_ahead: ReadAhead::default(),
             should_hand_off: |_| false,
         }
     }
@@ -106,93 +70,17 @@ impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
 
     /// Pushes back the most recently read bytes, so that the next read returns them again.
     pub fn unread(&mut self, bytes: impl Into<Bytes>) {
-        let bytes = bytes.into();
-        self.unread =
-            if self.unread.is_empty() { bytes } else { [&*bytes, &*self.unread].concat().into() };
-        self.tracker.header_bytes.store(0, Ordering::Relaxed);
-        self.tracker.handoff_pending.store(false, Ordering::Relaxed);
-    }
-
-    /// Fails a write that has made no progress for too long.
-    fn apply_write_timeout<T>(
-        &mut self,
-        cx: &mut Context<'_>,
-        written: Poll<io::Result<T>>,
-    ) -> Poll<io::Result<T>>
-    where
-        S: SendQueue,
-    {
-        if written.is_ready() {
-            self.end_blocked_write();
-            return written;
-        }
-
-        let is_streaming = self.tracker.streaming.load(Ordering::Relaxed);
-        let timeout = if is_streaming { self.timeouts.streaming } else { self.timeouts.response };
-        let state = &self.tracker.state;
-        let progress =
-            self.blocked_write.get_or_insert_with(|| SendProgress::start(&self.stream, state));
-        ready!(progress.poll_stopped(cx, &self.stream, state, timeout));
-
-        state.report_drop(DropReason::SendTimeout);
-        Poll::Ready(Err(io::Error::new(
-            io::ErrorKind::TimedOut,
-            "the client is not reading the response",
-        )))
-    }
-
-    /// If a write was blocked, records that the client is reading again and resumes a paused read.
-    #[inline]
-    fn end_blocked_write(&mut self) {
-        let was_blocked = self.blocked_write.take().is_some();
-        if !was_blocked {
-            return;
-        }
-
-        self.tracker.state.clear_stalled();
-        if let Some(read_waker) = self.read_waker.take() {
-            read_waker.wake();
-        }
-    }
-
-    /// Doubles the allowed buffer size. Returns `false` if the memory cannot be reserved.
-    fn grow(&mut self) -> bool {
-        let is_reserved = (self.reserve)(self.buffer_limit as u64 * 2);
-        if is_reserved {
-            self.buffer_limit *= 2;
-        }
-        is_reserved
-    }
-
-    /// Checks that the buffers have space for more header bytes, and grows them if necessary.
-    fn ensure_capacity(&mut self, header_bytes: usize) -> io::Result<()> {
-        if header_bytes < self.buffer_limit {
-            return Ok(());
-        }
-
-        let has_grown = self.grow();
-        if !has_grown {
-            self.tracker.out_of_memory.store(true, Ordering::Relaxed);
-            self.tracker.state.report_drop(DropReason::MemoryFull);
-            return Err(io::Error::other("not enough memory for the request headers"));
-        }
-        Ok(())
-    }
-
-    /// Returns whether the bytes start a request that belongs to the other protocol handler.
-    fn starts_handoff(&self, read: &[u8]) -> bool {
-        self.tracker.between_requests.load(Ordering::Relaxed)
-            && self.tracker.state.is_idle()
-            && (self.should_hand_off)(read)
+        self.read_ahead.push_front(bytes.into());
+        self.tracker.input.reset_header_bytes();
+        self.tracker.handoff.clear_pending();
     }
 }
 
 impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
-    /// Awaits `work`, or returns `None` if the client disconnects first. The caller should then
-    /// drop the work, which also removes it from any queues. The socket is only monitored once a
-    /// request is slow, so fast requests have no overhead and still get a response if the client
-    /// has only half-closed the connection. Bytes that arrive during the wait are kept for the next
-    /// read.
+    /// Awaits `work`, or returns `None` if the client disconnects first.
+    ///
+    /// The socket is only monitored once a request is slow. Fast requests therefore have no
+    /// overhead, and they still get a response if the client has only half-closed the connection.
     pub fn unless_abandoned<F: Future>(
         &mut self,
         mut work: Pin<&mut F>,
@@ -202,92 +90,78 @@ impl<S: AsyncRead + Unpin, R> GuardedIo<S, R> {
                 return Poll::Ready(Some(output));
             }
 
-            let is_abandoned = self.tracker.state.is_slow() && self.has_peer_disconnected(cx);
+            let is_abandoned = self.tracker.state.is_slow()
+                && self.read_ahead.has_peer_disconnected(&mut self.stream, cx);
             if is_abandoned { Poll::Ready(None) } else { Poll::Pending }
         })
-    }
-
-    /// Reads ahead to detect the end of the stream, buffering no more than about
-    /// `INITIAL_BUFFER_BYTES`.
-    fn has_peer_disconnected(&mut self, cx: &mut Context<'_>) -> bool {
-        let mut scratch = [0; INITIAL_BUFFER_BYTES / 2];
-        while self.unread.len() < INITIAL_BUFFER_BYTES {
-            let mut chunk = ReadBuf::new(&mut scratch);
-            match Pin::new(&mut self.stream).poll_read(cx, &mut chunk) {
-                Poll::Pending => break,
-                Poll::Ready(Ok(())) if !chunk.filled().is_empty() => {
-                    self.unread = [&*self.unread, chunk.filled()].concat().into()
-                }
-                // The stream has ended or failed.
-                Poll::Ready(_) => return true,
-            }
-        }
-        false
-    }
-
-    /// Reads up to `limit` bytes. Bytes that were pushed back or read ahead come first.
-    #[inline]
-    fn poll_read_at_most(
-        &mut self,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-        limit: usize,
-    ) -> Poll<io::Result<()>> {
-        if self.unread.is_empty() {
-            let mut limited = (&mut self.stream).take(limit as u64);
-            return Pin::new(&mut limited).poll_read(cx, buffer);
-        }
-
-        let replayed = self.unread.len().min(limit).min(buffer.remaining());
-        buffer.put_slice(&self.unread.split_to(replayed));
-        Poll::Ready(Ok(()))
     }
 }
 
 impl<S: AsyncRead + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncRead for GuardedIo<S, R> {
     fn poll_read(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.blocked_write.is_some() {
-            // Stop reading requests from a client that is not reading responses, because the
-            // protocol would otherwise buffer response headers without limit.
-            self.read_waker = Some(cx.waker().clone());
-            return Poll::Pending;
-        }
+        let this = self.get_mut();
+        // Stop reading requests from a client that is not reading responses, because the protocol
+        // would otherwise buffer response headers without limit.
+        ready!(this.write_timeout.poll_unblocked(cx));
 
-        let is_body = self.tracker.handling_request.load(Ordering::Relaxed);
-        let header_bytes =
-            if is_body { 0 } else { self.tracker.header_bytes.load(Ordering::Relaxed) };
-        self.ensure_capacity(header_bytes)?;
-
-        let before = buffer.filled().len();
-        let capacity = self.buffer_limit - header_bytes;
-        ready!(self.poll_read_at_most(cx, buffer, capacity))?;
+        let part = this.tracker.input.current_part();
+        let room = this.room_for(part)?;
+        let start = buffer.filled().len();
+        ready!(this.read_ahead.poll_read_at_most(&mut this.stream, cx, buffer, room))?;
 
         // A read only appends to the buffer, so this range always exists.
-        let read = buffer.filled().get(before..).unwrap_or_default();
-        if self.starts_handoff(read) {
-            let read = Bytes::copy_from_slice(read);
-            buffer.set_filled(before);
-            self.unread(read);
-            self.tracker.handoff_pending.store(true, Ordering::Relaxed);
+        let new_bytes = buffer.filled().get(start..).unwrap_or_default();
+        if this.is_for_other_handler(new_bytes) {
+            this.unread(Bytes::copy_from_slice(new_bytes));
+            buffer.set_filled(start);
+            this.tracker.handoff.mark_pending();
             // No waker is registered, because the caller checks `is_handoff_pending` after polling.
             return Poll::Pending;
         }
 
-        let count = buffer.filled().len() - before;
-        let is_end_of_stream = count == 0 && buffer.remaining() > 0;
+        let is_end_of_stream = new_bytes.is_empty() && buffer.remaining() > 0;
         if is_end_of_stream {
-            self.tracker.read_closed.store(true, Ordering::Relaxed);
-        } else if !is_body {
-            self.tracker.header_bytes.store(header_bytes + count, Ordering::Relaxed);
-        } else if count == capacity && capacity < BUFFER_BYTES_MAX {
-            // Read a large body in larger chunks if memory is available.
-            let _ = self.grow();
+            this.tracker.input.mark_closed();
+        } else {
+            this.record_read(part, new_bytes.len());
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+impl<S, R: FnMut(u64) -> bool> GuardedIo<S, R> {
+    /// Returns how many bytes the next read may return.
+    fn room_for(&mut self, part: RequestPart) -> io::Result<usize> {
+        let room = match part {
+            RequestPart::Headers { bytes_read } => self.read_limit.room_for_headers(bytes_read),
+            RequestPart::Body => Some(self.read_limit.room_for_body()),
+        };
+        let Some(room) = room else {
+            self.tracker.input.mark_out_of_memory();
+            self.tracker.state.report_drop(DropReason::MemoryFull);
+            return Err(io::Error::other("not enough memory for the request headers"));
+        };
+        Ok(room)
+    }
+
+    /// Returns whether the bytes start a request that belongs to the other protocol handler.
+    fn is_for_other_handler(&self, bytes: &[u8]) -> bool {
+        self.tracker.handoff.is_between_requests()
+            && self.tracker.state.is_idle()
+            && (self.should_hand_off)(bytes)
+    }
+
+    fn record_read(&mut self, part: RequestPart, count: usize) {
+        match part {
+            RequestPart::Headers { bytes_read } => {
+                self.tracker.input.set_header_bytes(bytes_read + count);
+            }
+            RequestPart::Body => self.read_limit.record_body_read(count),
+        }
     }
 }
 
@@ -324,7 +198,7 @@ impl<S: AsyncWrite + SendQueue + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrit
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.tracker.keep_open.load(Ordering::Relaxed) {
+        if self.tracker.handoff.keeps_socket_open() {
             return Poll::Ready(Ok(()));
         }
 
@@ -333,9 +207,21 @@ impl<S: AsyncWrite + SendQueue + Unpin, R: FnMut(u64) -> bool + Unpin> AsyncWrit
     }
 }
 
+impl<S: SendQueue, R> GuardedIo<S, R> {
+    fn apply_write_timeout<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        self.write_timeout.apply(cx, written, &self.stream, &self.tracker)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncWriteExt, BufWriter, DuplexStream, duplex};
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream, duplex};
 
     use super::*;
     use crate::connection_limit::ConnectionSlots;

@@ -233,45 +233,42 @@ fn serve_connection<P: ListenerProtocol>(
     allowed: AllowedRequests,
 ) -> impl Future<Output = ()> + Send {
     async move {
-        shared.metrics.open.increment(1.0);
-        if permit.caused_eviction {
-            shared.metrics.evicted.increment(1);
-        }
-        if allowed == AllowedRequests::Probes {
-            shared.metrics.rejected.increment(1);
-        }
+        record_opened(&shared.metrics, &permit, allowed);
+        set_socket_options(&stream);
 
-        // Without this, Nagle's algorithm delays small responses until the peer acknowledges
-        // earlier data.
-        let _ = stream.set_nodelay(true);
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+        let (stream, permit) = match &shared.tls {
+            None => (ClientStream::Plain(stream), permit),
+            // The future is boxed, because otherwise every connection would keep the memory of a
+            // handshake.
+            Some(tls) => match Box::pin(handshake(&shared, tls, stream, permit)).await {
+                Some(encrypted) => encrypted,
+                None => {
+                    shared.metrics.open.decrement(1.0);
+                    return;
+                }
+            },
+        };
 
-        'served: {
-            let (stream, permit) = match &shared.tls {
-                // The future is boxed, because otherwise every connection would keep the memory of
-                // a handshake.
-                Some(tls) => match Box::pin(handshake(&shared, tls, stream, permit)).await {
-                    Some(encrypted) => encrypted,
-                    None => break 'served,
-                },
-                None => (ClientStream::Plain(stream), permit),
-            };
-            start_protocol(&shared, stream, permit, allowed).await;
-        }
-
+        start_protocol(&shared, stream, permit, allowed).await;
         shared.metrics.open.decrement(1.0);
     }
 }
 
-/// Restarts the idle time, so that a TLS handshake does not count toward it, and starts serving.
-fn start_protocol<P: ListenerProtocol>(
-    shared: &ListenerState<P>,
-    stream: ClientStream,
-    permit: ConnectionPermit,
-    allowed: AllowedRequests,
-) -> impl Future<Output = ()> + Send {
-    permit.state.mark_idle();
-    shared.protocol.serve(stream, permit, allowed, &shared.closer)
+fn record_opened(metrics: &ConnectionMetrics, permit: &ConnectionPermit, allowed: AllowedRequests) {
+    metrics.open.increment(1.0);
+    if permit.caused_eviction {
+        metrics.evicted.increment(1);
+    }
+    if allowed == AllowedRequests::Probes {
+        metrics.rejected.increment(1);
+    }
+}
+
+fn set_socket_options(stream: &TcpStream) {
+    // Without this, Nagle's algorithm delays small responses until the peer acknowledges earlier
+    // data.
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(stream).set_tcp_keepalive(&KEEPALIVE);
 }
 
 /// Performs the TLS handshake. Returns `None` if it did not produce a usable connection.
@@ -294,4 +291,15 @@ async fn handshake<P: ListenerProtocol>(
         HandshakeOutcome::Closed => {}
     }
     None
+}
+
+/// Restarts the idle time, so that a TLS handshake does not count toward it, and starts serving.
+fn start_protocol<P: ListenerProtocol>(
+    shared: &ListenerState<P>,
+    stream: ClientStream,
+    permit: ConnectionPermit,
+    allowed: AllowedRequests,
+) -> impl Future<Output = ()> + Send {
+    permit.state.mark_idle();
+    shared.protocol.serve(stream, permit, allowed, &shared.closer)
 }

@@ -18,7 +18,7 @@ use std::{
 use rustix::ioctl::{Getter, Opcode, ioctl};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::connection_limit::ConnectionState;
+use crate::connection_state::ConnectionState;
 
 /// This is shorter than the time after which a stalled connection can be evicted.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
