@@ -64,21 +64,27 @@ pub fn config_without_roots() -> Result<ClientConfig, String> {
 pub fn verifier(trust: TrustSource<'_>) -> Result<Arc<dyn ServerCertVerifier>, String> {
     let (trusted, roots) = match trust {
         TrustSource::System => (Vec::new(), load_system_roots()?),
-        TrustSource::File(path) | TrustSource::SystemAndFile(path) => {
-            let trusted = load_certificates(path)?;
-            let mut roots = build_root_store(&trusted, path)?;
-            if matches!(trust, TrustSource::SystemAndFile(_)) {
-                // The file is sufficient even if the system has no CA certificates.
-                let system_roots = load_system_roots().map(|system| system.roots);
-                roots.roots.extend(system_roots.unwrap_or_default());
+        TrustSource::File(path) => load_file(path)?,
+        TrustSource::SystemAndFile(path) => {
+            let (trusted, mut store) = load_file(path)?;
+            // The file is sufficient even if the system has no CA certificates.
+            if let Ok(system) = load_system_roots() {
+                store.roots.extend(system.roots);
             }
-            (trusted, roots)
+            (trusted, store)
         }
     };
 
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
     let webpki = webpki.map_err(|error| format!("cannot use the trusted certificates: {error}"))?;
     Ok(with_policy(CertificateVerifier { webpki, trusted }))
+}
+
+/// Returns the certificates in a PEM file, and a store that contains them.
+fn load_file(path: &Path) -> Result<(Vec<CertificateDer<'static>>, RootCertStore), String> {
+    let certificates = load_certificates(path)?;
+    let store = build_root_store(&certificates, path)?;
+    Ok((certificates, store))
 }
 
 #[derive(Debug)]
@@ -102,27 +108,33 @@ impl CertificatePolicy for CertificateVerifier {
             verified => return verified,
         };
 
-        // WebPKI checks the validity period first and the name last, so these errors imply that the
-        // certificate has not expired.
-        let is_waived_if_trusted = matches!(
-            rejection,
-            CertificateError::UnknownIssuer
-                | CertificateError::Other(_)
-                | CertificateError::NotValidForNameContext { .. }
-        );
-        if is_waived_if_trusted && self.trusted.contains(certificate) {
+        if is_typical_of_self_signed(&rejection) && self.trusted.contains(certificate) {
             return verify_name(certificate, name);
         }
-
-        // The certificate is both untrusted and marked as a CA certificate. Report that it is
-        // untrusted, because that is the more important problem.
-        if let CertificateError::Other(error) = &rejection
-            && format!("{error:?}").contains("CaUsedAsEndEntity")
-        {
+        if is_marked_as_ca(&rejection) {
+            // The certificate is also untrusted, which is the more important problem.
             return Err(CertificateError::UnknownIssuer.into());
         }
         Err(rejection.into())
     }
+}
+
+/// Returns whether WebPKI may reject a good self-signed certificate for this reason. It checks the
+/// validity period first, so each of these errors implies that the certificate has not expired.
+const fn is_typical_of_self_signed(rejection: &CertificateError) -> bool {
+    matches!(
+        rejection,
+        CertificateError::UnknownIssuer
+            | CertificateError::Other(_)
+            | CertificateError::NotValidForNameContext { .. }
+    )
+}
+
+/// Returns whether WebPKI rejected a server certificate because it is marked as a CA certificate.
+fn is_marked_as_ca(rejection: &CertificateError) -> bool {
+    // rustls has no variant for this error, so it can only be recognized by its name.
+    let CertificateError::Other(error) = rejection else { return false };
+    format!("{error:?}").contains("CaUsedAsEndEntity")
 }
 
 /// Checks that a certificate is valid for `name`. It uses the subject alternative names, or the
