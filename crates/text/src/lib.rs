@@ -5,6 +5,7 @@ mod encoding;
 mod escape;
 mod file;
 mod limits;
+mod shell_patterns;
 mod shell_syntax;
 mod stray_text;
 mod wording;

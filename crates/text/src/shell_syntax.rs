@@ -3,6 +3,11 @@
 
 use std::{fmt, path::Path};
 
+use crate::shell_patterns::{
+    has_pair, has_variable, has_windows_variable, is_enclosed, is_quoted, is_upper_case_name,
+    is_user_name,
+};
+
 /// Syntax that a shell would have expanded or removed. Its `Display` output completes a sentence
 /// about a setting, as in "is enclosed in quotes". The output never includes the setting's value,
 /// which may be a secret.
@@ -34,15 +39,17 @@ impl ShellSyntax {
             Some(Self::Substitution)
         } else if has_pair(text, "${", '}') || has_variable(text) {
             Some(Self::Variable)
+        } else if has_windows_variable(text) {
+            Some(Self::WindowsVariable)
         } else {
-            has_windows_variable(text).then_some(Self::WindowsVariable)
+            None
         }
     }
 
     /// Like [`Self::find`], but also finds surrounding whitespace.
     #[must_use]
     pub fn find_untrimmed(text: &str) -> Option<Self> {
-        Self::find(text).or_else(|| (text.trim() != text).then_some(Self::Whitespace))
+        Self::find(text).or_else(|| Self::find_whitespace(text))
     }
 
     /// Like [`Self::find_untrimmed`], but also finds a leading tilde.
@@ -61,13 +68,17 @@ impl ShellSyntax {
     #[must_use]
     pub fn find_in_secret(text: &str) -> Option<Self> {
         let delimiters = [("${", "}"), ("$(", ")"), ("`", "`"), ("%", "%")];
-        let is_whole = is_quoted(text)
+        let spans_whole_text = is_quoted(text)
             || text.strip_prefix('$').is_some_and(is_upper_case_name)
             || delimiters.iter().any(|(open, close)| is_enclosed(text, open, close));
-        if is_whole {
+        if spans_whole_text {
             return Self::find(text);
         }
-        (text.trim() != text).then_some(Self::Whitespace)
+        Self::find_whitespace(text)
+    }
+
+    fn find_whitespace(text: &str) -> Option<Self> {
+        if text.trim() == text { None } else { Some(Self::Whitespace) }
     }
 
     /// Returns how to correct the text.
@@ -95,63 +106,6 @@ impl fmt::Display for ShellSyntax {
             Self::Whitespace => "starts or ends with whitespace or a line break",
         })
     }
-}
-
-fn has_pair(text: &str, open: &str, close: char) -> bool {
-    text.split_once(open).is_some_and(|(_, rest)| rest.contains(close))
-}
-
-fn is_enclosed(text: &str, open: &str, close: &str) -> bool {
-    text.strip_prefix(open).is_some_and(|rest| rest.ends_with(close))
-}
-
-fn is_quoted(text: &str) -> bool {
-    is_enclosed(text, "\"", "\"") || is_enclosed(text, "'", "'")
-}
-
-const fn is_name_char(character: char) -> bool {
-    character.is_ascii_alphanumeric() || character == '_'
-}
-
-/// Returns whether the text looks like a variable name. A single letter does not count.
-fn is_name(text: &str) -> bool {
-    text.len() >= 2
-        && text.starts_with(|first: char| first.is_ascii_alphabetic())
-        && text.chars().all(is_name_char)
-}
-
-fn is_user_name(text: &str) -> bool {
-    text.chars().all(|character| is_name_char(character) || character == '-')
-}
-
-fn is_upper_case_name(text: &str) -> bool {
-    is_name(text) && !text.chars().any(|character| character.is_ascii_lowercase())
-}
-
-/// Finds `$NAME`. In the middle of a file name, only an upper-case name counts, because names such
-/// as `Outer$Inner.class` are common.
-fn has_variable(text: &str) -> bool {
-    around_each(text, '$').any(|(before, after)| {
-        let name = after.split(|character| !is_name_char(character)).next().unwrap_or_default();
-        let starts_path_segment = before.is_empty() || before.ends_with('/');
-        is_upper_case_name(name) || (is_name(name) && starts_path_segment)
-    })
-}
-
-/// Finds `%NAME%`, but not the percent-encoding in `caf%C3%A9`.
-fn has_windows_variable(text: &str) -> bool {
-    // The text before the first `%` cannot be a name between two `%`.
-    let Some((_, after_first)) = text.split_once('%') else { return false };
-    around_each(after_first, '%').any(|(name, after)| {
-        let is_percent_encoding = after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-        is_name(name) && !is_percent_encoding
-    })
-}
-
-/// Returns the parts before and after each separator. For example, `a$b$c` yields `(a, b)` and
-/// `(b, c)`.
-fn around_each(text: &str, separator: char) -> impl Iterator<Item = (&str, &str)> {
-    text.split(separator).zip(text.split(separator).skip(1))
 }
 
 #[cfg(test)]
