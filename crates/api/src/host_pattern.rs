@@ -59,9 +59,17 @@ impl HostPattern {
 
         // An entry such as `10.0.0.0/8` is a subnet, and must not be read as a host with a path.
         let is_subnet = scheme.is_none() && path.parse::<u8>().is_ok();
-        let is_scheme_valid = scheme.is_none_or(|scheme| scheme.split('+').all(is_host_name));
-        let is_port_valid = port.is_none_or(|port| port == "*" || port.parse::<u16>().is_ok());
-        if is_subnet || !is_scheme_valid || !is_port_valid {
+        if is_subnet {
+            return None;
+        }
+        if let Some(scheme) = scheme
+            && !is_scheme(scheme)
+        {
+            return None;
+        }
+        if let Some(port) = port
+            && !is_port_pattern(port)
+        {
             return None;
         }
 
@@ -92,7 +100,7 @@ impl HostPattern {
 
         let scheme_matches = match &self.scheme {
             Some(expected) => expected == scheme,
-            None => default_port.is_some(),
+            None => matches!(scheme, "http" | "https"),
         };
         let expected_port = self.port.as_deref().or(default_port);
         let actual_port = port.or(default_port);
@@ -102,12 +110,12 @@ impl HostPattern {
     }
 
     fn matches_name(&self, name: &str) -> bool {
-        match self.host.strip_prefix("*.") {
-            Some(domain) => name.split_once('.').is_some_and(|(label, rest)| {
-                is_host_name(label) && rest.eq_ignore_ascii_case(domain)
-            }),
-            None => name.eq_ignore_ascii_case(&self.host),
-        }
+        let Some(wildcard_domain) = self.host.strip_prefix("*.") else {
+            return name.eq_ignore_ascii_case(&self.host);
+        };
+
+        let Some((first_label, domain)) = name.split_once('.') else { return false };
+        is_host_name(first_label) && domain.eq_ignore_ascii_case(wildcard_domain)
     }
 }
 
@@ -134,12 +142,22 @@ pub(crate) fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
 
 /// Returns a pattern's host with any IPv6 address in brackets, or `None` if the host is invalid.
 fn normalize_host(host: &str) -> Option<String> {
-    let Ok(address) = host.trim_matches(['[', ']']).parse::<Ipv6Addr>() else {
-        let name = host.strip_prefix("*.").unwrap_or(host);
-        return is_host_name(name).then(|| host.to_owned());
-    };
+    if let Ok(address) = host.trim_matches(['[', ']']).parse::<Ipv6Addr>() {
+        let has_brackets = host.starts_with('[');
+        return Some(if has_brackets { host.to_owned() } else { format!("[{address}]") });
+    }
 
-    Some(if host.starts_with('[') { host.to_owned() } else { format!("[{address}]") })
+    let name = host.strip_prefix("*.").unwrap_or(host);
+    is_host_name(name).then(|| host.to_owned())
+}
+
+/// Accepts schemes such as `https`, `chrome-extension` and `web+app`.
+fn is_scheme(scheme: &str) -> bool {
+    scheme.split('+').all(is_host_name)
+}
+
+fn is_port_pattern(port: &str) -> bool {
+    port == "*" || port.parse::<u16>().is_ok()
 }
 
 fn is_host_name(name: &str) -> bool {

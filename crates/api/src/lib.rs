@@ -3,7 +3,7 @@
 //! Each endpoint has a handler in `views` that parses the request, makes one service call, and
 //! serializes the response. This crate does not depend on a storage backend, the settings, or the
 //! command line. The OpenAPI document (`openapi.json`) defines the wire contract, `operation.rs`
-//! lists the operations, and `problem.rs` lists the problem types.
+//! lists the operations, and `problem/kind.rs` lists the problem types.
 
 mod allowed_hosts;
 mod app;
@@ -14,16 +14,19 @@ mod host_pattern;
 mod hyper_fallback;
 mod limits;
 mod metrics;
+mod middleware;
 mod openapi;
 mod operation;
 mod options;
 mod origins;
+mod panics;
 mod peer_upgrade;
 mod problem;
 mod readiness;
 mod request;
 mod request_id;
 mod request_log;
+mod request_trace;
 mod response;
 mod serializers;
 mod serve;

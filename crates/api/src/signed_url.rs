@@ -3,7 +3,7 @@
 //! A signed URL has the format `TARGET[&filename=NAME]&link=SIGNATURE`. The signature covers
 //! everything that precedes it. The service tier creates and verifies signatures.
 
-use http::{HeaderValue, Uri, header};
+use http::{HeaderMap, HeaderValue, Uri, header};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::{
@@ -33,11 +33,15 @@ const REWRITTEN_BY_BROWSERS: &AsciiSet = &CONTROLS
 /// Builds the string to sign from a path, its query, and a file name. The result is encoded so that
 /// browsers send it unchanged.
 pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
-    let path = utf8_percent_encode(path, REWRITTEN_BY_BROWSERS).to_string();
+    let path = encode_like_browser(path);
     match filename {
         Some(name) => append(&path, FILENAME, &utf8_percent_encode(name, ENCODED).to_string()),
         None => path,
     }
+}
+
+fn encode_like_browser(path: &str) -> String {
+    utf8_percent_encode(path, REWRITTEN_BY_BROWSERS).to_string()
 }
 
 /// Returns the encodings in which a received target may have been signed. They all decode to the
@@ -45,7 +49,8 @@ pub(crate) fn target(path: &str, filename: Option<&str>) -> String {
 pub(crate) fn candidate_encodings(received: &str) -> Vec<String> {
     let mut candidates = Vec::with_capacity(3);
     candidates.push(received.to_owned());
-    candidates.push(target(received, None));
+    // A client may have decoded the characters that `target` encodes.
+    candidates.push(encode_like_browser(received));
 
     // URLs signed by earlier versions contain unencoded apostrophes.
     if let Some((path, query)) = received.split_once('?') {
@@ -111,13 +116,7 @@ impl SignedUrl {
         }
 
         let headers = response.headers_mut();
-        // Only raw values have `Accept-Ranges`. Other responses are JSON and must not be saved with
-        // the extension of an image or an archive, for example.
-        let extension = if headers.contains_key(header::ACCEPT_RANGES) { "" } else { ".json" };
-        let filename = self.filename.or_else(|| {
-            let segment = last_key_segment(&self.uri)?;
-            Some(format!("{segment}{extension}"))
-        });
+        let filename = self.filename.or_else(|| default_filename(&self.uri, headers));
         if let Some(disposition) = filename.as_deref().and_then(disposition) {
             headers.insert(header::CONTENT_DISPOSITION, disposition);
         }
@@ -126,6 +125,16 @@ impl SignedUrl {
             headers.insert(CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
         }
     }
+}
+
+/// Derives a file name from the requested key.
+fn default_filename(uri: &Uri, response_headers: &HeaderMap) -> Option<String> {
+    let segment = last_key_segment(uri)?;
+
+    // Only raw values have `Accept-Ranges`. Other responses are JSON and must not be saved with the
+    // extension of an image or an archive, for example.
+    let is_raw_value = response_headers.contains_key(header::ACCEPT_RANGES);
+    Some(if is_raw_value { segment } else { format!("{segment}.json") })
 }
 
 /// Returns the last segment of the requested key. Segments are separated by slashes, or by colons

@@ -2,6 +2,7 @@
 //! the response. Its OpenAPI description and examples are defined next to it.
 
 mod access;
+mod append_elements;
 mod archive;
 mod backup;
 mod batch;
@@ -21,6 +22,7 @@ mod pages;
 mod patch_value;
 mod probes;
 mod put_value;
+mod range_parameters;
 mod read_many;
 mod read_range;
 mod read_value;
@@ -30,14 +32,41 @@ mod schema;
 mod slow_log;
 mod tokens;
 mod usage;
+mod write_response;
 
 use axum_core::extract::Request;
 
 pub(crate) use self::{
-    access::*, archive::*, backup::*, batch::*, calls::*, changes::*, compaction::*,
-    delete_range::*, delete_value::*, elements::*, health::*, index::*, links::*, members::*,
-    metrics::*, pages::*, patch_value::*, probes::*, put_value::*, read_many::*, read_range::*,
-    read_value::*, redis::*, restore::*, schema::*, slow_log::*, tokens::*, usage::*,
+    access::*,
+    append_elements::*,
+    archive::*,
+    backup::*,
+    batch::*,
+    calls::*,
+    changes::*,
+    compaction::*,
+    delete_range::*,
+    delete_value::*,
+    elements::*,
+    health::*,
+    index::*,
+    links::*,
+    members::*,
+    metrics::*,
+    pages::*,
+    patch_value::*,
+    probes::*,
+    put_value::*,
+    read_many::*,
+    read_range::*,
+    read_value::*,
+    redis::*,
+    restore::*,
+    schema::*,
+    slow_log::*,
+    tokens::*,
+    usage::*,
+    write_response::{put_response, with_key_header},
 };
 use crate::{
     operation::{Operation, with_operations},

@@ -3,47 +3,18 @@
 //!
 //! The parser accepts a strict subset of what hyper accepts, and everything else is passed to hyper
 //! unchanged. It depends only on the input bytes, so tests can compare its results with hyper's.
-//!
-//! Each header has one of three effects:
-//!
-//! - It requires hyper, like `Transfer-Encoding`. The request is then `ParsedRequest::Other`.
-//! - It requires a regular handler, like `If-Match` or any unknown header. The request is still
-//!   simple, and its kind is `General`.
-//! - The fast path interprets it, like `Host`, or ignores it, like `User-Agent`.
 
 use axum_core::body::Body;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri};
 use httparse::{Header, Status};
 
+use super::header_summary::HeaderSummary;
 use crate::{operation::KV, request::query::trim_common_parameters};
 
-/// The maximum size of the request headers, and also of the body.
-const PART_BYTES_MAX: usize = 4 << 10;
-/// The number of decimal digits in `PART_BYTES_MAX`.
-const LENGTH_DIGITS_MAX: usize = 4;
+/// The maximum size of the request line and the headers.
+const HEADER_BYTES_MAX: usize = 4 << 10;
 /// The maximum number of headers.
 const HEADER_COUNT_MAX: usize = 24;
-
-/// Headers that clients and proxies commonly send and that do not affect the response.
-const IGNORED_HEADERS: [&str; 13] = [
-    "user-agent",
-    "accept-encoding",
-    "accept-language",
-    "cache-control",
-    "pragma",
-    "priority",
-    "sec-fetch-mode",
-    "traceparent",
-    "tracestate",
-    "x-forwarded-for",
-    "x-forwarded-host",
-    "x-forwarded-proto",
-    "x-real-ip",
-];
-/// Headers that affect hyper's message framing or connection handling and that this parser does not
-/// interpret.
-const FRAMING_HEADERS: [&str; 7] =
-    ["transfer-encoding", "expect", "upgrade", "te", "trailer", "keep-alive", "proxy-connection"];
 
 /// The result of parsing the start of the input.
 #[derive(Debug, PartialEq, Eq)]
@@ -90,8 +61,13 @@ pub(super) fn targets_single_key(bytes: &[u8]) -> bool {
         return false;
     }
 
-    !target.contains(&b'?')
-        || str::from_utf8(target).is_ok_and(|text| !trim_common_parameters(text).contains('?'))
+    if !target.contains(&b'?') {
+        return true;
+    }
+
+    let Ok(target) = str::from_utf8(target) else { return false };
+    let has_other_parameters = trim_common_parameters(target).contains('?');
+    !has_other_parameters
 }
 
 /// Parses the first request in `bytes`.
@@ -99,8 +75,8 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     let mut fields = [httparse::EMPTY_HEADER; HEADER_COUNT_MAX];
     let mut request = httparse::Request::new(&mut fields);
     let header_len = match request.parse(bytes) {
-        Ok(Status::Complete(header_len)) if header_len <= PART_BYTES_MAX => header_len,
-        Ok(Status::Partial) if bytes.len() <= PART_BYTES_MAX => {
+        Ok(Status::Complete(header_len)) if header_len <= HEADER_BYTES_MAX => header_len,
+        Ok(Status::Partial) if bytes.len() <= HEADER_BYTES_MAX => {
             return ParsedRequest::Partial { has_headers: false };
         }
         _ => return ParsedRequest::Other,
@@ -113,14 +89,15 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     };
 
     let request_len = header_len + length;
-    match (bytes.get(header_len..request_len), bytes.get(..request_len)) {
-        (Some(body), Some(bytes)) => {
-            ParsedRequest::Simple(SimpleRequest { kind, key, host, authorization, body, bytes })
-        }
-        _ => ParsedRequest::Partial { has_headers: true },
-    }
+    let Some(bytes) = bytes.get(..request_len) else {
+        return ParsedRequest::Partial { has_headers: true };
+    };
+
+    let (_, body) = bytes.split_at(header_len);
+    ParsedRequest::Simple(SimpleRequest { kind, key, host, authorization, body, bytes })
 }
 
+/// What the request line and the headers of a simple request contain.
 struct SimpleRequestHeaders<'a> {
     kind: SimpleRequestKind,
     key: &'a str,
@@ -131,6 +108,7 @@ struct SimpleRequestHeaders<'a> {
 }
 
 impl<'a> SimpleRequestHeaders<'a> {
+    /// Returns `None` if the request is not simple.
     fn from_request(request: &httparse::Request<'_, 'a>) -> Option<Self> {
         let method = request.method?;
         let key = key_in_target(request.path?)?;
@@ -140,7 +118,7 @@ impl<'a> SimpleRequestHeaders<'a> {
         }
 
         let HeaderSummary { host, authorization, content_length, has_content_type, needs_handler } =
-            HeaderSummary::scan(request.headers)?;
+            HeaderSummary::scan(request.headers).ok()?;
         let length = content_length.unwrap_or(0);
 
         if method == "GET" && length > 0 {
@@ -161,78 +139,12 @@ impl<'a> SimpleRequestHeaders<'a> {
     }
 }
 
-/// The information that the fast path needs from the headers of a request.
-#[derive(Default)]
-struct HeaderSummary<'a> {
-    host: Option<&'a [u8]>,
-    authorization: Option<&'a [u8]>,
-    content_length: Option<usize>,
-    /// Whether the request has a `Content-Type`. A type other than JSON also sets `needs_handler`.
-    has_content_type: bool,
-    /// Whether the request has a header that only the regular handlers interpret.
-    needs_handler: bool,
-}
-
-impl<'a> HeaderSummary<'a> {
-    /// Returns `None` if one of the headers requires hyper.
-    fn scan(headers: &[Header<'a>]) -> Option<Self> {
-        let mut summary = Self::default();
-        for &Header { name, value } in headers {
-            summary.add(name, value)?;
-        }
-        Some(summary)
-    }
-
-    /// Adds one header. Returns `None` if the header requires hyper.
-    #[inline]
-    fn add(&mut self, name: &str, value: &'a [u8]) -> Option<()> {
-        if name.eq_ignore_ascii_case("host") {
-            if self.host.is_some() {
-                return None;
-            }
-            self.host = Some(value);
-        } else if name.eq_ignore_ascii_case("content-length") {
-            if self.content_length.is_some() {
-                return None;
-            }
-            self.content_length = Some(parse_content_length(value)?);
-        } else if name.eq_ignore_ascii_case("connection") {
-            if !value.eq_ignore_ascii_case(b"keep-alive") {
-                return None;
-            }
-        } else if FRAMING_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known)) {
-            return None;
-        } else {
-            self.add_application_header(name, value);
-        }
-        Some(())
-    }
-
-    /// Adds a header that never requires hyper, but may require a regular handler.
-    #[inline]
-    fn add_application_header(&mut self, name: &str, value: &'a [u8]) {
-        if name.eq_ignore_ascii_case("authorization") {
-            let is_repeated = self.authorization.is_some();
-            self.needs_handler |= is_repeated;
-            self.authorization = Some(value);
-        } else if name.eq_ignore_ascii_case("content-type") {
-            let is_repeated = self.has_content_type;
-            self.needs_handler |= is_repeated || value != b"application/json";
-            self.has_content_type = true;
-        } else if name.eq_ignore_ascii_case("accept") {
-            let selects_json = value == b"*/*" || value == b"application/json";
-            self.needs_handler |= !selects_json;
-        } else {
-            let is_ignored = IGNORED_HEADERS.iter().any(|known| name.eq_ignore_ascii_case(known));
-            self.needs_handler |= !is_ignored;
-        }
-    }
-}
-
 /// Returns the percent-encoded key of a request target. Returns `None` if the target has no key,
 /// has a query parameter other than the common ones, or contains an ambiguous byte.
 fn key_in_target(target: &str) -> Option<&str> {
-    let (path, query) = target.split_at_checked(trim_common_parameters(target).len())?;
+    // Any other query parameter stays in `path`, where its `?` counts as an ambiguous byte.
+    let path_len = trim_common_parameters(target).len();
+    let (path, query) = target.split_at_checked(path_len)?;
     let key = path.strip_prefix(KV)?;
 
     let mut after_question_mark = query.bytes().skip(1);
@@ -249,15 +161,6 @@ const fn is_unambiguous_path_byte(byte: u8) -> bool {
             byte,
             b'-' | b'.' | b'_' | b'~' | b':' | b'/' | b'%' | b'@' | b'+' | b',' | b'=' | b'!'
         )
-}
-
-fn parse_content_length(digits: &[u8]) -> Option<usize> {
-    if !(1..=LENGTH_DIGITS_MAX).contains(&digits.len()) || !digits.iter().all(u8::is_ascii_digit) {
-        return None;
-    }
-
-    let length = std::str::from_utf8(digits).ok()?.parse().ok()?;
-    (length <= PART_BYTES_MAX).then_some(length)
 }
 
 impl SimpleRequest<'_> {

@@ -70,18 +70,18 @@ impl<'a> ResponseBuffer<'a> {
         self.bytes.shrink_to(RETAINED_BYTES_MAX);
     }
 
-    /// Appends a response from a regular handler. If the response is too long or closes the
-    /// connection, it is returned instead so that hyper can send it.
+    /// Returns whether `push_response` can buffer a response. hyper must send a response that is
+    /// long or that closes the connection.
+    pub(super) fn accepts(response: &Response) -> bool {
+        let Some(length) = response.body().size_hint().exact() else { return false };
+        length <= BODY_BYTES_MAX && !response.headers().contains_key(header::CONNECTION)
+    }
+
+    /// Appends a response from a regular handler.
     pub(super) async fn push_response(
         &mut self,
         response: Response,
-    ) -> Result<Option<Response>, axum_core::Error> {
-        let is_short =
-            response.body().size_hint().exact().is_some_and(|length| length <= BODY_BYTES_MAX);
-        if !is_short || response.headers().contains_key(header::CONNECTION) {
-            return Ok(Some(response));
-        }
-
+    ) -> Result<(), axum_core::Error> {
         let (head, body) = response.into_parts();
         let body = body.collect().await?.to_bytes();
 
@@ -94,7 +94,7 @@ impl<'a> ResponseBuffer<'a> {
         self.finish_headers(has_length.then_some(body.len()));
 
         self.bytes.extend_from_slice(&body);
-        Ok(None)
+        Ok(())
     }
 
     /// Appends the headers common to all responses and the blank line that ends the headers.

@@ -20,7 +20,7 @@ use kvstore_service::Element;
 use kvstore_types::{CollectionKind, Value};
 
 use super::{
-    body::{BodyLimit, ReceivedBody, receive, receive_with_allowance, too_large},
+    body::{BodyLength, BodyLimit, ReceivedBody, SizeLimits, receive, receive_within, too_large},
     headers::{body_type, expect_json},
 };
 use crate::{
@@ -51,7 +51,8 @@ pub(crate) async fn receive_document<'a>(
 
     // The size limit applies only to the attachment, so the line of JSON gets an extra allowance.
     let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(ESCAPED_SIZE_FACTOR));
-    let mut received = receive_with_allowance(api, headers, body, limit, allowance).await?;
+    let size_limits = SizeLimits::with_attachment(api, limit, allowance);
+    let mut received = receive_within(api, headers, body, size_limits).await?;
 
     let mut bytes = Bytes::from(std::mem::take(&mut received.bytes));
     let line_feed = bytes.iter().take(allowance).position(|byte| *byte == b'\n');
@@ -61,7 +62,7 @@ pub(crate) async fn receive_document<'a>(
     let attachment = bytes;
 
     if attachment.len() > limit.bytes {
-        return Err(too_large(limit, None));
+        return Err(too_large(limit, BodyLength::Received(attachment.len() as u64)));
     }
     Ok((received, Some(attachment)))
 }

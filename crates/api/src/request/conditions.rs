@@ -1,92 +1,20 @@
-//! Parses and evaluates the preconditions of reads, writes and batch items: `If-Match`,
-//! `If-None-Match`, and the date conditions (RFC 9110, 13).
-//!
-//! An entry's ETag is its revision. Revision 5 has the ETag `"5"` as JSON, and `"5-raw"` as a raw
-//! value.
-//!
-//! A compressing proxy may change the ETag `"5"` to `W/"5"` or `"5-gzip"`. This server never
-//! applies a content coding, so it treats both as revision 5.
+//! Parses the preconditions of writes and batch items: `If-Match`, `If-None-Match` and
+//! `If-Unmodified-Since` (RFC 9110, 13). An entry's ETag is its revision. The submodule `read`
+//! evaluates the preconditions of reads.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
-use kvstore_types::{Condition, Revision, Timestamp};
+mod read;
+mod validators;
 
-use crate::{
-    problem::{ApiProblem, ProblemKind},
-    serializers::time::parse_http_date,
-};
+use http::{HeaderMap, header};
+use kvstore_types::Condition;
 
-/// The suffixes that Apache, lighttpd, Caddy and Jetty append to an ETag, after one or two hyphens.
-const CODINGS: [&str; 4] = ["gzip", "br", "zstd", "deflate"];
+pub(crate) use self::read::{PreconditionOutcome, evaluate_read};
+use self::validators::{opaque_tag, parse_date_header, revision};
+use crate::problem::{ApiProblem, ProblemKind};
 
-/// The result of evaluating a read's preconditions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PreconditionOutcome {
-    Passed,
-    /// The client already has the current version (304).
-    NotModified,
-    /// A precondition failed (412).
-    Failed,
-}
-
-/// Evaluates the preconditions of a GET or HEAD in the order given by RFC 9110, 13.2.2. A malformed
-/// ETag never matches, and a malformed date is ignored.
-pub(crate) fn evaluate_read(
-    headers: &HeaderMap,
-    etag: impl Fn() -> HeaderValue,
-    modified: Option<Timestamp>,
-) -> PreconditionOutcome {
-    let is_expected_version = if headers.contains_key(header::IF_MATCH) {
-        // `If-Match` asks about the revision, so the ETag of either format matches.
-        list_matches(headers, &header::IF_MATCH, &etag(), strip_raw_suffix)
-    } else {
-        is_unmodified(headers, &header::IF_UNMODIFIED_SINCE, modified).unwrap_or(true)
-    };
-    if !is_expected_version {
-        return PreconditionOutcome::Failed;
-    }
-
-    let is_cached = if headers.contains_key(header::IF_NONE_MATCH) {
-        // A cached copy is valid only for its own format, so the `-raw` suffix must match too.
-        list_matches(headers, &header::IF_NONE_MATCH, &etag(), |tag| tag)
-    } else {
-        is_unmodified(headers, &header::IF_MODIFIED_SINCE, modified).unwrap_or(false)
-    };
-    if is_cached { PreconditionOutcome::NotModified } else { PreconditionOutcome::Passed }
-}
-
-/// Returns whether `modified` is no later than the date in the header `name`, or `None` if either
-/// date is unavailable.
-fn is_unmodified(
-    headers: &HeaderMap,
-    name: &HeaderName,
-    modified: Option<Timestamp>,
-) -> Option<bool> {
-    let modified = modified?;
-    let date = parse_date_header(headers, name)?;
-    Some(modified.whole_seconds() <= date.whole_seconds())
-}
-
-/// Returns whether the header `name` contains `*` or the current ETag.
-fn list_matches(
-    headers: &HeaderMap,
-    name: &HeaderName,
-    etag: &HeaderValue,
-    normalize: fn(&str) -> &str,
-) -> bool {
-    let current = normalize(opaque_tag(etag.to_str().unwrap_or_default()));
-    let lists = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
-    lists
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
-        .any(|tag| tag == "*" || normalize(opaque_tag(tag)) == current)
-}
-
-/// Parses a date header. Returns `None` if it is missing, repeated, or malformed.
-fn parse_date_header(headers: &HeaderMap, name: &HeaderName) -> Option<Timestamp> {
-    let mut values = headers.get_all(name).into_iter();
-    let first = values.next()?;
-    if values.next().is_some() { None } else { parse_http_date(first.to_str().ok()?.trim()) }
-}
+/// The conditional headers that a write of a single key may have.
+const ALLOWED_ON_WRITE: &[&str] =
+    &["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range"];
 
 /// Parses the condition of a PUT, PATCH or DELETE.
 ///
@@ -94,12 +22,7 @@ fn parse_date_header(headers: &HeaderMap, name: &HeaderName) -> Option<Timestamp
 /// Fails if both ETag conditions are present, a condition is not supported, or an `If-` header is
 /// unknown, because a condition must never be silently ignored.
 pub(crate) fn parse_write_condition(headers: &HeaderMap) -> Result<Option<Condition>, ApiProblem> {
-    reject_unknown(headers, |name| {
-        matches!(
-            name,
-            "if-match" | "if-none-match" | "if-modified-since" | "if-unmodified-since" | "if-range"
-        )
-    })?;
+    reject_conditions_except(headers, ALLOWED_ON_WRITE)?;
 
     let match_tag = single_value(headers, &header::IF_MATCH)?;
     let none_match_tag = single_value(headers, &header::IF_NONE_MATCH)?;
@@ -134,14 +57,14 @@ fn unmodified_since(headers: &HeaderMap) -> Result<Option<Condition>, ApiProblem
 /// # Errors
 /// Fails if the request has any `If-` header.
 pub(crate) fn reject_on_batch(headers: &HeaderMap) -> Result<(), ApiProblem> {
-    reject_unknown(headers, |_| false)
+    reject_conditions_except(headers, &[])
 }
 
-fn reject_unknown(headers: &HeaderMap, known: impl Fn(&str) -> bool) -> Result<(), ApiProblem> {
+fn reject_conditions_except(headers: &HeaderMap, allowed: &[&str]) -> Result<(), ApiProblem> {
     let unknown = headers
         .keys()
         .map(http::HeaderName::as_str)
-        .find(|name| name.starts_with("if-") && !known(name));
+        .find(|name| name.starts_with("if-") && !allowed.contains(name));
 
     match unknown {
         None => Ok(()),
@@ -190,46 +113,14 @@ pub(crate) fn if_none_match(text: &str) -> Result<Condition, &'static str> {
     if text == "*" { Ok(Condition::Absent) } else { Err("If-None-Match must be * for a write.") }
 }
 
-fn revision(tag: &str) -> Option<Revision> {
-    let digits = strip_raw_suffix(tag);
-    // `parse` would also accept a plus sign or leading zeros.
-    let has_only_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
-    let has_leading_zero = digits.len() > 1 && digits.starts_with('0');
-    if !has_only_digits || has_leading_zero {
-        return None;
-    }
-
-    digits.parse().ok().map(Revision)
-}
-
-/// Removes the quotes from an ETag, along with any `W/` prefix or coding suffix that a proxy added.
-/// An unquoted ETag is returned unchanged.
-fn opaque_tag(tag: &str) -> &str {
-    let strong = tag.strip_prefix("W/").unwrap_or(tag);
-    let Some(unquoted) = strong.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
-        return tag;
-    };
-
-    let without_coding =
-        CODINGS.iter().find_map(|coding| unquoted.strip_suffix(*coding)?.strip_suffix('-'));
-    match without_coding {
-        // The coding may follow two hyphens, as in `5--gzip`.
-        Some(tag) => tag.strip_suffix('-').unwrap_or(tag),
-        None => unquoted,
-    }
-}
-
-/// Removes the `-raw` suffix, because the JSON and raw formats of an entry have the same revision.
-fn strip_raw_suffix(tag: &str) -> &str {
-    tag.strip_suffix("-raw").unwrap_or(tag)
-}
-
 fn bad_condition(detail: &'static str) -> ApiProblem {
     ApiProblem::new(ProblemKind::BadCondition, detail)
 }
 
 #[cfg(test)]
 mod tests {
+    use kvstore_types::Revision;
+
     use super::*;
 
     #[test]

@@ -126,14 +126,18 @@ pub(crate) fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyK
 /// Returns whether the client sent `Prefer: return=minimal`. If a preference is repeated, the first
 /// occurrence applies (RFC 7240, 2).
 pub(crate) fn prefers_minimal(headers: &HeaderMap) -> bool {
-    let values = headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
-    let mut preferences = values.flat_map(|value| value.split(',')).map(|preference| {
-        let preference = preference.split(';').next().unwrap_or_default();
-        preference.split_once('=').unwrap_or((preference, ""))
-    });
-
-    let wanted = preferences.find(|(name, _)| name.trim().eq_ignore_ascii_case("return"));
-    wanted.is_some_and(|(_, value)| value.trim().trim_matches('"').eq_ignore_ascii_case("minimal"))
+    for header in headers.get_all("prefer") {
+        let Ok(preferences) = header.to_str() else { continue };
+        for preference in preferences.split(',') {
+            let without_parameters = preference.split(';').next().unwrap_or_default();
+            let (name, value) =
+                without_parameters.split_once('=').unwrap_or((without_parameters, ""));
+            if name.trim().eq_ignore_ascii_case("return") {
+                return value.trim().trim_matches('"').eq_ignore_ascii_case("minimal");
+            }
+        }
+    }
+    false
 }
 
 #[cfg(test)]

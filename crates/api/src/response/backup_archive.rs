@@ -2,34 +2,31 @@
 //! `kvstore_types::backup`. A blocking thread reads the files a few chunks ahead of the client, and
 //! the transfer is rate limited.
 //!
-//! The thread runs `send`, and its data flows through `TarWriter`, `ChunkWriter` and a bounded
-//! channel to `BackupBodyState`, which applies the rate limit. Each backup holds one of a limited
-//! number of *permits*. The service *revokes* a transfer to take its permit back or because the
-//! disk is full, which stops the thread.
+//! The thread stops early in three cases:
 //!
-//! If the client disconnects or the server shuts down, the body is dropped and the thread stops at
-//! its next send. A client that stops reading loses its backup permit when another client needs
-//! one. If a file cannot be read, the response is aborted so that the client cannot mistake it for
-//! a complete backup.
+//! - The body is dropped, because the client disconnects or the server shuts down.
+//! - The service *revokes* the transfer, because the disk is full, or because the client has stopped
+//!   reading and another client needs one of the few permits for backups.
+//! - A file cannot be read. The response is then aborted, so that it cannot pass for complete.
 
-use std::{
-    io::{self, BufReader, Read, Write},
-    sync::Arc,
-    time::Duration,
-};
+mod chunk_writer;
+mod tar_writer;
+
+use std::{io, sync::Arc, time::Duration};
 
 use axum_core::body::Body;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::stream;
 use kvstore_service::{BackupTransfer, PreparedBackup, Reservation};
-use kvstore_types::{
-    backup::{ChecksumHasher, ChecksumList, MANIFEST, SUMS},
-    limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_MAX},
-};
+use kvstore_types::limits::BACKUP_PIECES_MAX;
 use tokio::{
-    runtime::Handle,
     sync::mpsc::{Receiver, Sender, channel},
     time::Instant,
+};
+
+use self::{
+    chunk_writer::{BackupChunk, ChunkWriter},
+    tar_writer::write_archive,
 };
 
 /// The rate limit of a backup transfer.
@@ -41,13 +38,13 @@ pub(crate) struct TransferRate {
 
 impl TransferRate {
     fn duration_for(self, bytes: usize) -> Duration {
-        let nanos =
-            (bytes as u128 * 1_000_000_000).checked_div(self.bytes_per_second.into()).unwrap_or(0);
+        if self.bytes_per_second == 0 {
+            return Duration::ZERO;
+        }
+        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.bytes_per_second);
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
     }
 }
-
-type BackupChunk = io::Result<Bytes>;
 
 /// Returns a response body that streams `backup`.
 pub(crate) fn body(backup: PreparedBackup, rate: TransferRate) -> Body {
@@ -79,8 +76,7 @@ impl BackupBodyState {
         self.transfer.record_chunk_read();
         let chunk = match self.chunks.recv().await {
             Some(chunk) => chunk,
-            // A transfer is revoked if the disk is full or another backup needs its permit. Return
-            // an error, because the archive would otherwise appear to be complete.
+            // Return an error, because the archive would otherwise appear to be complete.
             None if self.transfer.revoked().is_cancelled() => Err(io::ErrorKind::TimedOut.into()),
             None => return None,
         };
@@ -105,7 +101,7 @@ fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
         "sending backup"
     );
 
-    let Err(error) = write(&backup, out) else {
+    let Err(error) = write_archive(&backup, ChunkWriter::new(out, backup.transfer())) else {
         tracing::info!(revision, seconds = started.elapsed().as_secs(), "backup sent");
         return;
     };
@@ -126,118 +122,5 @@ fn send(backup: PreparedBackup, out: &Sender<BackupChunk>) {
         tracing::error!(revision, %error, "backup failed; check the disk");
         // The send fails only if the client has disconnected, which is harmless.
         let _ = out.blocking_send(Err(error));
-    }
-}
-
-fn write(backup: &PreparedBackup, out: &Sender<BackupChunk>) -> io::Result<()> {
-    let manifest = backup.manifest();
-    let mut archive = TarWriter {
-        tar: tar::Builder::new(ChunkWriter {
-            out,
-            transfer: backup.transfer(),
-            chunk: BytesMut::with_capacity(BACKUP_PIECE_BYTES),
-        }),
-        checksums: ChecksumList::default(),
-        mtime: u64::try_from(manifest.stamp().as_micros() / 1_000_000).unwrap_or(0),
-    };
-
-    let manifest_json = manifest.to_json();
-    archive.append(MANIFEST, manifest_json.len() as u64, &*manifest_json)?;
-    for file in &manifest.files {
-        let path = file.path();
-        let contents = BufReader::with_capacity(BACKUP_PIECE_BYTES, backup.open(file)?);
-        archive.append(&path, file.bytes, contents)?;
-    }
-    archive.finish()
-}
-
-struct TarWriter<'a> {
-    tar: tar::Builder<ChunkWriter<'a>>,
-    checksums: ChecksumList,
-    /// The modification time of the tar entries, in Unix seconds.
-    mtime: u64,
-}
-
-impl TarWriter<'_> {
-    fn append(&mut self, path: &str, bytes: u64, contents: impl Read) -> io::Result<()> {
-        let mut contents =
-            ChecksumReader { inner: contents.take(bytes), hasher: ChecksumHasher::default() };
-
-        let mut header = tar::Header::new_gnu();
-        header.set_size(bytes);
-        header.set_mode(0o600);
-        header.set_mtime(self.mtime);
-        self.tar.append_data(&mut header, path, &mut contents)?;
-
-        let missing = contents.inner.limit();
-        if missing > 0 {
-            return Err(io::Error::new(
-                io::ErrorKind::UnexpectedEof,
-                format!("{path} ended {missing} bytes early"),
-            ));
-        }
-
-        self.checksums.add(path, contents.hasher.finish());
-        Ok(())
-    }
-
-    fn finish(mut self) -> io::Result<()> {
-        let checksums = self.checksums.to_text();
-        self.append(SUMS, checksums.len() as u64, checksums.as_bytes())?;
-        self.tar.into_inner()?.flush()
-    }
-}
-
-/// A reader that computes the checksum of the bytes that pass through it.
-struct ChecksumReader<R> {
-    inner: io::Take<R>,
-    hasher: ChecksumHasher,
-}
-
-impl<R: Read> Read for ChecksumReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let length = self.inner.read(buffer)?;
-        let filled = buffer
-            .get(..length)
-            .ok_or_else(|| io::Error::other("a read returned more bytes than its buffer holds"))?;
-        self.hasher.update(filled);
-        Ok(length)
-    }
-}
-
-/// A writer that sends its input to the channel in fixed-size chunks.
-struct ChunkWriter<'a> {
-    out: &'a Sender<BackupChunk>,
-    transfer: Arc<BackupTransfer>,
-    chunk: BytesMut,
-}
-
-impl Write for ChunkWriter<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = BACKUP_PIECE_BYTES - self.chunk.len();
-        // Input that is shorter than the remaining room is accepted completely.
-        let accepted = bytes.get(..room).unwrap_or(bytes);
-        self.chunk.extend_from_slice(accepted);
-
-        if self.chunk.len() == BACKUP_PIECE_BYTES {
-            self.flush()?;
-        }
-        Ok(accepted.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        if self.chunk.is_empty() {
-            return Ok(());
-        }
-
-        let chunk = std::mem::replace(&mut self.chunk, BytesMut::with_capacity(BACKUP_PIECE_BYTES));
-        let is_sent = Handle::current().block_on(async {
-            tokio::select! {
-                biased;
-                () = self.transfer.revoked().cancelled() => false,
-                sent = self.out.send(Ok(chunk.freeze())) => sent.is_ok(),
-            }
-        });
-        if is_sent { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
     }
 }

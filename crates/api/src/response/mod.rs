@@ -2,6 +2,7 @@
 
 pub(crate) mod backup_archive;
 pub(crate) mod headers;
+pub(crate) mod unknown_length;
 
 /// An HTTP response.
 pub(crate) type Response = http::Response<axum_core::body::Body>;

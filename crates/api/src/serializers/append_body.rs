@@ -6,7 +6,10 @@ use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl, limits::ELEME
 use serde_json::value::RawValue;
 
 use super::{
-    entry_metadata::read_expires_at, json, redis_name::read_redis_name, ttl_input::TtlInput,
+    entry_metadata::read_expires_at,
+    json::{self, ROOT},
+    redis_name::read_redis_name,
+    ttl_input::TtlInput,
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
@@ -60,7 +63,7 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
         redis_name,
         stage,
         commit,
-    ] = json::fields(text, "", &FIELDS, errors)?;
+    ] = json::fields(text, ROOT, &FIELDS, errors)?;
 
     let kind = read_kind(kind, errors);
     let element_count = bounded_length(elements, "elements", errors);
@@ -68,20 +71,15 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
     let replace = read_flag(replace, "replace", errors);
     let commit = read_flag(commit, "commit", errors);
     let last_id: Option<String> =
-        json::optional_field(last_id, "", "last_id", "a string such as \"1-0\"", errors);
+        json::optional_field(last_id, ROOT, "last_id", "a string such as \"1-0\"", errors);
     let groups = groups.and_then(|raw| read_groups(raw, errors)).unwrap_or_default();
     let expiry = read_expiry(ttl, expires_at, errors);
 
-    // `stage` names a hidden copy of the collection that several appends can build up. `commit`
-    // moves that copy to the key.
-    if commit && stage.is_none() {
-        errors.push("/commit", "requires stage");
-    }
-    let stage = json::optional_field(stage, "", "stage", "a string", errors);
+    let stage = read_stage(stage, commit, errors);
     let extras = AppendExtras {
-        name: redis_name.and_then(|raw| read_redis_name(raw, key, "", errors)),
+        name: redis_name.and_then(|raw| read_redis_name(raw, key, ROOT, errors)),
         attached: None,
-        stage: stage.map(if commit { AppendStage::Commit } else { AppendStage::Build }),
+        stage,
     };
 
     let kind = kind?;
@@ -114,7 +112,7 @@ fn read_fields(text: &str, key: &Key, errors: &mut ValidationErrors) -> Option<P
 fn read_kind(raw: Option<&RawValue>, errors: &mut ValidationErrors) -> Option<CollectionKind> {
     const NAMES: &str = "list, set, zset, stream or hash";
 
-    let name: String = json::required_field(raw, "", "type", NAMES, errors)?;
+    let name: String = json::required_field(raw, ROOT, "type", NAMES, errors)?;
     let kind = CollectionKind::from_name(&name);
     if kind.is_none() {
         errors.push("/type", format!("must be {NAMES}"));
@@ -124,12 +122,12 @@ fn read_kind(raw: Option<&RawValue>, errors: &mut ValidationErrors) -> Option<Co
 
 /// Reads a boolean field, which is false if it is omitted or invalid.
 fn read_flag(raw: Option<&RawValue>, name: &str, errors: &mut ValidationErrors) -> bool {
-    json::optional_field(raw, "", name, "true or false", errors).unwrap_or(false)
+    json::optional_field(raw, ROOT, name, "true or false", errors).unwrap_or(false)
 }
 
 fn read_groups(raw: &RawValue, errors: &mut ValidationErrors) -> Option<Vec<GroupRecord>> {
     bounded_length(Some(raw), "groups", errors)?;
-    json::field(raw, || json::pointer("", "groups"), "an array of consumer group records", errors)
+    json::field(raw, || json::pointer(ROOT, "groups"), "an array of consumer group records", errors)
 }
 
 /// Reads the expiry. `ttl` takes precedence over `expires_at`.
@@ -138,17 +136,30 @@ fn read_expiry(
     expires_at: Option<&RawValue>,
     errors: &mut ValidationErrors,
 ) -> Expiry {
-    let deadline = read_expires_at(expires_at, "", errors).map(Ttl::until);
-    let ttl = ttl.and_then(|raw| TtlInput::read(raw, "", errors));
+    let deadline = read_expires_at(expires_at, ROOT, errors).map(Ttl::until);
+    let ttl = ttl.and_then(|raw| TtlInput::read(raw, ROOT, errors));
 
-    if ttl.is_none() && deadline.is_some() {
-        return Expiry::Set(deadline);
+    match ttl {
+        None if deadline.is_some() => Expiry::Set(deadline),
+        Some(TtlInput::Keep) => Expiry::Keep,
+        // Apart from "keep", an append treats `ttl` as a patch does.
+        ttl => TtlInput::expiry_for_patch(ttl, || ROOT.to_owned(), errors),
     }
-    // An append treats `ttl` as a patch does, except that it also accepts "keep".
-    if matches!(ttl, Some(TtlInput::Keep)) {
-        return Expiry::Keep;
+}
+
+/// Reads `stage`, which names a hidden copy of the collection that several appends can build up.
+/// `commit` moves that copy to the key.
+fn read_stage(
+    raw: Option<&RawValue>,
+    commit: bool,
+    errors: &mut ValidationErrors,
+) -> Option<AppendStage> {
+    if commit && raw.is_none() {
+        errors.push("/commit", "requires stage");
     }
-    TtlInput::expiry_for_patch(ttl, String::new, errors)
+
+    let name = json::optional_field(raw, ROOT, "stage", "a string", errors)?;
+    Some(if commit { AppendStage::Commit(name) } else { AppendStage::Build(name) })
 }
 
 /// Returns the length of the array `name`, or records an error if it is missing, is not an array or

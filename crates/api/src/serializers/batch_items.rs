@@ -1,36 +1,21 @@
 //! Parses and validates the JSON body of a batch request.
 //!
-//! 1. serde parses the body in a single pass if every item has the common form, `BatchItemInput`.
-//!    Otherwise, that result is discarded and `parse_batch_by_field` starts again.
-//! 2. Either parser produces one `DraftItem`, which is not validated yet, for each item.
-//! 3. `CheckedItems::add` validates each draft, and keeps either the item or its errors.
-//! 4. `WriteBatch::new` checks the valid items for duplicate keys. It runs even if other items were
-//!    invalid, so that one response lists both kinds of error.
+//! The body is parsed in a single pass if every item has the common form, and otherwise again field
+//! by field. The valid items are then checked for duplicate keys even if other items were invalid,
+//! so that one response lists both kinds of error.
 
+mod checked_items;
+mod common_form;
 mod draft_item;
-
-use std::fmt;
+mod if_match;
+mod validation;
 
 use bytes::Bytes;
 use kvstore_service::LongName;
-use kvstore_types::{
-    BatchError, IdempotencyKey, Item, Key, Mutation, WriteBatch, limits::BATCH_ITEMS_MAX,
-};
-use serde::{
-    Deserialize, Deserializer,
-    de::{SeqAccess, Visitor},
-};
-use serde_json::value::RawValue;
+use kvstore_types::{BatchError, IdempotencyKey, Item, Key, Mutation, WriteBatch};
 
-use self::draft_item::{DraftItem, IfMatch};
-use super::{
-    entry_metadata::EntryMetadata,
-    json::{self, JsonString},
-    patch_body::PatchInput,
-    put_body::{ValueInput, ValueLiteral},
-    redis_name::read_redis_name,
-    ttl_input::TtlInput,
-};
+use self::{checked_items::CheckedItems, common_form::BatchInput, draft_item::DraftItem};
+use super::json::{self, ROOT};
 use crate::{
     problem::{ApiProblem, ProblemKind, ValidationErrors},
     request::attachment::{attach_value, not_one_empty_item},
@@ -84,27 +69,33 @@ fn parse_items(text: &str) -> Result<CheckedItems, ApiProblem> {
             // Deserialization stopped at the first unexpected field or type, so the rest of the
             // text may still contain a syntax error.
             json::check_syntax(text)?;
-
-            let mut checked = CheckedItems::default();
-            for draft in parse_batch_by_field(text, &mut checked.errors) {
-                checked.add(draft);
-            }
-            Ok(checked)
+            Ok(parse_batch_by_field(text))
         }
     }
 }
 
 /// Parses the batch a second time, field by field, after deserialization has failed. This accepts
-/// the items that `BatchItemInput` does not cover, and reports every structural error.
-fn parse_batch_by_field<'a>(text: &'a str, errors: &mut ValidationErrors) -> Vec<DraftItem<'a>> {
-    let Some([items]) = json::fields(text, "", &["items"], errors) else { return Vec::new() };
-    let Some(items) = json::batch_items(items, errors) else { return Vec::new() };
+/// the items that do not have the common form, and reports every structural error.
+fn parse_batch_by_field(text: &str) -> CheckedItems {
+    let mut checked = CheckedItems::default();
+    let Some([items]) = json::fields(text, ROOT, &["items"], &mut checked.errors) else {
+        return checked;
+    };
+    let Some(items) = json::batch_items(items, &mut checked.errors) else { return checked };
 
-    // An empty draft stands in for an item that is not an object, so later items keep their index.
-    let drafts = items.into_iter().enumerate().map(|(index, raw)| {
-        DraftItem::read(raw, &format!("/items/{index}"), errors).unwrap_or_default()
-    });
-    drafts.collect()
+    // Read all items before validating any, so that the structural errors are listed first.
+    let mut drafts = Vec::with_capacity(items.len());
+    for (index, raw) in items.into_iter().enumerate() {
+        drafts.push(DraftItem::read(raw, &format!("/items/{index}"), &mut checked.errors));
+    }
+
+    for draft in drafts {
+        match draft {
+            Some(draft) => checked.add(draft),
+            None => checked.skip(),
+        }
+    }
+    checked
 }
 
 fn limit_patched_values(items: &mut [Item], value_bytes_max: usize) {
@@ -141,130 +132,5 @@ fn record_duplicates(
         let detail =
             format!("the key \"{key}\" is a duplicate of the key at /items/{first_position}");
         errors.push(format!("/items/{position}/key"), detail);
-    }
-}
-
-/// The common form of an item, which is parsed in a single pass. Other valid items, such as those
-/// with a value that is not a string, are left to `parse_batch_by_field`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BatchItemInput<'a> {
-    #[serde(borrow)]
-    key: JsonString<'a>,
-    #[serde(borrow, default, deserialize_with = "json::present")]
-    value: Option<JsonString<'a>>,
-    #[serde(borrow, default, deserialize_with = "json::present")]
-    merge: Option<&'a RawValue>,
-    #[serde(default, deserialize_with = "json::present")]
-    increment: Option<i64>,
-    #[serde(default, deserialize_with = "json::present")]
-    initial_ttl: Option<u64>,
-    #[serde(default, deserialize_with = "json::present")]
-    delete: Option<bool>,
-    #[serde(default, deserialize_with = "json::present")]
-    check: Option<bool>,
-    #[serde(default, deserialize_with = "json::present")]
-    encoding: Option<String>,
-    #[serde(default, deserialize_with = "json::present")]
-    content_type: Option<String>,
-    #[serde(default, deserialize_with = "json::present")]
-    ttl: Option<TtlInput>,
-    #[serde(default, deserialize_with = "json::present")]
-    if_match: Option<IfMatch>,
-    #[serde(default, deserialize_with = "json::present")]
-    if_none_match: Option<String>,
-    #[serde(rename = "expires_at", default, deserialize_with = "EntryMetadata::from_expires_at")]
-    metadata: EntryMetadata,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BatchInput {
-    #[serde(deserialize_with = "deserialize_items")]
-    items: CheckedItems,
-}
-
-/// The items so far. Each is validated as soon as it is parsed, because a draft is large.
-#[derive(Default)]
-struct CheckedItems {
-    valid: Vec<Item>,
-    /// The index in the request of each valid item. If only item 1 of three is invalid, this is
-    /// `[0, 2]`.
-    positions: Vec<usize>,
-    /// The original Redis names from the items' `redis_name` fields.
-    names: Vec<LongName>,
-    /// The number of items so far, including the invalid ones.
-    count: usize,
-    errors: ValidationErrors,
-}
-
-impl CheckedItems {
-    fn add(&mut self, draft: DraftItem<'_>) {
-        let index = self.count;
-        self.count += 1;
-
-        let redis_name = draft.redis_name;
-        let Some(item) = draft.validate(index, &mut self.errors) else { return };
-        if let Some(raw) = redis_name {
-            let at = format!("/items/{index}");
-            self.names.extend(read_redis_name(raw, &item.key, &at, &mut self.errors));
-        }
-
-        self.positions.push(index);
-        self.valid.push(item);
-    }
-}
-
-/// Deserializes the items and stops at the batch limit, so that a body with millions of empty
-/// objects cannot allocate millions of structs.
-fn deserialize_items<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckedItems, D::Error> {
-    deserializer.deserialize_seq(ItemsVisitor)
-}
-
-struct ItemsVisitor;
-
-impl<'de> Visitor<'de> for ItemsVisitor {
-    type Value = CheckedItems;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array of items")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Self::Value, A::Error> {
-        let mut items = CheckedItems::default();
-        while let Some(item) = sequence.next_element::<BatchItemInput<'_>>()? {
-            if items.count == BATCH_ITEMS_MAX {
-                return Err(serde::de::Error::custom("too many items"));
-            }
-            items.add(DraftItem::from(item));
-        }
-
-        Ok(items)
-    }
-}
-
-impl<'a> From<BatchItemInput<'a>> for DraftItem<'a> {
-    fn from(item: BatchItemInput<'a>) -> Self {
-        Self {
-            key: Some(item.key.0),
-            redis_name: None,
-            value: ValueInput {
-                value: item.value.map(|JsonString(text)| ValueLiteral::Text(text)),
-                encoding: item.encoding,
-                content_type: item.content_type,
-                ttl: item.ttl,
-            },
-            patch: PatchInput {
-                merge: item.merge,
-                increment: item.increment,
-                ttl: None,
-                initial_ttl: item.initial_ttl,
-            },
-            delete: item.delete,
-            check: item.check,
-            if_match: item.if_match,
-            if_none_match: item.if_none_match,
-            metadata: item.metadata,
-        }
     }
 }

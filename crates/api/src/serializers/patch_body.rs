@@ -4,16 +4,12 @@ use kvstore_types::{Edit, Expiry, Ttl, Value};
 use serde_json::value::RawValue;
 
 use super::{
-    json::{self, ObjectError},
+    json::{self, ObjectError, ROOT},
     ttl_input::TtlInput,
 };
 use crate::problem::{ApiProblem, ProblemKind, ValidationErrors};
 
-/// The JSON pointer to the whole request body.
-const WHOLE_BODY: &str = "";
-
 /// The fields of a patch before validation.
-#[derive(Default)]
 pub(crate) struct PatchInput<'a> {
     pub(crate) merge: Option<&'a RawValue>,
     pub(crate) increment: Option<i64>,
@@ -38,10 +34,7 @@ pub(crate) fn parse_merge(text: &str) -> Result<Edit, ApiProblem> {
         // Under the RFC, anything but an object replaces the whole value. Rejecting it prevents a
         // JSON Patch that was sent with the wrong media type from overwriting the value.
         let mut errors = ValidationErrors::default();
-        errors.push(
-            WHOLE_BODY,
-            "a merge patch must be an object; use PUT to replace the whole value",
-        );
+        errors.push(ROOT, "a merge patch must be an object; use PUT to replace the whole value");
         return Err(ApiProblem::with_errors(ProblemKind::BadBody, errors));
     }
 
@@ -64,45 +57,45 @@ pub(crate) fn parse_patch(text: &str) -> Result<(Edit, Expiry), ApiProblem> {
 
 /// Returns the patch in the body of a PATCH request if that body has no errors.
 fn read_patch(text: &str, errors: &mut ValidationErrors) -> Option<(Edit, Expiry)> {
-    let fields =
-        json::fields(text, WHOLE_BODY, &["merge", "increment", "ttl", "initial_ttl"], errors)?;
+    let fields = json::fields(text, ROOT, &["merge", "increment", "ttl", "initial_ttl"], errors)?;
     // If the body has only unknown fields, those errors already list the supported fields.
     let is_empty_object = fields.iter().all(Option::is_none) && errors.count() == 0;
     if is_empty_object {
-        errors.push(WHOLE_BODY, "must contain merge, increment or ttl");
+        errors.push(ROOT, "must contain merge, increment or ttl");
     }
 
-    let input = PatchInput::read(WHOLE_BODY, fields, errors);
+    let [merge, increment, ttl, initial_ttl] = fields;
+    let input = PatchInput {
+        merge,
+        increment: read_increment(increment, ROOT, errors),
+        ttl: ttl.and_then(|raw| TtlInput::read(raw, ROOT, errors)),
+        initial_ttl: read_initial_ttl(initial_ttl, ROOT, errors),
+    };
     if errors.count() > 0 {
         return None;
     }
 
-    input.validate(WHOLE_BODY, errors)
+    input.validate(ROOT, errors)
 }
 
-impl<'a> PatchInput<'a> {
-    /// Reads the fields and records an error for each one that has the wrong type. `at` is the JSON
-    /// pointer to the patch, which is the whole body or one item of a batch.
-    pub(crate) fn read(
-        at: &str,
-        fields: [Option<&'a RawValue>; 4],
-        errors: &mut ValidationErrors,
-    ) -> Self {
-        let [merge, increment, ttl, initial_ttl] = fields;
-        Self {
-            merge,
-            increment: json::optional_field(increment, at, "increment", "a 64-bit integer", errors),
-            ttl: ttl.and_then(|raw| TtlInput::read(raw, at, errors)),
-            initial_ttl: json::optional_field(
-                initial_ttl,
-                at,
-                "initial_ttl",
-                "an integer number of seconds",
-                errors,
-            ),
-        }
-    }
+/// `at` is the JSON pointer to the patch, which is the whole body or one item of a batch.
+pub(super) fn read_increment(
+    raw: Option<&RawValue>,
+    at: &str,
+    errors: &mut ValidationErrors,
+) -> Option<i64> {
+    json::optional_field(raw, at, "increment", "a 64-bit integer", errors)
+}
 
+pub(super) fn read_initial_ttl(
+    raw: Option<&RawValue>,
+    at: &str,
+    errors: &mut ValidationErrors,
+) -> Option<u64> {
+    json::optional_field(raw, at, "initial_ttl", "an integer number of seconds", errors)
+}
+
+impl PatchInput<'_> {
     /// Validates the patch and returns it if it has no errors.
     pub(crate) fn validate(
         self,

@@ -37,11 +37,13 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
         };
         remaining_arguments -= arguments.len();
 
-        let ranges = append_arguments(&mut bytes, &arguments);
-        let has_invalid_argument = ranges.len() < arguments.len();
-        if has_invalid_argument {
-            let invalid_position = ranges.len();
-            reject_argument(&mut batch, mode, index, invalid_position)?;
+        let CommandArguments { ranges, first_invalid } = append_arguments(&mut bytes, &arguments);
+        if let Some(position) = first_invalid {
+            if mode != RedisBatchMode::Pipeline {
+                let at = format!("{}/{position}", command_pointer(mode, index));
+                return Err(invalid(at, INVALID_ARGUMENT));
+            }
+            batch.errors.insert(index, format!("ERR argument {position} {INVALID_ARGUMENT}"));
         }
         batch.commands.push(ranges);
     }
@@ -49,22 +51,6 @@ pub(crate) fn parse_commands(body: &[u8], mode: RedisBatchMode) -> Result<RedisB
     batch.mode = mode;
     batch.bytes = bytes.into_boxed_slice().into();
     Ok(batch)
-}
-
-/// Fails only the command at `index` in a pipeline, and the whole request in any other mode.
-fn reject_argument(
-    batch: &mut RedisBatch,
-    mode: RedisBatchMode,
-    index: usize,
-    position: usize,
-) -> Result<(), ApiProblem> {
-    if mode != RedisBatchMode::Pipeline {
-        let at = format!("{}/{position}", command_pointer(mode, index));
-        return Err(invalid(at, INVALID_ARGUMENT));
-    }
-
-    batch.errors.insert(index, format!("ERR argument {position} {INVALID_ARGUMENT}"));
-    Ok(())
 }
 
 /// Returns the JSON text of each command in the body.
@@ -78,10 +64,17 @@ fn split_commands(text: &str, mode: RedisBatchMode) -> Result<Vec<&str>, ApiProb
     Ok(commands.into_iter().map(RawValue::get).collect())
 }
 
-/// Appends the arguments to `bytes` and returns their ranges. Stops at the first invalid argument.
-fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> Vec<Range<usize>> {
+/// The arguments of one command, up to the first invalid one.
+struct CommandArguments {
+    /// Where each argument is in the shared buffer.
+    ranges: Vec<Range<usize>>,
+    first_invalid: Option<usize>,
+}
+
+/// Appends the arguments to the shared buffer `bytes`.
+fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> CommandArguments {
     let mut ranges = Vec::with_capacity(arguments.len());
-    for argument in arguments {
+    for (position, argument) in arguments.iter().enumerate() {
         let raw = argument.get();
         let start = bytes.len();
 
@@ -92,12 +85,12 @@ fn append_arguments(bytes: &mut Vec<u8>, arguments: &[&RawValue]) -> Vec<Range<u
         } else if let Ok(JsonString(text)) = serde_json::from_str(raw) {
             bytes.extend_from_slice(text.as_bytes());
         } else {
-            break;
+            return CommandArguments { ranges, first_invalid: Some(position) };
         }
         ranges.push(start..bytes.len());
     }
 
-    ranges
+    CommandArguments { ranges, first_invalid: None }
 }
 
 /// Returns the JSON pointer to a command. A single command is the whole body.

@@ -8,14 +8,12 @@ use crate::serializers::{parameters, schemas};
 use crate::{
     limits::{BACKUP_RATE_MB_DEFAULT, BACKUP_RATE_MB_MAX},
     problem::ApiProblem,
-    request::{
-        body::UnknownLengthBody,
-        query::{Query, bad_query},
-    },
+    request::query::{Query, bad_query},
     response::{
         Response,
         backup_archive::{self, TransferRate},
         headers,
+        unknown_length::UnknownLengthBody,
     },
     state::RequestContext,
 };

@@ -3,30 +3,34 @@
 //!
 //! Both forms read pages from a `Watcher`, which holds the client's cursor. `Watcher::next` returns
 //! an empty page if the wait ends without changes. It returns `None` only if the server is shutting
-//! down or the client's token is no longer valid, and that ends an event stream.
+//! down or the client's token is no longer valid.
+
+mod event_stream;
+mod page_json;
 
 use std::time::Duration;
 
-use axum_core::{body::Body, extract::Request};
-use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
-use kvstore_service::{ChangesPage, ChangesQuery, Watcher};
-use kvstore_types::{ChangeEvent, ChangesCursor, Key, Projection, Revision};
+use axum_core::extract::Request;
+use http::{HeaderMap, Method, StatusCode};
+use kvstore_service::{ChangesPage, ChangesQuery};
+use kvstore_types::{ChangesCursor, Projection};
 
-use super::read_range::parse_limit;
+use self::{
+    event_stream::event_stream_response,
+    page_json::{change_elements, json_suffix},
+};
+use super::range_parameters::parse_limit;
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
 use crate::{
-    extensions::EndlessStream,
-    limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX, EVENTS_IDLE_SECONDS_MAX},
+    limits::{CHANGES_DEFAULT, CHANGES_WAIT_SECONDS_MAX},
     problem::ApiProblem,
     request::{
         accept,
         query::{Query, bad_query},
     },
     response::{Response, headers},
-    serializers::entry::{ArrayElement, array_body, write_escaped},
+    serializers::entry::array_body,
     state::RequestContext,
 };
 
@@ -103,7 +107,7 @@ pub(crate) async fn changes(
     let mut watcher = api.session.watch(changes_query, will_wait).await?;
     if is_stream {
         // Read the first page before responding, so that an unusable cursor results in an error
-        // status. A retryable error is left to the stream, which retries in `next_page`.
+        // status. A retryable error is left to the stream, which tries again.
         let first = match watcher.next(Duration::ZERO).await {
             Err(error) if error.is_retryable() => None,
             first => first?,
@@ -117,17 +121,27 @@ pub(crate) async fn changes(
     Ok(page_response(page))
 }
 
-fn event_stream_response(watcher: Watcher, first: Option<ChangesPage>) -> Response {
-    let mut response = headers::kv(StatusCode::OK, Body::from_stream(events(watcher, first)));
-    response.extensions_mut().insert(EndlessStream);
+fn last_event_id(headers: &HeaderMap) -> Option<&str> {
+    headers.get("last-event-id")?.to_str().ok().filter(|id| !id.is_empty())
+}
 
-    let headers = response.headers_mut();
-    // `no-transform` prevents a compressing proxy from delaying events until its buffer is full.
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
-    // This header stops nginx from buffering the events.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
-    response
+fn parse_cursor(text: &str) -> Result<ChangesCursor, ApiProblem> {
+    text.parse().map_err(|_| {
+        bad_query(
+            "The change feed cursor is invalid. Send `next_cursor` unchanged, or omit `cursor` to \
+             receive only new changes."
+                .to_owned(),
+        )
+    })
+}
+
+fn parse_wait(text: &str) -> Result<Duration, ApiProblem> {
+    let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
+    seconds.map(Duration::from_secs).ok_or_else(|| {
+        bad_query(format!(
+            "wait must be an integer number of seconds up to {CHANGES_WAIT_SECONDS_MAX}."
+        ))
+    })
 }
 
 fn page_response(page: ChangesPage) -> Response {
@@ -142,129 +156,4 @@ fn page_response(page: ChangesPage) -> Response {
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
     response
-}
-
-fn parse_cursor(text: &str) -> Result<ChangesCursor, ApiProblem> {
-    text.parse().map_err(|_| {
-        bad_query(
-            "The change feed cursor is invalid. Send `next_cursor` unchanged, or omit `cursor` to \
-             receive only new changes."
-                .to_owned(),
-        )
-    })
-}
-
-fn last_event_id(headers: &HeaderMap) -> Option<&str> {
-    headers.get("last-event-id")?.to_str().ok().filter(|id| !id.is_empty())
-}
-
-fn parse_wait(text: &str) -> Result<Duration, ApiProblem> {
-    let seconds = text.parse().ok().filter(|seconds| *seconds <= CHANGES_WAIT_SECONDS_MAX);
-    seconds.map(Duration::from_secs).ok_or_else(|| {
-        bad_query(format!(
-            "wait must be an integer number of seconds up to {CHANGES_WAIT_SECONDS_MAX}."
-        ))
-    })
-}
-
-fn change_elements(events: Vec<ChangeEvent>) -> Vec<ArrayElement> {
-    let change_elements = events.into_iter().map(|event| match event {
-        ChangeEvent::Put(entry) => ArrayElement::Put(entry),
-        ChangeEvent::Deleted { key, revision } => {
-            ArrayElement::Json(removal_json("delete", &key, revision))
-        }
-        ChangeEvent::Expired { key, revision } => {
-            ArrayElement::Json(removal_json("expire", &key, revision))
-        }
-    });
-    change_elements.collect()
-}
-
-fn removal_json(kind: &str, key: &Key, revision: Revision) -> Vec<u8> {
-    let mut out = format!("{{\"type\":\"{kind}\",\"key\":\"").into_bytes();
-    write_escaped(&mut out, key.as_str());
-    out.extend_from_slice(format!("\",\"revision\":{revision}}}").as_bytes());
-    out
-}
-
-/// Returns the JSON that follows the array of changes.
-fn json_suffix(page: &ChangesPage) -> Vec<u8> {
-    let current = if page.is_current { ",\"current\":true" } else { "" };
-    let reset = if page.is_reset { ",\"reset\":true" } else { "" };
-    format!("]{current}{reset},\"next_cursor\":\"{}\"}}", page.next).into_bytes()
-}
-
-/// Streams server-sent events until the server shuts down or the changes cannot be read. If no
-/// changes match for a while, an event without data advances the client's cursor and keeps the
-/// connection alive.
-fn events(
-    watcher: Watcher,
-    first: Option<ChangesPage>,
-) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
-    let pages = stream::unfold((watcher, first), |(mut watcher, ready)| async move {
-        let page = match ready {
-            Some(page) => page,
-            None => next_page(&mut watcher).await?,
-        };
-        Some((event(page), (watcher, None)))
-    });
-    pages.flatten()
-}
-
-/// How long an event stream waits after a retryable error. This prevents a busy loop if every read
-/// from the store fails immediately.
-const STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
-
-/// Waits for the next page. A retryable error, such as an exhausted memory budget, produces an
-/// empty page instead of ending the stream. Otherwise, the client could get a 503 when it
-/// reconnects, and browsers do not try again after a 503.
-async fn next_page(watcher: &mut Watcher) -> Option<ChangesPage> {
-    match watcher.next(Duration::from_secs(EVENTS_IDLE_SECONDS_MAX)).await {
-        Ok(page) => page,
-        Err(error) if error.is_retryable() => {
-            tokio::time::sleep(STREAM_RETRY_DELAY).await;
-            Some(ChangesPage::empty(watcher.cursor().clone()))
-        }
-        Err(error) => {
-            tracing::warn!(%error, "change stream closed after an error");
-            None
-        }
-    }
-}
-
-/// A placeholder for the line breaks that separate the fields of a server-sent event. It
-/// distinguishes them from line breaks in the JSON data, and `translate_line_break` replaces it
-/// before the event is sent. This byte cannot occur in JSON.
-const LINE_END: char = '\0';
-
-/// Serializes a page as `id: CURSOR`, `data: JSON` and an empty line. A page without updates has no
-/// `data` line.
-fn event(page: ChangesPage) -> impl Stream<Item = Result<Bytes, axum_core::Error>> {
-    let id = format!("id: {}{LINE_END}", page.next);
-    let body = if page.has_updates {
-        // An empty line ends the event.
-        let end = [json_suffix(&page), vec![LINE_END as u8; 2]].concat();
-        array_body(
-            format!("{id}data: {{\"changes\":[").into_bytes(),
-            change_elements(page.events),
-            end,
-            page.reservations,
-        )
-    } else {
-        Body::from(format!("{id}{LINE_END}"))
-    };
-
-    body.into_data_stream()
-        .map(|chunk| chunk.map(|chunk| chunk.iter().map(translate_line_break).collect()))
-}
-
-/// Replaces line breaks in the JSON with spaces, because they would end the event's data. This is
-/// safe because they can only occur between tokens. Also converts `LINE_END` into a real line
-/// break.
-const fn translate_line_break(byte: &u8) -> u8 {
-    match *byte {
-        b'\n' | b'\r' => b' ',
-        byte if byte == LINE_END as u8 => b'\n',
-        byte => byte,
-    }
 }

@@ -3,7 +3,10 @@
 use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, StatusCode};
 
-use super::read_range::{key_parameter, key_range, write_cursor_fields};
+use super::{
+    range_parameters::{key_parameter, key_range},
+    read_range::write_cursor_fields,
+};
 #[cfg(test)]
 use crate::serializers::{parameters, schemas};
 use crate::{

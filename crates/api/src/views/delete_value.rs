@@ -6,8 +6,8 @@ use kvstore_service::{DeleteOutcome, DeleteValue};
 use kvstore_types::Key;
 
 use super::{
-    put_value::{condition_failed, with_key_header},
     read_value::not_found,
+    write_response::{condition_failed, with_key_header},
 };
 #[cfg(test)]
 use crate::serializers::parameters;

@@ -6,8 +6,8 @@ use kvstore_service::{PatchOutcome, PatchValue};
 use kvstore_types::{Expiry, Key, RequestHash};
 
 use super::{
-    put_value::{condition_failed, stored_response, with_key_header},
     read_value::not_found,
+    write_response::{condition_failed, stored_response, with_key_header},
 };
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};

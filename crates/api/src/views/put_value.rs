@@ -1,25 +1,24 @@
 //! `PUT /kv/<key>/` stores one value, which is sent either wrapped in JSON or as raw bytes.
 
 use axum_core::extract::Request;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
-use kvstore_service::{PutOutcome, PutValue};
-use kvstore_types::{Entry, Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
+use http::HeaderMap;
+use kvstore_service::PutValue;
+use kvstore_types::{Expiry, Key, Ttl, Value, limits::INLINE_VALUE_BYTES_MAX};
 
+use super::write_response::{put_response, with_key_header};
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind, sentence},
     request::{
-        accept::ResponseFormat,
         body::{self, BodyLimit},
         conditions,
-        headers::{BodyType, body_type, idempotency_key, prefers_minimal},
-        key::{self, KV_KEY},
+        headers::{BodyType, body_type, idempotency_key},
+        key,
         query::{self, Query},
     },
-    response::{Response, headers},
+    response::Response,
     serializers::{
-        entry::entry_body,
         json,
         put_body::{ParsedPutBody, is_put_body, parse_put},
         ttl_input::KEEP,
@@ -119,7 +118,7 @@ async fn put(
 
     // Attach the reservation to a large value, so that it is held while the value is in the write
     // queue or in the response.
-    let (value, _held) = if value.len() > INLINE_VALUE_BYTES_MAX {
+    let (value, _small_value_reservation) = if value.len() > INLINE_VALUE_BYTES_MAX {
         (value.keeping(reservation), None)
     } else {
         (value, Some(reservation))
@@ -127,60 +126,6 @@ async fn put(
 
     let put = PutValue { key: key.clone(), value, expiry, condition, idempotency_key };
     put_response(api.session.put_value(put).await?, headers)
-}
-
-/// Returns the size limit for the body of a put.
-fn body_limit(api: &RequestContext<'_>, is_envelope: bool) -> BodyLimit {
-    let limits = api.session.limits();
-    let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
-    if is_envelope {
-        return body_limit;
-    }
-
-    // A raw body is the value, so the smaller of the two limits applies.
-    let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
-    if body_limit.bytes < value_limit.bytes { body_limit } else { value_limit }
-}
-
-/// Builds the response to a put. The request headers determine whether it includes the value.
-pub(crate) fn put_response(
-    result: PutOutcome,
-    headers: &HeaderMap,
-) -> Result<Response, ApiProblem> {
-    match result {
-        PutOutcome::Stored { entry, created, replayed } => {
-            Ok(stored_response(entry, created, replayed, headers))
-        }
-        PutOutcome::ConditionFailed(current) => Err(condition_failed(current.as_ref())),
-    }
-}
-
-/// Builds the response to a successful single-key write. It contains the new entry, without the
-/// value if the client prefers a minimal response.
-pub(super) fn stored_response(
-    mut entry: Entry,
-    created: bool,
-    replayed: bool,
-    request_headers: &HeaderMap,
-) -> Response {
-    let header = entry.header;
-    let location = if created { key::location(&entry.key) } else { None };
-    let minimal = prefers_minimal(request_headers);
-    if minimal {
-        entry.value = None;
-    }
-
-    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-    let mut response = headers::kv_json(status, entry_body(entry));
-
-    let headers = response.headers_mut();
-    headers::set_entry_headers(headers, &header, ResponseFormat::Json);
-    headers::set_idempotency_replayed(headers, replayed);
-    headers::set_preference_applied(headers, minimal);
-    if let Some(location) = location {
-        headers.insert(header::LOCATION, location);
-    }
-    response
 }
 
 /// Returns the media type of the request body, and rejects multipart forms.
@@ -194,6 +139,34 @@ fn storable_body_type(headers: &HeaderMap) -> Result<BodyType, ApiProblem> {
         ));
     }
     Ok(media)
+}
+
+fn parse_ttl_parameter(query: &Query<'_>) -> Result<Option<Expiry>, ApiProblem> {
+    let text = match query.get("ttl") {
+        None => return Ok(None),
+        Some(KEEP) => return Ok(Some(Expiry::Keep)),
+        Some(text) => text,
+    };
+
+    // Text that is not a number is treated as 0, which gets the error that states the valid range.
+    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
+    let seconds = if is_number { text.parse().unwrap_or(0) } else { 0 };
+    let ttl = Ttl::from_seconds(seconds)
+        .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))?;
+    Ok(Some(Expiry::Set(Some(ttl))))
+}
+
+/// Returns the size limit for the body of a put.
+fn body_limit(api: &RequestContext<'_>, is_envelope: bool) -> BodyLimit {
+    let limits = api.session.limits();
+    let body_limit = BodyLimit { bytes: limits.body_bytes_max, name: "max_body_bytes" };
+    if is_envelope {
+        return body_limit;
+    }
+
+    // A raw body is the value, so the smaller of the two limits applies.
+    let value_limit = BodyLimit { bytes: limits.value_bytes_max, name: "max_value_bytes" };
+    if body_limit.bytes < value_limit.bytes { body_limit } else { value_limit }
 }
 
 /// Converts a raw request body into a value.
@@ -229,51 +202,4 @@ fn invalid_json(reason: String) -> ApiProblem {
         ProblemKind::BadJson,
         format!("The body is not a JSON document that can be stored: {reason}."),
     )
-}
-
-fn parse_ttl_parameter(query: &Query<'_>) -> Result<Option<Expiry>, ApiProblem> {
-    let text = match query.get("ttl") {
-        None => return Ok(None),
-        Some(KEEP) => return Ok(Some(Expiry::Keep)),
-        Some(text) => text,
-    };
-
-    // Text that is not a number is treated as 0, which gets the error that states the valid range.
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    let seconds = if is_number { text.parse().unwrap_or(0) } else { 0 };
-    let ttl = Ttl::from_seconds(seconds)
-        .map_err(|error| query::bad_query(sentence(&format!("{error}, or {KEEP}"))))?;
-    Ok(Some(Expiry::Set(Some(ttl))))
-}
-
-/// Returns the problem for a write whose precondition failed, including the key's current revision.
-pub(super) fn condition_failed(current: Option<&kvstore_types::Header>) -> ApiProblem {
-    match current {
-        Some(header) => {
-            let detail =
-                format!("The precondition failed: the key has revision {}.", header.revision);
-            ApiProblem::new(ProblemKind::PreconditionFailed, detail)
-                .header(header::ETAG, headers::etag(header, ResponseFormat::Json))
-        }
-        None => ApiProblem::new(
-            ProblemKind::PreconditionFailed,
-            "The precondition failed: the key does not exist.",
-        ),
-    }
-}
-
-/// Adds the `KV-Key` header to a write's response, so that the client can detect a path that was
-/// rewritten in transit.
-pub(crate) fn with_key_header(
-    result: Result<Response, ApiProblem>,
-    key: &Key,
-) -> Result<Response, ApiProblem> {
-    let name = key::header_value(key).unwrap_or(HeaderValue::from_static(""));
-    match result {
-        Ok(mut response) => {
-            response.headers_mut().insert(KV_KEY, name);
-            Ok(response)
-        }
-        Err(problem) => Err(problem.header(KV_KEY, name)),
-    }
 }

@@ -1,35 +1,30 @@
 //! `GET` and `HEAD` on `/kv/<key>/` return an entry as JSON or as its raw value.
+//!
+//! `applied` is the latest revision that this node has applied. Only a stale read reports it.
+
+mod raw;
 
 use axum_core::{body::Body, extract::Request};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use kvstore_service::{ReadValueResult, ServiceError};
 use kvstore_types::{Consistency, Entry, Header, Key, MediaType, Projection, Revision};
 
-use super::put_value::condition_failed;
+use self::raw::{raw_range_response, raw_response};
+use super::write_response::condition_failed;
 #[cfg(test)]
 use crate::serializers::{examples, parameters, schemas};
 use crate::{
     problem::{ApiProblem, ProblemKind},
     request::{
         accept::{self, ResponseFormat},
-        body::UnknownLengthBody,
         conditions::{self, PreconditionOutcome},
         key,
         query::{Query, bad_query},
-        range::{self, RequestedRange},
     },
-    response::{Response, headers},
-    serializers::{entry::entry_body, time::http_date},
+    response::{Response, headers, unknown_length::UnknownLengthBody},
+    serializers::entry::entry_body,
     state::RequestContext,
 };
-
-const KV_VERSION: HeaderName = HeaderName::from_static("kv-version");
-/// A response header that gives the entry's revision, which clients can rely on even if a
-/// compressing proxy changes or removes the ETag.
-const KV_REVISION: HeaderName = HeaderName::from_static("kv-revision");
-/// The substrings that identify the media types of scripts and style sheets.
-const CODE_MEDIA_TYPES: [&str; 5] =
-    ["javascript", "ecmascript", "jscript", "livescript", "text/css"];
 
 /// Read a value
 ///
@@ -78,57 +73,6 @@ pub(crate) async fn read_value(
     }
 }
 
-/// Builds the response for a raw value, or for the part of it that the `Range` header selects.
-fn raw_range_response(
-    entry: Entry,
-    request_headers: &HeaderMap,
-    applied: Option<Revision>,
-) -> Result<Response, ApiProblem> {
-    let Entry { header, media_type, value, .. } = entry;
-    let value = value.unwrap_or_default();
-    let length = value.len();
-    let etag = headers::etag(&header, ResponseFormat::Raw);
-    let modified = http_date(header.updated_at);
-
-    match range::requested_range(request_headers, length, &etag, modified.as_ref()) {
-        RequestedRange::Whole => {
-            Ok(raw_response(Body::from(value), &header, media_type.as_ref(), applied))
-        }
-        RequestedRange::Bytes(part) => {
-            let last_byte = part.end - 1;
-            let content_range = format!("bytes {}-{last_byte}/{length}", part.start);
-            let body = Body::from(value.slice(part));
-
-            let mut response = raw_response(body, &header, media_type.as_ref(), applied);
-            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-            if let Ok(content_range) = HeaderValue::try_from(content_range) {
-                response.headers_mut().insert(header::CONTENT_RANGE, content_range);
-            }
-            Ok(response)
-        }
-        RequestedRange::Unsatisfiable => Err(range_not_satisfiable(length)),
-    }
-}
-
-fn range_not_satisfiable(length: usize) -> ApiProblem {
-    let detail =
-        format!("The value has {length} bytes. Request a range that starts before its end.");
-    let content_range = HeaderValue::try_from(format!("bytes */{length}"))
-        .unwrap_or(HeaderValue::from_static("bytes */*"));
-    ApiProblem::new(ProblemKind::RangeNotSatisfiable, detail)
-        .header(header::CONTENT_RANGE, content_range)
-}
-
-/// Builds the JSON response to an unconditional read.
-pub(crate) fn unconditional_read_response(
-    read: Result<ReadValueResult, ServiceError>,
-) -> Result<Response, ApiProblem> {
-    let ReadValueResult { entry, applied } = read?;
-    let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
-    let header = entry.header;
-    Ok(entry_json_response(entry_body(entry), &header, applied))
-}
-
 /// Read a value (headers only)
 #[cfg_attr(test, utoipa::path(
     head,
@@ -162,6 +106,16 @@ pub(crate) async fn head_value(
         raw_response(Body::new(UnknownLengthBody), &header, media_type.as_ref(), applied);
     response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(header.value_len));
     Ok(response)
+}
+
+/// Builds the JSON response to an unconditional read.
+pub(crate) fn unconditional_read_response(
+    read: Result<ReadValueResult, ServiceError>,
+) -> Result<Response, ApiProblem> {
+    let ReadValueResult { entry, applied } = read?;
+    let entry = entry.ok_or_else(|| not_found_as_of(applied))?;
+    let header = entry.header;
+    Ok(entry_json_response(entry_body(entry), &header, applied))
 }
 
 /// The parsed parameters of a read request.
@@ -229,51 +183,6 @@ fn entry_json_response(body: Body, entry: &Header, applied: Option<Revision>) ->
     headers::set_entry_headers(response.headers_mut(), entry, ResponseFormat::Json);
     headers::set_applied_revision(response.headers_mut(), applied);
     response
-}
-
-/// Builds the response for a raw value. The `sandbox` policy gives the content a unique origin and
-/// prevents a browser from running scripts in it.
-fn raw_response(
-    body: Body,
-    entry: &Header,
-    media_type: Option<&MediaType>,
-    applied: Option<Revision>,
-) -> Response {
-    let mut response = headers::kv(StatusCode::OK, body);
-    let headers = response.headers_mut();
-    headers::set_entry_headers(headers, entry, ResponseFormat::Raw);
-    headers::set_applied_revision(headers, applied);
-
-    headers.insert(header::CONTENT_TYPE, safe_content_type(media_type));
-    headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
-    headers.insert(headers::CROSS_ORIGIN_RESOURCE_POLICY, HeaderValue::from_static("same-site"));
-
-    headers.insert(KV_VERSION, HeaderValue::from(entry.version));
-    headers.insert(KV_REVISION, HeaderValue::from(entry.revision.0));
-    if let Some(date) = http_date(entry.updated_at) {
-        headers.insert(header::LAST_MODIFIED, date);
-    }
-    response
-}
-
-/// Returns the `Content-Type` for a raw value. Scripts and style sheets are sent as plain text, so
-/// that a page on this server cannot load a stored value as code. The `sandbox` content security
-/// policy does not prevent that, because it only applies to a value that is opened as a document.
-fn safe_content_type(media_type: Option<&MediaType>) -> HeaderValue {
-    let Some(media_type) = media_type else {
-        return HeaderValue::from_static("application/octet-stream");
-    };
-
-    // Search the whole string, because browsers use a second media type if one follows a comma.
-    let text = media_type.as_str().to_ascii_lowercase();
-    if CODE_MEDIA_TYPES.iter().any(|name| text.contains(name)) {
-        return HeaderValue::from_static("text/plain");
-    }
-
-    HeaderValue::from_str(media_type.as_str())
-        .unwrap_or(HeaderValue::from_static("application/octet-stream"))
 }
 
 /// Returns the problem for a key that does not exist.

@@ -1,6 +1,7 @@
 //! `GET /kv-store/schema/` serves the OpenAPI document as JSON or YAML.
 
 mod simplified;
+mod unions;
 
 use std::{sync::LazyLock, thread};
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::{
     json_documents::{format_timestamp, json_response},
-    read_range::key_parameter,
+    range_parameters::key_parameter,
 };
 use crate::{
     problem::ApiProblem, request::query::Query, response::Response, state::RequestContext,

@@ -1,8 +1,13 @@
 //! Tests that serialized entries match the wire format.
 
+use std::{pin::Pin, task::Context};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use http_body::Body as _;
 use http_body_util::BodyExt;
 use kvstore_service::Budget;
-use kvstore_types::{Header, Key, Revision, Timestamp, WireEntry};
+use kvstore_types::{Entry, Header, Key, MediaType, Revision, Timestamp, WireEntry};
 
 use super::*;
 

@@ -8,7 +8,7 @@
 
 use yaml_serde::{Mapping, Value};
 
-const REFERENCE_PREFIX: &str = "#/components/schemas/";
+use super::unions::{REFERENCE_PREFIX, keep_first_variant, merge_variants, referenced_name};
 
 /// The unions of objects. Each becomes one object with the fields of all its variants.
 const MERGED: [&str; 3] = ["PatchBody", "DoneItem", "GroupRecord"];
@@ -91,6 +91,7 @@ fn simplify_schemas(schemas: &mut Value, original: &Value) -> Option<()> {
     Some(())
 }
 
+/// Makes the `ttl` parameter a plain string, and removes an example that no longer fits its schema.
 fn simplify_paths(paths: &mut Value) -> Option<()> {
     for path in ["/kv-store/v1/kv/", "/kv-store/v1/kv/{key}/"] {
         let parameters = descend(paths, &[path, "put", "parameters"])?.as_sequence_mut()?;
@@ -105,63 +106,6 @@ fn simplify_paths(paths: &mut Value) -> Option<()> {
     let batch = descend(paths, &["/kv-store/v1/kv/batch/", "post", "responses", "200"])?;
     let examples = descend(batch, &["content", "application/json", "examples"])?;
     examples.as_mapping_mut()?.shift_remove("minimal")?;
-    Some(())
-}
-
-/// Turns a union into an object. A field stays required only if every variant requires it.
-fn merge_variants(schema: &mut Mapping, original: &Value) -> Option<()> {
-    let union = schema.shift_remove("oneOf")?;
-    let variants = resolve_variants(&union, original)?;
-    let required = required_by_all(&variants)?;
-
-    let mut properties = Mapping::new();
-    for variant in variants {
-        merge_properties(&mut properties, variant.get("properties")?.as_mapping()?)?;
-    }
-
-    schema.insert("type".into(), "object".into());
-    if !required.is_empty() {
-        schema.insert("required".into(), required.into());
-    }
-    schema.insert("properties".into(), properties.into());
-    Some(())
-}
-
-/// Returns the variants of a union, with each reference replaced by its schema in `original`.
-fn resolve_variants<'a>(union: &'a Value, original: &'a Value) -> Option<Vec<&'a Value>> {
-    let resolved =
-        union.as_sequence()?.iter().map(|variant| match referenced_name(variant.as_mapping()?) {
-            Some(name) => original.get(name),
-            None => Some(variant),
-        });
-    resolved.collect()
-}
-
-/// Returns the names of the fields that every variant requires.
-fn required_by_all(variants: &[&Value]) -> Option<Vec<Value>> {
-    let Some((first, others)) = variants.split_first() else { return Some(Vec::new()) };
-
-    let mut required = first.get("required")?.as_sequence()?.clone();
-    for variant in others {
-        let names = variant.get("required")?.as_sequence()?;
-        required.retain(|name| names.contains(name));
-    }
-    Some(required)
-}
-
-/// Adds the properties of one variant. If a property exists already, only its `enum` values are
-/// added.
-fn merge_properties(merged: &mut Mapping, properties: &Mapping) -> Option<()> {
-    for (name, field) in properties {
-        let Some(earlier) = merged.get_mut(name) else {
-            merged.insert(name.clone(), field.clone());
-            continue;
-        };
-
-        if let Some(Value::Sequence(tags)) = earlier.get_mut("enum") {
-            tags.extend_from_slice(field.get("enum")?.as_sequence()?);
-        }
-    }
     Some(())
 }
 
@@ -187,16 +131,7 @@ fn update_references(value: &mut Value, original: &Value) -> Option<()> {
     object.values_mut().try_for_each(|field| update_references(field, original))
 }
 
-fn keep_first_variant(schema: &mut Mapping) -> Option<()> {
-    let variants = schema.shift_remove("oneOf")?;
-    schema.extend(variants.as_sequence()?.first()?.as_mapping()?.clone());
-    Some(())
-}
-
-fn referenced_name(schema: &Mapping) -> Option<&str> {
-    schema.get("$ref")?.as_str()?.strip_prefix(REFERENCE_PREFIX)
-}
-
+/// Returns the part of `value` that a series of field names leads to.
 fn descend<'a>(value: &'a mut Value, path: &[&str]) -> Option<&'a mut Value> {
     path.iter().try_fold(value, |parent, name| parent.get_mut(*name))
 }
