@@ -1,4 +1,4 @@
-//! The list commands. A blocking command's handler makes one attempt, and `blocking.rs` repeats it.
+//! The list commands. A blocking command's handler makes one attempt, and its connection repeats it.
 //!
 //! An *index* is a position as the client gives it, and counts from the end if it is negative. A
 //! *rank* is a position counted from 0 at the left end.
@@ -12,12 +12,14 @@ use bytes::Bytes;
 use kvstore_service::{Collection, Element};
 use kvstore_types::CollectionKind::List;
 
-use super::collections::{
-    Direction::{self, Forward, Reverse},
-    MultiPop, PopMode, index_range, open, parse_at_least, parse_count, parse_signed, parse_timeout,
-    payload_array, payloads, remove_range, take, update,
+use super::{
+    collections::{
+        Direction::{self, Forward, Reverse},
+        MultiPop, PopMode, index_range, open, parse_at_least, parse_count, parse_signed,
+        parse_timeout, payload_array, payloads, remove_range, take, update,
+    },
+    reply_limit::ReplyLimit,
 };
-use super::reply_limit::ReplyLimit;
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
     handler::{

@@ -47,7 +47,8 @@ mod sorted_algebra;
 mod sorted_ranges;
 mod sorted_sets;
 mod stream_ids;
-pub(crate) mod stream_options;
+mod stream_options;
+pub(crate) mod stream_reads;
 mod streams;
 mod strings;
 mod values;
@@ -73,6 +74,7 @@ use self::{
         combine,
     },
     sorted_ranges::RangeBy,
+    stream_reads::{ReadCommand, StreamRead},
 };
 use crate::{
     error::CommandError,
@@ -324,9 +326,9 @@ const SPECS: &[CommandSpec] = commands! {
     "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, Forward, arguments);
     "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, Reverse, arguments);
     "xread"            -4 Blocking Streams      Value [] streams::xread,
-        waits: |arguments| stream_options::StreamRead::parse(arguments, false).ok()?.wait();
+        waits: |arguments| StreamRead::parse(arguments, ReadCommand::Read).ok()?.wait();
     "xreadgroup"       -7 Blocking GroupStreams Value [] groups::read::xreadgroup,
-        waits: |arguments| stream_options::StreamRead::parse(arguments, true).ok()?.wait();
+        waits: |arguments| StreamRead::parse(arguments, ReadCommand::ReadGroup).ok()?.wait();
     "xack"             -4 Write    First        Value [OnlyRemoves] groups::read::xack;
     "xclaim"           -6 Write    First        Value [] groups::claim::xclaim;
     "xautoclaim"       -6 Write    First        Value [] groups::claim::xautoclaim;

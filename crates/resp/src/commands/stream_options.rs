@@ -1,17 +1,11 @@
-//! Parses the options of `XADD`, `XTRIM`, `XSETID`, `XREAD` and `XREADGROUP`.
-
-use std::time::Duration;
+//! Parses the options of `XADD`, `XTRIM` and `XSETID`.
 
 use bytes::Bytes;
-use kvstore_types::CollectionKind::Stream;
 
-use super::{collections::parse_millis, stream_ids::parse_id};
+use super::stream_ids::parse_id;
 use crate::{
     error::{CommandError, SYNTAX},
-    handler::{
-        arguments::{keyword, parse_integer},
-        properties::BlockingWait,
-    },
+    handler::arguments::{keyword, parse_integer},
 };
 
 /// The commands that accept the options for trimming.
@@ -185,101 +179,7 @@ impl SetIdOptions {
     }
 }
 
-/// How long a read waits if there are no entries.
-#[derive(Clone, Copy)]
-pub(super) enum Block {
-    Never,
-    Forever,
-    For(Duration),
-}
-
-/// The arguments of `XREAD` and `XREADGROUP`.
-pub(crate) struct StreamRead<'a> {
-    /// The names of the group and the consumer.
-    pub(crate) group: Option<(&'a Bytes, &'a Bytes)>,
-    pub(super) no_ack: bool,
-    /// `u64::MAX` if the client has set no limit.
-    pub(super) count: u64,
-    pub(super) block: Block,
-    pub(crate) names: &'a [Bytes],
-    pub(super) ids: &'a [Bytes],
-}
-
-impl<'a> StreamRead<'a> {
-    /// Parses the arguments of `XREADGROUP` if `in_group` is set, and otherwise those of `XREAD`.
-    pub(crate) fn parse(mut arguments: &'a [Bytes], in_group: bool) -> Result<Self, CommandError> {
-        let mut count = u64::MAX;
-        let mut block = Block::Never;
-        let mut group = None;
-        let mut no_ack = false;
-
-        loop {
-            let (option, rest) = arguments.split_first().ok_or(SYNTAX)?;
-            arguments = match (keyword(option).as_str(), rest) {
-                ("block", [timeout, rest @ ..]) => {
-                    block = parse_millis(timeout)?.map_or(Block::Forever, Block::For);
-                    rest
-                }
-                ("count", [value, rest @ ..]) => {
-                    let value = parse_integer(value)?;
-                    count = if value > 0 { value.cast_unsigned() } else { u64::MAX };
-                    rest
-                }
-                ("group", [name, consumer, rest @ ..]) => {
-                    check_in_group(in_group, "GROUP")?;
-                    group = Some((name, consumer));
-                    rest
-                }
-                ("noack", _) => {
-                    check_in_group(in_group, "NOACK")?;
-                    no_ack = true;
-                    rest
-                }
-                ("streams", [_, ..]) => {
-                    if !rest.len().is_multiple_of(2) {
-                        return Err(unbalanced_streams(in_group));
-                    }
-
-                    let (names, ids) = rest.split_at(rest.len() / 2);
-                    return Ok(Self { group, no_ack, count, block, names, ids });
-                }
-                _ => return Err(SYNTAX),
-            };
-        }
-    }
-
-    /// Describes what the command waits for. Returns `None` if it does not block.
-    pub(super) const fn wait(&self) -> Option<BlockingWait> {
-        match self.block {
-            Block::Never => None,
-            Block::Forever => Some((Stream, None)),
-            Block::For(timeout) => Some((Stream, Some(timeout))),
-        }
-    }
-}
-
 /// Parses an integer, and fails with `message` if it is negative.
 fn parse_not_negative(argument: &[u8], message: &'static str) -> Result<u64, CommandError> {
     u64::try_from(parse_integer(argument)?).map_err(|_| CommandError::text(message))
-}
-
-fn unbalanced_streams(in_group: bool) -> CommandError {
-    let (command, ids) =
-        if in_group { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
-    format!(
-        "ERR Unbalanced '{command}' list of streams: for each stream key {ids} must be specified.",
-    )
-    .into()
-}
-
-/// Rejects an option of `XREADGROUP` that was passed to `XREAD`.
-fn check_in_group(in_group: bool, option: &str) -> Result<(), CommandError> {
-    if in_group {
-        return Ok(());
-    }
-
-    let text = format!(
-        "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
-    );
-    Err(text.into())
 }

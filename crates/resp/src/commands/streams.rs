@@ -17,9 +17,8 @@ use super::{
     },
     reply_limit::ReplyLimit,
     stream_ids::{parse_end_bound, parse_id, parse_start_bound},
-    stream_options::{
-        Block, NewId, SetIdOptions, StreamOptions, StreamRead, TrimThreshold, TrimmingCommand,
-    },
+    stream_options::{NewId, SetIdOptions, StreamOptions, TrimThreshold, TrimmingCommand},
+    stream_reads::{Block, ReadCommand, StreamRead},
 };
 use crate::{
     error::{CommandError, NO_KEY, SYNTAX},
@@ -246,8 +245,8 @@ pub(super) fn xrange(
 /// Makes one attempt of `XREAD`. If the command blocks, the connection repeats the attempt after a
 /// null reply. The connection also replaces each `$` with a fixed ID before the first attempt.
 pub(super) fn xread(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let in_group = false;
-    let StreamRead { count, names, ids, block, .. } = StreamRead::parse(arguments, in_group)?;
+    let StreamRead { count, names, ids, block, .. } =
+        StreamRead::parse(arguments, ReadCommand::Read)?;
     let mut limit = match block {
         Block::Never => ReplyLimit::NONE,
         Block::Forever | Block::For(_) => ReplyLimit::for_new_entries(context, count),

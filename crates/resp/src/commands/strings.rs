@@ -13,7 +13,8 @@ use crate::{
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
-        command::{CommandContext, CommandResult, STEP_BYTES},
+        call::STEP_BYTES,
+        command::{CommandContext, CommandResult},
         properties::PutSink,
     },
     protocol::{numbers::integer, reply::Reply},

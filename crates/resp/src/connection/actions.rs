@@ -9,54 +9,47 @@ use std::{io, sync::Arc};
 use kvstore_service::{Caller, Session};
 
 use crate::{
-    connection::state::{RespConnection, RespRequest},
-    handler::{
-        command::{CommandCall, CommandResult},
-        properties::ConnectionAction,
-    },
+    connection::{request::RespRequest, state::RespConnection},
+    handler::{call::CommandCall, command::CommandResult, properties::ConnectionAction},
     node::client::ClientSettings,
     protocol::reply::Reply,
 };
 
+#[derive(PartialEq, Eq)]
+pub(super) enum ActionOutcome {
+    Answered,
+    /// The caller must handle the request like an ordinary command.
+    NotHandled,
+}
+
 impl RespConnection<'_> {
-    /// Executes a request that changes the connection's state, and sends its replies. Returns
-    /// `false` if the caller must handle the request together with the other commands instead.
-    pub(crate) async fn try_action(
+    /// Executes a request that changes the connection's state, and sends its replies.
+    pub(super) async fn try_action(
         &mut self,
         session: &Session<'_>,
         caller: &Arc<Caller>,
         request: &RespRequest<'_>,
-    ) -> io::Result<bool> {
-        use ConnectionAction::{Discard, Exec, Multi, Ping, Quit, Reset, Unwatch};
-        let Some(call) = request.call() else { return Ok(false) };
-        let Some(action) = request.action() else { return Ok(false) };
+    ) -> io::Result<ActionOutcome> {
+        use ConnectionAction::{Ping, Quit, Reset};
+        let Some(call) = request.call() else { return Ok(ActionOutcome::NotHandled) };
+        let Some(action) = request.action() else { return Ok(ActionOutcome::NotHandled) };
         // Between `MULTI` and `EXEC`, most commands are only queued.
         if self.queue.is_some() && call.spec.is_queued() {
-            return Ok(false);
+            return Ok(ActionOutcome::NotHandled);
         }
 
-        // A subscriber gets the replies to these three commands only after the messages that were
-        // published before them. The barrier itself ends no subscription. `RESET` and `QUIT` end
-        // them all afterwards, so both commands first wait until the messages have been sent.
-        if matches!(action, Ping | Reset | Quit) {
-            let ending_subscriptions = Vec::new();
-            self.add_barrier(ending_subscriptions);
+        // A subscriber gets these replies only after the messages that were published earlier.
+        match action {
+            Ping => self.add_barrier(Vec::new()),
+            // These commands end all subscriptions, so the messages must be sent first.
+            Reset | Quit => {
+                self.add_barrier(Vec::new());
+                self.wait_for_barriers().await?;
+            }
+            _ => {}
         }
-        if matches!(action, Reset | Quit) {
-            self.wait_for_barriers().await?;
-        }
-
-        // A *run* is a group of pipelined commands that are executed together. The transaction
-        // commands stay in their run. So does `PING`, unless a RESP2 subscriber sends a valid
-        // `PING [message]`, which gets a special reply.
-        let is_subscriber_ping = self.is_resp2_subscriber() && call.arguments.len() <= 1;
-        let is_part_of_ordinary_run = match action {
-            Multi | Exec | Discard | Unwatch => true,
-            Ping => !is_subscriber_ping,
-            _ => false,
-        };
-        if is_part_of_ordinary_run {
-            return Ok(false);
+        if self.is_ordinary_command(action, &call) {
+            return Ok(ActionOutcome::NotHandled);
         }
 
         self.show_to_monitors(std::slice::from_ref(request), self.client.database);
@@ -65,7 +58,21 @@ impl RespConnection<'_> {
         // While the request waits for its client, it does not count against the request limit.
         let _paused = session.pause();
         self.send_action_results(request, results).await?;
-        Ok(true)
+        Ok(ActionOutcome::Answered)
+    }
+
+    /// Returns whether a command can be executed together with its neighbors in a pipeline.
+    fn is_ordinary_command(&self, action: ConnectionAction, call: &CommandCall) -> bool {
+        use ConnectionAction::{Discard, Exec, Multi, Ping, Unwatch};
+        match action {
+            Multi | Exec | Discard | Unwatch => true,
+            Ping => {
+                // A RESP2 subscriber gets a special reply to a valid `PING [message]`.
+                let needs_special_reply = self.is_resp2_subscriber() && call.arguments.len() <= 1;
+                !needs_special_reply
+            }
+            _ => false,
+        }
     }
 
     async fn perform_action(

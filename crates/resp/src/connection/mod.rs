@@ -2,18 +2,33 @@
 //! sending replies and messages.
 
 pub(crate) mod actions;
+mod admission;
 pub(crate) mod barriers;
 pub(crate) mod blocking;
-pub(crate) mod fast_paths;
+mod dispatch;
+mod execute;
+mod fast_gets;
+mod fast_puts;
+mod get_batch;
+mod input;
 mod iteration;
+mod last_reply;
+mod main_loop;
+mod messages;
 pub(crate) mod monitor_lines;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
 mod pipeline_tracker;
+mod protocol_errors;
 mod release;
+mod replies;
+pub(crate) mod request;
 pub(crate) mod runs;
 pub(crate) mod serve;
 pub(crate) mod slow_runs;
 pub(crate) mod socket;
 pub(crate) mod state;
 pub(crate) mod subscriptions;
+mod unsubscribe;
+mod waiting;
+pub(crate) mod watch;

@@ -7,10 +7,10 @@ use bytes::Bytes;
 use kvstore_net::DropReason;
 
 use crate::{
-    connection::state::{RespConnection, RespRequest},
+    connection::{request::RespRequest, state::RespConnection},
     data::databases::DatabaseNumber,
     handler::{
-        command::CommandCall,
+        call::CommandCall,
         properties::{CommandFlag, CommandKind, ConnectionAction},
     },
     limits::{ITERATION_COMMANDS_MAX, MONITOR_ARGUMENT_BYTES_MAX, MONITOR_LINE_BYTES_MAX},

@@ -1,32 +1,44 @@
-//! The connection's side of `MULTI`, `EXEC`, `DISCARD` and `WATCH`.
+//! The connection's side of `MULTI`, `EXEC` and `DISCARD`. A *block* consists of the commands
+//! between `MULTI` and `EXEC`.
 //!
-//! A *block* consists of the commands between `MULTI` and `EXEC`. Two flags keep it from running:
-//!
-//! - `is_aborted` is set if a command was rejected while the block was open. `EXEC` then fails
-//!   with `EXECABORT`.
-//! - `has_failed` is set if a `WATCH` could not record the revisions of its keys. `EXEC` then
-//!   returns null, as if a watched key had changed.
-
-use std::sync::Arc;
+//! If a command is rejected while a block is open, the block is *aborted*, and `EXEC` fails with
+//! `EXECABORT`. If a `WATCH` has failed, `EXEC` returns null, as if a watched key had changed.
 
 use bytes::Bytes;
-use kvstore_service::{RejectionReason, Reservation, Session};
-use kvstore_types::{
-    Key,
-    limits::{BATCH_ITEMS_MAX, ITEM_OVERHEAD_BYTES},
-};
+use kvstore_service::{RejectionReason, Reservation};
+use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
-    connection::state::{RespConnection, RespRequest, RunNeeds, TransactionQueue, WatchedKeys},
+    connection::{
+        request::RespRequest,
+        state::{RespConnection, RunNeeds, TransactionQueue},
+    },
     error::CommandError,
     execution::operation::Operation,
     handler::{
-        command::{CommandCall, CommandResult},
+        call::CommandCall,
+        command::CommandResult,
         properties::{CommandKind, ConnectionAction},
     },
-    node::{memory_shares::waiting_commands_full, state::RespNode, watch_counts::CountedWatches},
+    node::{memory_shares::waiting_commands_full, state::RespNode},
     protocol::reply::Reply,
 };
+
+/// When the `EXEC` of a queued command arrives. A *run* is a group of pipelined commands that are
+/// executed together.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ExecArrival {
+    InThisRun,
+    /// The client decides how long the queued command stays in memory.
+    Later,
+}
+
+/// A block that `EXEC` has ended.
+pub(super) enum EndedBlock {
+    /// The operation, and the memory of its commands.
+    Runnable(Operation, Reservation),
+    WatchFailed,
+}
 
 impl RespConnection<'_> {
     pub(crate) fn multi(&mut self) -> CommandResult {
@@ -49,10 +61,8 @@ impl RespConnection<'_> {
         Ok(Reply::OK)
     }
 
-    /// Queues a command for `EXEC`. A *run* is a group of pipelined commands that are executed
-    /// together. `outlives_run` means that the `EXEC` is not in the current run, so the client
-    /// decides how long the command stays in memory.
-    pub(crate) fn enqueue(&mut self, call: CommandCall, outlives_run: bool) -> CommandResult {
+    /// Queues a command for `EXEC`.
+    pub(super) fn enqueue(&mut self, call: CommandCall, exec: ExecArrival) -> CommandResult {
         if call.spec.kind == CommandKind::Mode {
             return Err(CommandError::text("ERR Command not allowed inside a transaction"));
         }
@@ -60,8 +70,8 @@ impl RespConnection<'_> {
         if let Some(queue) = &mut self.queue
             && !queue.is_aborted
         {
-            queue.reserve(self.node, &call, outlives_run)?;
-            queue.push(call, outlives_run);
+            queue.reserve(self.node, &call, exec)?;
+            queue.push(call, exec);
         }
         Ok(Reply::status("QUEUED"))
     }
@@ -75,62 +85,23 @@ impl RespConnection<'_> {
         }
     }
 
-    pub(crate) fn watched(&mut self) -> &mut WatchedKeys {
-        let budget = &self.node.shares.waiting_commands;
-        self.watched.get_or_insert_with(|| {
-            let reservation = budget.empty_reservation();
-            let activity = Arc::clone(&self.client.activity);
-            let counted = CountedWatches::new(Arc::clone(&self.node.watches), activity);
-            Box::new(WatchedKeys { keys: Vec::new(), has_failed: false, reservation, counted })
-        })
-    }
-
-    pub(crate) async fn watch(&mut self, session: &Session<'_>, names: &[Bytes]) -> CommandResult {
-        if self.queue.is_some() {
-            return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
-        }
-
-        let database = self.client.database;
-        let watched = self.watched();
-        // Assume a failure, so that an early return leaves the flag set. Success restores it.
-        let had_failed = std::mem::replace(&mut watched.has_failed, true);
-
-        if watched.keys.len() + names.len() > BATCH_ITEMS_MAX {
-            let text = format!("ERR a connection can watch at most {BATCH_ITEMS_MAX} keys");
-            return Err(CommandError::over_limit("watched keys", text));
-        }
-
-        let keys: Vec<Key> =
-            names.iter().map(|name| database.key(name)).collect::<Result<_, _>>()?;
-        let bytes: usize = keys.iter().map(|key| key.as_bytes().len() + ITEM_OVERHEAD_BYTES).sum();
-        let revisions = session.revisions(&keys).await?;
-
-        let is_reserved = watched.reservation.grow(bytes as u64);
-        if !is_reserved {
-            return Err(waiting_commands_full());
-        }
-        watched.keys.extend(revisions);
-        watched.counted.add(keys);
-        watched.has_failed = had_failed;
-        Ok(Reply::OK)
-    }
-
-    /// Ends the block for `EXEC`. Returns `None` if it must not run because a `WATCH` has failed.
-    pub(crate) fn take_block(&mut self) -> Result<Option<(Operation, Reservation)>, CommandError> {
+    /// Ends the block for `EXEC`.
+    pub(super) fn take_block(&mut self) -> Result<EndedBlock, CommandError> {
         let TransactionQueue { calls, reservation, is_aborted, .. } =
             *self.queue.take().ok_or(CommandError::text("ERR EXEC without MULTI"))?;
-        let (watched, watch_failed) = match self.watched.take() {
-            Some(watched) => (watched.keys, watched.has_failed),
-            None => (Vec::new(), false),
-        };
-
+        let watched = self.watched.take();
         if is_aborted {
             return Err(CommandError::text(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
 
-        Ok((!watch_failed).then_some((Operation::Exec(calls, watched), reservation)))
+        let watched_keys = match watched {
+            Some(watched) if watched.has_failed => return Ok(EndedBlock::WatchFailed),
+            Some(watched) => watched.keys,
+            None => Vec::new(),
+        };
+        Ok(EndedBlock::Runnable(Operation::Exec(calls, watched_keys), reservation))
     }
 
     /// Returns the error for a rejected command. This aborts an open transaction, and a rejected
@@ -142,17 +113,16 @@ impl RespConnection<'_> {
     ) -> CommandError {
         self.abort();
 
-        // A text error is a mistake in the command itself. Any other error comes from the server,
-        // such as a limit or an overload, and the client cannot have foreseen that error.
-        let text = if let CommandError::Text(text) = &error { Some(text) } else { None };
-        let is_from_server = text.is_none();
+        // A text error is a mistake in the command itself. Any other error comes from the server.
+        let is_from_server = !matches!(error, CommandError::Text(_));
         match request.action() {
-            // The client may already have sent its block, which must not run while the keys are
-            // not watched.
+            // The client cannot have foreseen the error, so it may already have sent its block.
+            // That block must not run while the keys are not watched.
             Some(ConnectionAction::Watch) if is_from_server => self.watched().has_failed = true,
             Some(ConnectionAction::Exec) => {
                 let _ = self.discard();
-                if let Some(cause) = text.map(|text| text.trim_start_matches("ERR ")) {
+                if let CommandError::Text(text) = &error {
+                    let cause = text.trim_start_matches("ERR ");
                     return format!("EXECABORT Transaction discarded because of: {cause}").into();
                 }
             }
@@ -168,7 +138,7 @@ impl TransactionQueue {
         &mut self,
         node: &RespNode,
         call: &CommandCall,
-        outlives_run: bool,
+        exec: ExecArrival,
     ) -> Result<(), CommandError> {
         let sizes = call.arguments.iter().map(|argument| argument.len() + size_of::<Bytes>());
         let bytes = (sizes.sum::<usize>() + ITEM_OVERHEAD_BYTES) as u64;
@@ -178,26 +148,24 @@ impl TransactionQueue {
             ));
         }
 
-        // The first command decides which budget pays for the block. If the block has to wait for
-        // its `EXEC`, it uses `waiting_commands`, the separate budget for open blocks, watched keys
-        // and blocked commands. A block that has arrived as a whole is an ordinary request, and
-        // keeps the reservation that `multi` has made in the service's budget.
-        if outlives_run && self.calls.is_empty() {
+        // A block that has arrived as a whole counts as an ordinary request. A block that must wait
+        // for its `EXEC` uses a separate budget. The first command decides which one applies.
+        if exec == ExecArrival::Later && self.calls.is_empty() {
             self.reservation = node.shares.waiting_commands.empty_reservation();
         }
 
         let is_reserved = self.reservation.grow(bytes);
         if is_reserved {
             Ok(())
-        } else if outlives_run {
+        } else if exec == ExecArrival::Later {
             Err(waiting_commands_full())
         } else {
             Err(RejectionReason::MemoryFull.into())
         }
     }
 
-    fn push(&mut self, mut call: CommandCall, outlives_run: bool) {
-        if outlives_run {
+    fn push(&mut self, mut call: CommandCall, exec: ExecArrival) {
+        if exec == ExecArrival::Later {
             // Copy the arguments, because a slice would keep its whole receive buffer alive.
             for argument in &mut call.arguments {
                 *argument = Bytes::copy_from_slice(argument);

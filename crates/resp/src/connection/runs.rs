@@ -8,7 +8,10 @@ use kvstore_service::ResourceDemand;
 use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use crate::{
-    connection::state::{RespConnection, RespRequest, RunNeeds},
+    connection::{
+        request::RespRequest,
+        state::{RespConnection, RunNeeds},
+    },
     handler::{
         command::CommandSpec,
         properties::{CommandFlag, CommandKind, ConnectionAction},
@@ -16,7 +19,7 @@ use crate::{
     limits::{ARGUMENT_BYTES, RUN_KEYS_MAX},
 };
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct CommandRun {
     pub(crate) len: usize,
     /// The number of commands that count toward the rate limit.

@@ -3,7 +3,7 @@
 use kvstore_service::SlowRequest;
 
 use crate::{
-    connection::state::RespRequest,
+    connection::request::RespRequest,
     data::databases::DatabaseNumber,
     handler::properties::{CommandKind, KeyPositions},
     node::client::ClientSettings,

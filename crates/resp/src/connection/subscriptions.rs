@@ -1,18 +1,11 @@
-//! Implements `SUBSCRIBE` and related commands, and sends queued messages to a subscriber.
+//! Implements `SUBSCRIBE` and its variants.
 //!
-//! A *barrier* holds replies back until the messages that were published before it have been sent.
-//! Those messages arrive in the connection's *mailbox* some time after their commit, so
-//! `UNSUBSCRIBE` takes effect in steps:
-//!
-//! 1. The subscription moves from `topics` to a new barrier, and is now *ending*. `PUBLISH` no
-//!    longer counts the subscription, but its mailbox still receives messages.
-//! 2. The barrier opens once the earlier messages are in the mailbox.
-//! 3. `pass_open_barriers` removes the subscription, and sends the messages and the confirmation.
-//!
-//! A `SUBSCRIBE` does not wait for these steps. It starts at the store's latest revision, and it
-//! can set that revision as the `end` of an ending subscription, which then skips later messages.
+//! A new subscription starts at the store's latest revision. The connection may also have *ending*
+//! subscriptions, which the client has canceled but whose last messages have not been sent.
+//! `SUBSCRIBE` does not wait for those. It gives them an end revision instead, so that they skip
+//! later messages.
 
-use std::{collections::HashMap, future::poll_fn, io, sync::Arc};
+use std::{collections::HashMap, future::poll_fn, sync::Arc};
 
 use bytes::Bytes;
 use kvstore_service::{Caller, Permission, Session};
@@ -21,12 +14,12 @@ use kvstore_types::Revision;
 use crate::{
     connection::{
         barriers::Barriers,
-        state::{RespConnection, RespRequest, Subscriptions},
+        state::{RespConnection, Subscriptions},
     },
     data::glob::Glob,
     error::CommandError,
-    handler::{command::CommandResult, properties::ConnectionAction},
-    limits::{ANNOUNCEMENT_INTERVAL, ITERATION_COMMANDS_MAX, SUBSCRIPTIONS_MAX},
+    handler::command::CommandResult,
+    limits::{ANNOUNCEMENT_INTERVAL, SUBSCRIPTIONS_MAX},
     node::{
         channels::{PendingSubscriber, Subscription, SubscriptionKind, parse_channel},
         mailbox::{Mailbox, MessageRoute},
@@ -36,25 +29,10 @@ use crate::{
     protocol::reply::Reply,
 };
 
-fn confirmation(command: &'static str, name: Option<Bytes>, subscriptions: usize) -> CommandResult {
-    Ok(Reply::Push(vec![Reply::bulk(command), name.into(), Reply::count(subscriptions)]))
-}
+/// The approximate memory that a subscription uses in addition to its name.
+const SUBSCRIPTION_BYTES: u64 = 512;
 
 impl RespConnection<'_> {
-    fn subscription_count(&self) -> usize {
-        self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.topics.len())
-    }
-
-    /// Returns the number that a confirmation reports. As in Redis, shard channels are counted
-    /// separately from channels and patterns.
-    fn reported_count(&self, kind: SubscriptionKind) -> usize {
-        let shard_channels = self.client.activity.subscriptions(SubscriptionKind::ShardChannel);
-        match kind {
-            SubscriptionKind::ShardChannel => shard_channels,
-            _ => self.subscription_count() - shard_channels,
-        }
-    }
-
     /// Subscribes to each name and returns the confirmations. A pattern only receives messages from
     /// channels that the caller may read.
     pub(crate) async fn subscribe(
@@ -69,10 +47,8 @@ impl RespConnection<'_> {
         let names =
             names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
 
-        // An ending subscription must still deliver the message of each `PUBLISH` that has counted
-        // it. If all of those transactions have finished by now, their messages precede
-        // `pending.start`, which is read below, so the subscription can safely end at that
-        // revision. The list must therefore be taken before `start_delivery`.
+        // An ending subscription must still deliver each `PUBLISH` that has counted it. Those that
+        // have finished by now precede the start revision, so this must run before that is read.
         let without_publishers = self.ending_without_publishers();
 
         let node = self.node;
@@ -106,13 +82,6 @@ impl RespConnection<'_> {
         Ok(confirmations)
     }
 
-    /// Returns the ending subscriptions that no unfinished `PUBLISH` has counted as a receiver.
-    fn ending_without_publishers(&self) -> Vec<Arc<Subscription>> {
-        let Some(subscriptions) = &self.subscriptions else { return Vec::new() };
-        let ending = subscriptions.barriers.ending();
-        ending.filter(|subscription| subscription.publishers.is_empty()).cloned().collect()
-    }
-
     /// Fails unless the connection may subscribe to all of the names.
     fn check_subscriptions(
         &self,
@@ -143,6 +112,27 @@ impl RespConnection<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a copy of a name that holds the memory reservation for its subscription, so that
+    /// the memory is released with the name. An existing subscription's name is reused.
+    fn stored_name(&self, kind: SubscriptionKind, name: &Bytes) -> Result<Bytes, CommandError> {
+        if let Some(subscriptions) = &self.subscriptions
+            && let Some(existing) = subscriptions.topics.get(&(kind, name.clone()))
+        {
+            return Ok(existing.route.name.clone());
+        }
+
+        let reservation =
+            self.node.shares.subscriptions.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
+        Ok(reservation.ok_or_else(subscriptions_full)?.attach(Bytes::copy_from_slice(name)))
+    }
+
+    /// Returns the ending subscriptions that no unfinished `PUBLISH` has counted as a receiver.
+    fn ending_without_publishers(&self) -> Vec<Arc<Subscription>> {
+        let Some(subscriptions) = &self.subscriptions else { return Vec::new() };
+        let ending = subscriptions.barriers.ending();
+        ending.filter(|subscription| subscription.publishers.is_empty()).cloned().collect()
     }
 
     /// Returns the subscription to a name, after creating it if the connection has none.
@@ -189,53 +179,6 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Returns a copy of a name that holds the memory reservation for its subscription, so that
-    /// the memory is released with the name. An existing subscription's name is reused.
-    fn stored_name(&self, kind: SubscriptionKind, name: &Bytes) -> Result<Bytes, CommandError> {
-        if let Some(subscriptions) = &self.subscriptions
-            && let Some(existing) = subscriptions.topics.get(&(kind, name.clone()))
-        {
-            return Ok(existing.route.name.clone());
-        }
-
-        let reservation =
-            self.node.shares.subscriptions.reserve(name.len() as u64 + SUBSCRIPTION_BYTES);
-        Ok(reservation.ok_or_else(subscriptions_full)?.attach(Bytes::copy_from_slice(name)))
-    }
-
-    /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty, ends
-    /// all subscriptions of this kind.
-    pub(crate) fn unsubscribe(
-        &mut self,
-        command: &'static str,
-        kind: SubscriptionKind,
-        mut names: Vec<Bytes>,
-    ) -> Vec<CommandResult> {
-        if names.is_empty() {
-            let topics =
-                self.subscriptions.iter().flat_map(|subscriptions| subscriptions.topics.keys());
-            names.extend(topics.filter(|(other, _)| *other == kind).map(|(_, name)| name.clone()));
-        }
-        if names.is_empty() {
-            return vec![confirmation(command, None, self.reported_count(kind))];
-        }
-
-        let mut ending = Vec::new();
-        let mut confirmations = Vec::with_capacity(names.len());
-        for name in names {
-            let topics = self.subscriptions.as_mut().map(|subscriptions| &mut subscriptions.topics);
-            let removed = topics.and_then(|topics| topics.remove(&(kind, name.clone())));
-            if let Some(removed) = removed {
-                ending.push(removed);
-                self.client.activity.add_subscriptions(kind, -1);
-            }
-            confirmations.push(confirmation(command, Some(name), self.reported_count(kind)));
-        }
-
-        self.add_barrier(ending);
-        confirmations
-    }
-
     /// Delays the confirmations until the other nodes count this connection's subscriptions, which
     /// they learn from this node's *announcement*. More input ends the wait, because a client that
     /// does not wait for its confirmations expects its next subscription to start at once.
@@ -264,104 +207,25 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Keeps the next replies from overtaking the messages that have been published so far.
-    pub(crate) fn add_barrier(&mut self, ending: Vec<Arc<Subscription>>) {
-        if let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref_mut() {
-            barriers.add(Arc::clone(self.node), Arc::clone(mailbox), ending);
+    fn subscription_count(&self) -> usize {
+        self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.topics.len())
+    }
+
+    /// Returns the number that a confirmation reports. As in Redis, shard channels are counted
+    /// separately from channels and patterns.
+    pub(super) fn reported_count(&self, kind: SubscriptionKind) -> usize {
+        let shard_channels = self.client.activity.subscriptions(SubscriptionKind::ShardChannel);
+        match kind {
+            SubscriptionKind::ShardChannel => shard_channels,
+            _ => self.subscription_count() - shard_channels,
         }
-    }
-
-    pub(crate) fn has_barriers(&self) -> bool {
-        self.subscriptions.as_ref().is_some_and(|all| !all.barriers.is_empty())
-    }
-
-    /// Returns whether a command must not run before the earlier replies have been sent.
-    pub(crate) fn must_wait_for_barriers(&self, request: &RespRequest<'_>) -> bool {
-        let Some(subscriptions) = &self.subscriptions else { return false };
-        let can_defer =
-            request.changes_subscriptions() || request.action() == Some(ConnectionAction::Ping);
-        !can_defer || subscriptions.barriers.is_full()
-    }
-
-    /// Sends messages until all deferred replies have been sent.
-    pub(crate) async fn wait_for_barriers(&mut self) -> io::Result<()> {
-        loop {
-            self.pass_open_barriers().await?;
-            let mailbox = match self.mailbox() {
-                Some(mailbox) if self.has_barriers() => mailbox,
-                _ => return Ok(()),
-            };
-
-            self.deliver().await?;
-            mailbox.wakeup.notified().await;
-        }
-    }
-
-    /// Sends the messages before each open barrier and the replies after it. Returns whether any
-    /// subscription has ended.
-    pub(crate) async fn pass_open_barriers(&mut self) -> io::Result<bool> {
-        let mut has_ended = false;
-        while let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref_mut()
-            && let Some(barrier) = barriers.pop_open()
-        {
-            has_ended |= !barrier.ending.is_empty();
-            for ending in &barrier.ending {
-                self.node.channels.unsubscribe(ending);
-            }
-            // The last messages of the ended subscriptions must precede this barrier's replies, so
-            // they move ahead of any messages that are held back for a later confirmation.
-            mailbox.release_cancelled(barriers.passed);
-
-            // The mailbox only reports a missed message once its queue is empty, so request one
-            // more message than it holds.
-            let count = mailbox.len() + 1;
-            self.deliver_up_to(count).await?;
-            for reply in barrier.replies {
-                self.socket.send(reply, self.client.version).await?;
-            }
-
-            self.count_passed_barrier();
-        }
-        Ok(has_ended)
-    }
-
-    /// Also drops the subscriber's state if nothing is left of it.
-    fn count_passed_barrier(&mut self) {
-        let Some(subscriptions) = &mut self.subscriptions else { return };
-        subscriptions.barriers.passed += 1;
-        if subscriptions.topics.is_empty() && subscriptions.barriers.is_empty() {
-            self.subscriptions = None;
-        }
-    }
-
-    /// Sends a limited number of messages, so that the connection's commands are not starved.
-    pub(crate) async fn deliver(&mut self) -> io::Result<()> {
-        self.deliver_up_to(ITERATION_COMMANDS_MAX).await
-    }
-
-    /// Sends up to `count` messages. Fails if the subscriber has missed a message, which closes the
-    /// connection.
-    async fn deliver_up_to(&mut self, count: usize) -> io::Result<()> {
-        let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref() else {
-            return Ok(());
-        };
-
-        for _ in 0..count {
-            let next =
-                mailbox.take(barriers.passed).map_err(|_| io::ErrorKind::ConnectionAborted)?;
-            let Some(message) = next else { return Ok(()) };
-            self.socket.send(message, self.client.version).await?;
-        }
-
-        // More messages may be queued, so make the main loop come back for them.
-        mailbox.wakeup.notify_one();
-        Ok(())
-    }
-
-    pub(crate) fn mailbox(&self) -> Option<Arc<Mailbox>> {
-        self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox))
     }
 }
 
-/// The approximate memory that a subscription uses in addition to its name.
-const SUBSCRIPTION_BYTES: u64 = 512;
+pub(super) fn confirmation(
+    command: &'static str,
+    name: Option<Bytes>,
+    subscriptions: usize,
+) -> CommandResult {
+    Ok(Reply::Push(vec![Reply::bulk(command), name.into(), Reply::count(subscriptions)]))
+}

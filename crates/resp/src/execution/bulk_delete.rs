@@ -8,10 +8,7 @@ use kvstore_types::{KeyRange, Projection, limits::BATCH_ITEMS_MAX};
 use crate::{
     commands::flushed_databases,
     data::listing::KeyListing,
-    handler::{
-        command::{CommandCall, CommandResult},
-        properties::CommandFlag,
-    },
+    handler::{call::CommandCall, command::CommandResult, properties::CommandFlag},
     node::{client::ClientSettings, state::RespSettings},
     protocol::reply::Reply,
 };

@@ -22,9 +22,9 @@ use crate::{
     execution::{
         operation::{Operation, Operations},
         response_codec::{INVALID, put_list, take_list},
-        transaction::TransactionPlan,
+        transaction_plan::TransactionPlan,
     },
-    handler::command::{CommandCall, CommandOrigin},
+    handler::{call::CommandCall, run_state::CommandOrigin},
 };
 
 const FORMAT: u8 = 1;

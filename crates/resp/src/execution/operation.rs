@@ -1,28 +1,19 @@
-//! Defines `Operation`, the unit that gets one reply and is atomic, and runs it on a view.
-//!
-//! A *view* holds the reads and pending writes of a transaction. To *charge* bytes is to reserve
-//! them from the node's memory budget for replies, and the *meter* counts the charged bytes.
+//! Defines `Operation`, the unit that is atomic and gets one reply, and the lists of operations and
+//! results that the executor works with.
 
 use std::{
     ops::{Deref, Range},
     sync::Arc,
 };
 
-use foldhash::HashMap;
-use kvstore_service::{Collection, DeclaredKeys, ReadRequirement, RejectionReason};
-use kvstore_types::{Key, Projection, Revision};
+use kvstore_service::{DeclaredKeys, ReadRequirement};
+use kvstore_types::{Key, Revision};
 use smallvec::SmallVec;
 
 use crate::{
     data::databases::DatabaseNumber,
-    error::{CommandError, REPLY_TOO_LARGE},
-    handler::{
-        command::{CommandCall, CommandContext, CommandResult},
-        memory_meter::MemoryMeter,
-        properties::CommandKind,
-    },
-    limits::{PREFETCHED_COMMANDS_MAX, REPLIES_BYTES_MAX, RUN_KEYS_MAX},
-    protocol::reply::Reply,
+    handler::{call::CommandCall, command::CommandResult, memory_meter::MemoryMeter},
+    limits::RUN_KEYS_MAX,
 };
 
 pub(crate) type KeyRevisions = Vec<(Key, Option<Revision>)>;
@@ -72,25 +63,6 @@ impl Operation {
 
     pub(crate) fn may_write(&self) -> bool {
         self.calls().iter().any(|call| call.spec.may_write())
-    }
-
-    /// Runs the operation atomically, and adds the size of its reply to `wire_bytes`.
-    pub(super) fn run(
-        &self,
-        context: &mut CommandContext<'_>,
-        wire_bytes: &mut usize,
-    ) -> CommandResult {
-        // Each script or `MULTI` block keeps its first result of `TIME`, so forget the last one's.
-        context.state.time_micros = None;
-        context.state.is_compound = match self {
-            Self::Command(call) => call.spec.kind == CommandKind::Script,
-            Self::Exec(..) => true,
-        };
-
-        match self {
-            Self::Command(call) => run_call(context, call, wire_bytes),
-            Self::Exec(calls, watched) => run_exec(context, calls, watched, wire_bytes),
-        }
     }
 }
 
@@ -146,127 +118,4 @@ impl Deref for Operations {
     fn deref(&self) -> &[Operation] {
         self.all.get(self.range.clone()).unwrap_or_default()
     }
-}
-
-/// Reads ahead for commands that each use a member of the same paged collection, which is one that
-/// is stored as a head under its key plus separate pages. Errors are left to those commands.
-pub(super) fn prefetch_members<'a>(
-    context: &mut CommandContext<'_>,
-    calls: impl Iterator<Item = &'a CommandCall>,
-) {
-    let view = &mut *context.view;
-    if !view.has_paged_heads() || !view.benefits_from_prefetch() {
-        return;
-    }
-
-    let mut members: HashMap<Key, Vec<_>> = HashMap::default();
-    for call in calls.take(PREFETCHED_COMMANDS_MAX) {
-        // `options.member` gives the index of the argument that names a member, and its use.
-        if let Some((index, usage)) = call.spec.options.member
-            && let Some(member) = call.arguments.get(index)
-            && let Some((key, _)) = call.keys(context.client.database).next()
-            && view.is_paged_head(&key)
-        {
-            members.entry(key).or_default().push((member, usage));
-        }
-    }
-
-    for (key, members) in members {
-        if let Ok(Some(head)) = view.get(&key, Projection::Full)
-            && let Some(kind) = Collection::paged_kind(&head)
-            && let Ok(collection) = Collection::open(view, key, kind)
-        {
-            // `prefetch` takes the items and the index of the next one, and reads ahead from there.
-            let from_start = (&*members, 0);
-            let _ = collection.prefetch(view, from_start, |(member, usage)| (member, *usage));
-        }
-    }
-}
-
-/// Runs a `MULTI` block unless a watched key has changed. A failure undoes all of its effects.
-fn run_exec(
-    context: &mut CommandContext<'_>,
-    calls: &[CommandCall],
-    watched: &KeyRevisions,
-    wire_bytes: &mut usize,
-) -> CommandResult {
-    // `hashes` caches the edits of earlier commands. Write those edits to the view first, because
-    // they must affect `WATCH` and must survive a rollback.
-    context.state.hashes.write_all(context.view)?;
-    for (key, revision) in watched {
-        if !context.view.is_unchanged(key, *revision)? {
-            return Ok(Reply::NullArray);
-        }
-    }
-
-    let client_before = Arc::clone(context.client);
-    let result = context.atomically(|context| run_queued_calls(context, calls, wire_bytes));
-    if result.is_err() {
-        context.state.hashes.discard();
-        *context.client = client_before;
-    }
-    result
-}
-
-/// Returns the array of the calls' replies, including the errors that affect only one call.
-fn run_queued_calls(
-    context: &mut CommandContext<'_>,
-    calls: &[CommandCall],
-    wire_bytes: &mut usize,
-) -> CommandResult {
-    let mut replies = Vec::with_capacity(calls.len());
-    for chunk in calls.chunks(PREFETCHED_COMMANDS_MAX) {
-        prefetch_members(context, chunk.iter());
-        for call in chunk {
-            replies.push(match run_call(context, call, wire_bytes) {
-                Err(error @ CommandError::Text(_)) => error.into_reply(),
-                result => result?,
-            });
-        }
-    }
-    Ok(Reply::Array(replies))
-}
-
-/// Runs a command and charges for its reply. If the reply is too large, the caller must roll back.
-fn run_call(
-    context: &mut CommandContext<'_>,
-    call: &CommandCall,
-    wire_bytes: &mut usize,
-) -> CommandResult {
-    context.check_deadline()?;
-
-    let memory_before = context.state.meter.bytes();
-    let writes_before = context.state.writes;
-    let result = context.call(call.spec, &call.arguments);
-
-    let is_out_of_memory =
-        result.as_ref().is_err_and(|error| error.reason() == Some(RejectionReason::MemoryFull));
-    if is_out_of_memory
-        && context.state.meter.bytes() as u64 > context.node.reply_budget.limit() / 2
-    {
-        // The replies occupy more than half of the budget, so a retry would fail in the same way.
-        // Clear the failure that the view has recorded, so that the client gets this error instead.
-        context.view.take_memory_failure();
-        return Err(REPLY_TOO_LARGE);
-    }
-
-    // `reply_bytes` is the reply's size in memory, and `sent_bytes` is its size on the wire.
-    let reply_bytes = result.as_ref().map_or_else(CommandError::memory_bytes, Reply::memory_bytes);
-    let sent_bytes = result.as_ref().map_or(reply_bytes, Reply::wire_bytes);
-    let has_only_read = context.state.writes == writes_before;
-    if has_only_read {
-        context.state.read_reply_bytes += sent_bytes;
-    }
-
-    *wire_bytes += sent_bytes;
-    if *wire_bytes > REPLIES_BYTES_MAX {
-        return Err(REPLY_TOO_LARGE);
-    }
-
-    // The reply's size replaces whatever the handler has charged. An excess is released, and a
-    // shortfall is charged.
-    let memory_after = memory_before + reply_bytes;
-    context.state.meter.release_to(memory_after);
-    context.charge(memory_after - context.state.meter.bytes())?;
-    result
 }

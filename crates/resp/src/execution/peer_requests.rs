@@ -16,6 +16,7 @@ use crate::{
             LIST_CLIENTS, LOAD_SCRIPT, SUBSCRIBERS,
         },
         state::RespNode,
+        subscriber_counts::AnnouncementOutcome,
     },
 };
 
@@ -52,9 +53,8 @@ impl RespNode {
                 // The peer announces its subscriber counts. An announcement may contain only
                 // changes, which this node cannot always apply.
                 let counts = self.channels.cluster.as_ref()?;
-                let is_applied =
-                    counts.receive(&payload, &self.shares.remote_subscriptions) == Ok(true);
-                if !is_applied {
+                let outcome = counts.receive(&payload, &self.shares.remote_subscriptions);
+                if outcome != Ok(AnnouncementOutcome::Applied) {
                     // Any response that is not empty asks for a complete announcement.
                     return Some(Bytes::from_static(&[1]));
                 }

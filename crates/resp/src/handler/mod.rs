@@ -1,8 +1,14 @@
 //! The interface between the execution of a run and the handlers of its commands.
 
 pub(crate) mod arguments;
+pub(crate) mod call;
 pub(crate) mod command;
 pub(crate) mod deadline;
+mod invoke;
+mod key_names;
 pub(crate) mod memory_meter;
 pub(crate) mod properties;
+pub(crate) mod run_state;
+mod spec;
 pub(crate) mod subcommands;
+pub(crate) mod table;

@@ -71,6 +71,19 @@ struct KeyCountEstimate {
     is_slow: bool,
 }
 
+impl KeyCountEstimate {
+    /// Returns whether the caller must start a count.
+    fn start_count_if_due(&mut self) -> bool {
+        let is_fresh = self.next_count.is_some_and(|at| Instant::now() < at);
+        if self.is_counting || is_fresh {
+            return false;
+        }
+
+        self.is_counting = true;
+        true
+    }
+}
+
 /// The estimates, by the key prefixes that their callers may read. Each estimate is in a watch
 /// channel, so that `INFO` can wait for the task that counts.
 pub(crate) struct Keyspace(Mutex<LruCache<Vec<String>, watch::Sender<KeyCountEstimate>>>);
@@ -94,12 +107,7 @@ impl Keyspace {
         let Some(estimate) = self.estimate(caller) else { return };
 
         // Checking and setting `is_counting` in one step lets only one caller start the count.
-        let is_due = estimate.send_if_modified(|estimate| {
-            let is_due =
-                !estimate.is_counting && estimate.next_count.is_none_or(|at| Instant::now() >= at);
-            estimate.is_counting |= is_due;
-            is_due
-        });
+        let is_due = estimate.send_if_modified(KeyCountEstimate::start_count_if_due);
         if is_due {
             tokio::spawn(recount(service.clone(), Arc::clone(caller), estimate.clone()));
         }

@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod client_activity;
 pub(crate) mod event_flags;
 pub(crate) mod keyspace;
+mod keyspace_events;
 pub(crate) mod lru_cache;
 pub(crate) mod mailbox;
 pub(crate) mod memory_shares;

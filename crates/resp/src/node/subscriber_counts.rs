@@ -67,6 +67,14 @@ struct RemoteCounts {
     by_kind: [HashMap<Bytes, usize>; 3],
 }
 
+/// What a node has done with an announcement.
+#[derive(PartialEq, Eq)]
+pub(crate) enum AnnouncementOutcome {
+    Applied,
+    /// The node has missed an earlier announcement or lacks memory, so it needs all counts again.
+    NeedsComplete,
+}
+
 impl SubscriberCounts {
     pub(crate) fn set_local(&self, topic: Topic, count: usize) {
         let mut local = self.local.lock();
@@ -102,28 +110,33 @@ impl SubscriberCounts {
     pub(crate) async fn announce(&self, service: &Service) {
         let sender = rand::random();
         let mut changes = self.changes.subscribe();
-        let mut is_next_complete = true;
+        let mut is_complete = true;
 
         for number in 0.. {
-            let is_complete = is_next_complete;
             let included_changes = *changes.borrow_and_update();
             let responses = service.broadcast(self.announcement(sender, number, is_complete)).await;
 
-            // A node that has missed an announcement asks for a complete one, which is sent at
-            // once. Two complete ones never follow each other, so a node that keeps asking causes
-            // no busy loop.
-            let is_complete_requested =
-                responses.iter().any(|response| requests_complete_announcement(response));
-            is_next_complete = is_complete_requested && !is_complete;
-            if !is_next_complete {
-                self.announced.send_replace(included_changes);
-                let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
+            // A requested complete announcement is sent at once. Two complete ones never follow
+            // each other, so a node that keeps asking causes no busy loop.
+            if !is_complete
+                && responses.iter().any(|response| requests_complete_announcement(response))
+            {
+                is_complete = true;
+                continue;
             }
+
+            is_complete = false;
+            self.announced.send_replace(included_changes);
+            let _ = timeout(ANNOUNCEMENT_INTERVAL, changes.changed()).await;
         }
     }
 
-    /// Applies an announcement. Returns `false` if this node needs a complete one.
-    pub(crate) fn receive(&self, mut body: &[u8], budget: &Budget) -> Result<bool, DecodeError> {
+    /// Applies the announcement of another node.
+    pub(crate) fn receive(
+        &self,
+        mut body: &[u8],
+        budget: &Budget,
+    ) -> Result<AnnouncementOutcome, DecodeError> {
         let sender = body.take_varint()?;
         let number = body.take_varint()?;
         let is_complete = body.take_u8()? != 0;
@@ -134,21 +147,23 @@ impl SubscriberCounts {
                 RemoteCounts { number, received_at: Instant::now(), by_kind: Default::default() };
             remote.insert(sender, empty);
         }
-        let Some(node) = remote.get_mut(&sender) else { return Ok(false) };
+        let Some(node) = remote.get_mut(&sender) else {
+            return Ok(AnnouncementOutcome::NeedsComplete);
+        };
         let has_missed_announcement = !is_complete && node.number + 1 != number;
         if has_missed_announcement {
-            return Ok(false);
+            return Ok(AnnouncementOutcome::NeedsComplete);
         }
 
         let fits_budget = node.update(body, budget)?;
         if !fits_budget {
             remote.remove(&sender);
-            return Ok(false);
+            return Ok(AnnouncementOutcome::NeedsComplete);
         }
 
         node.number = number;
         node.received_at = Instant::now();
-        Ok(true)
+        Ok(AnnouncementOutcome::Applied)
     }
 
     fn announcement(&self, sender: u64, number: u64, is_complete: bool) -> Bytes {

@@ -6,8 +6,10 @@ use kvstore_types::CollectionKind::Stream;
 use super::{common::find_group, delivery::Delivery};
 use crate::{
     commands::{
-        collections::update, reply_limit::ReplyLimit, stream_ids::parse_id,
-        stream_options::StreamRead,
+        collections::update,
+        reply_limit::ReplyLimit,
+        stream_ids::parse_id,
+        stream_reads::{ReadCommand, StreamRead},
     },
     error::CommandError,
     handler::{
@@ -22,9 +24,8 @@ const NEW_ENTRIES: &[u8] = b">";
 
 /// Makes one attempt of `XREADGROUP`.
 pub(crate) fn xreadgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let in_group = true;
     let StreamRead { group, no_ack, count, names, ids, .. } =
-        StreamRead::parse(arguments, in_group)?;
+        StreamRead::parse(arguments, ReadCommand::ReadGroup)?;
     let (group, consumer) =
         group.ok_or(CommandError::text("ERR Missing GROUP option for XREADGROUP"))?;
 

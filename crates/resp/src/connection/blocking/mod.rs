@@ -1,0 +1,200 @@
+//! Blocking commands, which repeat an ordinary attempt until it finds something. Between attempts,
+//! a connection holds no session, lock or thread. A timeout never cancels an attempt that has
+//! started, so it cannot lose an element.
+//!
+//! An `io::Error` closes the connection, whereas an error inside `CommandResults` becomes the
+//! reply.
+
+pub(crate) mod attempt;
+mod give_up;
+mod wait;
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kvstore_service::Caller;
+use kvstore_types::{CollectionKind, limits::ITEM_OVERHEAD_BYTES};
+use tokio::time::Instant;
+
+use self::{
+    attempt::RepeatedCall,
+    wait::{AttemptTicket, NextStep, WaitCause, WaitEnd},
+};
+use crate::{
+    commands::stream_reads::{ReadCommand, StreamRead},
+    connection::{request::RespRequest, state::RespConnection},
+    data::databases::DatabaseNumber,
+    error::CommandError,
+    execution::operation::CommandResults,
+    handler::{call::CommandCall, properties::KeyPositions},
+    node::{memory_shares::waiting_commands_full, state::RespNode, wait_queues::QueuedClient},
+    protocol::reply::Reply,
+};
+
+/// A blocking command can wait on this many keys without reserving memory. Each further key needs a
+/// reservation for its entry in the wait queue.
+const UNRESERVED_KEYS_MAX: usize = 8;
+
+/// A blocking command with the kind of collection that it waits for.
+pub(crate) struct BlockingCall {
+    call: CommandCall,
+    kind: CollectionKind,
+    timeout: Option<Duration>,
+}
+
+enum AttemptOutcome {
+    /// The command ends with this result.
+    Finished(CommandResults),
+    KeepWaiting(WaitCause),
+}
+
+impl BlockingCall {
+    /// Returns `None` if the command does not block, or has an error that its handler will report.
+    pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
+        let waits = request.spec?.options.waits?;
+        let call = request.call()?;
+        let (kind, timeout) = waits(&call.arguments)?;
+        Some(Self { call, kind, timeout })
+    }
+}
+
+impl RespConnection<'_> {
+    /// Runs a blocking command and sends its reply.
+    pub(crate) async fn block(
+        &mut self,
+        caller: &Arc<Caller>,
+        request: &RespRequest<'_>,
+        blocking: BlockingCall,
+    ) -> io::Result<()> {
+        // Send the earlier replies before joining the wait queues. Otherwise a client that does not
+        // read its replies could stall at the front of a queue and delay the clients behind it.
+        self.socket.flush().await?;
+
+        let writes = blocking.call.spec.writes();
+        let has_memory = self.socket.charge_input_to(&self.node.shares.waiting_commands);
+        let CommandResults { mut results, meter: _meter } = if has_memory {
+            self.repeat_attempts(caller, blocking).await?
+        } else {
+            CommandResults::one(Err(waiting_commands_full()))
+        };
+        // The connection no longer waits, so its input counts toward the ordinary budget again.
+        self.socket.charge_input_to(self.node.service.budget());
+
+        let result = results.pop().unwrap_or(Ok(Reply::NullArray));
+        let has_found_something = result.as_ref().is_ok_and(|reply| !is_null(reply));
+        self.pipeline.has_new_writes |= writes && has_found_something;
+        self.send_result(request, result).await
+    }
+
+    /// Returns the command's result once an attempt finds something or the wait ends.
+    async fn repeat_attempts(
+        &mut self,
+        caller: &Arc<Caller>,
+        BlockingCall { call, kind, timeout }: BlockingCall,
+    ) -> io::Result<CommandResults> {
+        let node = self.node;
+        let key_count = call.spec.key_names(&call.arguments).count();
+        let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
+        let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
+            return Ok(CommandResults::one(Err(waiting_commands_full())));
+        };
+
+        let mut queued = join_wait_queues(node, &call, self.client.database, kind, key_count);
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let mut call = RepeatedCall { call, was_admitted: false };
+        let mut ticket = AttemptTicket::default();
+        // A cluster node that is cut off is not told about new elements, so the client makes one
+        // more attempt before it reports a timeout.
+        let mut needs_last_attempt = node.service.is_replicated();
+
+        let result = loop {
+            queued.begin_attempt();
+            let attempt = Box::pin(self.attempt(caller, &mut call));
+            // The first poll queues the attempt for the key's lock. Dropping the turn only after
+            // that poll keeps the next woken client from overtaking this one.
+            let AttemptTicket { turn, permit } = ticket;
+            let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
+            drop(permit);
+
+            let cause = match self.outcome_of(attempt)? {
+                AttemptOutcome::Finished(results) => break results,
+                AttemptOutcome::KeepWaiting(cause) => cause,
+            };
+            let found_nothing = matches!(cause, WaitCause::FoundNothing);
+            self.client.activity.set_blocked(true);
+            queued.block(&node.service, found_nothing);
+
+            ticket = match self.wait_for_change(caller, &queued, &cause, deadline).await? {
+                NextStep::TryAgain(ticket) => ticket,
+                NextStep::End(WaitEnd::TimedOut) if found_nothing && needs_last_attempt => {
+                    needs_last_attempt = false;
+                    AttemptTicket { turn: None, permit: queued.permit_attempt().await }
+                }
+                NextStep::End(end) => {
+                    break CommandResults::one(self.give_up(end, cause, deadline)?);
+                }
+            };
+        };
+
+        drop(queued);
+        self.client.activity.set_blocked(false);
+        Ok(result)
+    }
+
+    /// Decides whether an attempt ends the command. Fails if the connection must be closed.
+    fn outcome_of(
+        &mut self,
+        attempt: Result<CommandResults, CommandError>,
+    ) -> io::Result<AttemptOutcome> {
+        let error = match attempt {
+            Ok(results) if is_empty(&results) => {
+                return Ok(AttemptOutcome::KeepWaiting(WaitCause::FoundNothing));
+            }
+            Ok(results) => return Ok(AttemptOutcome::Finished(results)),
+            Err(error) => error,
+        };
+
+        // Keep waiting after a retryable error, because the workers of several job queue libraries
+        // exit when they receive one.
+        if error.is_retryable() {
+            return Ok(AttemptOutcome::KeepWaiting(WaitCause::Failed(error)));
+        }
+
+        let error = if error.is_outcome_unknown() { self.close_or_reply(error)? } else { error };
+        Ok(AttemptOutcome::Finished(CommandResults::one(Err(error))))
+    }
+}
+
+/// Adds a client to the queues of the keys that its command waits for.
+fn join_wait_queues<'a>(
+    node: &'a RespNode,
+    call: &CommandCall,
+    database: DatabaseNumber,
+    kind: CollectionKind,
+    key_count: usize,
+) -> QueuedClient<'a> {
+    // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
+    let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
+    let keys = call.keys(database).take(awaited).map(|(key, _)| key);
+    node.waiters.join(keys, kind, consumer_group(call))
+}
+
+/// Returns the consumer group that an `XREADGROUP` names.
+fn consumer_group(call: &CommandCall) -> Option<Bytes> {
+    if call.spec.keys != KeyPositions::GroupStreams {
+        return None;
+    }
+
+    let (group, _consumer) =
+        StreamRead::parse(&call.arguments, ReadCommand::ReadGroup).ok()?.group?;
+    Some(group.clone())
+}
+
+/// Returns whether an attempt has found nothing.
+fn is_empty(results: &CommandResults) -> bool {
+    matches!(&*results.results, [Ok(reply)] if is_null(reply))
+}
+
+const fn is_null(reply: &Reply) -> bool {
+    matches!(reply, Reply::Null | Reply::NullArray)
+}

@@ -1,0 +1,181 @@
+//! Runs one *slice* of a read for `reads.rs`. A slice consists of as many leading operations as
+//! fill about one socket buffer with replies, or as fit into a short time.
+//!
+//! The *view* holds the values that were loaded for the operations' keys. A *paged* collection is
+//! one whose elements are stored apart from its key, so a command that uses it must read more data.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kvstore_service::TransactionView;
+use smallvec::SmallVec;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    commands::COMMAND_TABLE,
+    error::CommandError,
+    execution::{
+        known_failures::KnownFailures,
+        operation::{CommandResults, Operation},
+        prefetch::prefetch_members,
+    },
+    handler::{
+        call::CommandCall,
+        command::{CommandContext, CommandResult},
+        deadline::Deadline,
+        properties::CommandKind,
+        run_state::RunState,
+    },
+    limits::{
+        INLINE_SLICE_TIME, LISTING_TIME_MAX, PREFETCHED_COMMANDS_MAX, READ_SLICE_TIME, SEND_BYTES,
+    },
+    node::{client::ClientSettings, state::RespNode},
+};
+
+/// One slice with everything that it needs to run, either inline or on a thread.
+pub(super) struct ReadSlice<'a> {
+    pub(super) node: &'a RespNode,
+    pub(super) client: &'a Arc<ClientSettings>,
+    pub(super) operations: &'a [Operation],
+    pub(super) failures: &'a KnownFailures,
+}
+
+pub(super) struct SliceOutput {
+    pub(super) results: CommandResults,
+    /// The client's settings afterwards, which a command such as `SELECT` changes.
+    pub(super) client: Arc<ClientSettings>,
+}
+
+impl ReadSlice<'_> {
+    /// Runs at least one operation. `abandoned` lets the connection stop a slice on another thread.
+    pub(super) fn run(
+        &self,
+        view: &mut TransactionView,
+        abandoned: Option<&CancellationToken>,
+    ) -> SliceOutput {
+        // A `MULTI` block has the time limit of a transaction, even if it only reads.
+        let started = view.started();
+        let deadline = &Deadline::at(started + LISTING_TIME_MAX).or_when(abandoned).on(view);
+        let exec_end = started + view.time_limits().transaction;
+        let exec_deadline = &Deadline::at(exec_end).or_when(abandoned).on(view);
+        let mut time_slice = TimeSlice::for_view(view);
+
+        let mut client = Arc::clone(self.client);
+        let mut state = RunState::default();
+        let context = &mut CommandContext {
+            node: self.node,
+            table: &COMMAND_TABLE,
+            client: &mut client,
+            view,
+            state: &mut state,
+            deadline,
+        };
+
+        let mut results = SmallVec::new();
+        for (index, operation) in self.operations.iter().enumerate() {
+            // The first operation always runs, so that every slice makes progress.
+            if index > 0 && must_end_slice(context, &mut time_slice) {
+                break;
+            }
+
+            if index.is_multiple_of(PREFETCHED_COMMANDS_MAX) {
+                let upcoming = self.operations.iter().skip(index).flat_map(Operation::calls);
+                prefetch_members(context, upcoming);
+            }
+            context.deadline = if operation.is_exec() { exec_deadline } else { deadline };
+            let result = self.run_operation(context, operation);
+
+            // The caller may repeat this operation, so no later one may run before it.
+            let may_be_repeated = result.as_ref().is_err_and(may_succeed_alone);
+            results.push(result);
+            if may_be_repeated {
+                break;
+            }
+        }
+
+        SliceOutput { results: CommandResults { results, meter: state.meter }, client }
+    }
+
+    /// Returns the result of one operation, and releases its memory if it fails.
+    #[inline]
+    fn run_operation(
+        &self,
+        context: &mut CommandContext<'_>,
+        operation: &Operation,
+    ) -> CommandResult {
+        if let Some(error) = self.failures.error_for(operation) {
+            return Err(error.clone());
+        }
+
+        let memory_before = context.state.meter.bytes();
+        let result = match operation {
+            // A simple read skips the memory accounting of `Operation::run`. Its reply mostly refers
+            // to values that the view has reserved, and its handler accounts for any copies.
+            Operation::Command(call @ CommandCall { spec, arguments })
+                if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
+                    && !uses_paged_collection(context, call) =>
+            {
+                (spec.handler)(context, arguments)
+            }
+            _ => {
+                let mut wire_bytes = 0;
+                operation.run(context, &mut wire_bytes)
+            }
+        };
+
+        if result.is_err() {
+            context.state.meter.release_to(memory_before);
+        }
+        result
+    }
+}
+
+#[inline]
+fn must_end_slice(context: &CommandContext<'_>, time_slice: &mut TimeSlice) -> bool {
+    let is_full = context.state.meter.bytes() >= SEND_BYTES;
+    is_full || context.view.is_interrupted() || time_slice.is_over()
+}
+
+/// Returns whether an operation may have failed only because others use the same resources.
+pub(super) fn may_succeed_alone(error: &CommandError) -> bool {
+    error.is_resource_exhaustion() && !error.is_timeout()
+}
+
+fn uses_paged_collection(context: &CommandContext<'_>, call: &CommandCall) -> bool {
+    let view = &*context.view;
+    if !view.has_paged_heads() {
+        return false;
+    }
+
+    // If the view has only one key, that key is the paged one, so no lookup is needed.
+    view.has_one_key()
+        || call.keys(context.client.database).any(|(key, _)| view.is_paged_head(&key))
+}
+
+/// The time for which reads may occupy a thread. It starts at the first check, which follows the
+/// first command, because that command may have parsed a hash that the others reuse.
+struct TimeSlice {
+    /// `None` if the time is not limited.
+    length: Option<Duration>,
+    end: Option<Instant>,
+}
+
+impl TimeSlice {
+    fn for_view(view: &TransactionView) -> Self {
+        let length = if view.is_on_thread() {
+            Some(READ_SLICE_TIME)
+        } else {
+            view.has_paged_heads().then_some(INLINE_SLICE_TIME)
+        };
+        Self { length, end: None }
+    }
+
+    fn is_over(&mut self) -> bool {
+        let Some(length) = self.length else { return false };
+        let now = Instant::now();
+        let end = *self.end.get_or_insert(now + length);
+        now > end
+    }
+}

@@ -1,0 +1,66 @@
+//! A command with a client's arguments, and the properties that depend on those arguments.
+
+use bytes::Bytes;
+use kvstore_service::ReadRequirement;
+use kvstore_types::Key;
+use smallvec::SmallVec;
+
+use crate::{
+    data::databases::DatabaseNumber,
+    handler::{
+        command::CommandSpec,
+        properties::{CommandFlag, CommandKind},
+    },
+    limits::RUN_KEYS_MAX,
+};
+
+/// Copying this many bytes counts as one step, the unit in which [`CommandCall::steps`] estimates
+/// the cost of a command.
+pub(crate) const STEP_BYTES: usize = 256;
+
+#[derive(Debug, Clone)]
+pub(crate) struct CommandCall {
+    pub(crate) spec: &'static CommandSpec,
+    pub(crate) arguments: SmallVec<[Bytes; 3]>,
+}
+
+impl CommandCall {
+    /// Returns the number of arguments, including the command name.
+    pub(crate) fn len_with_name(&self) -> usize {
+        self.arguments.len() + 1
+    }
+
+    /// Estimates the cost of the call in steps of work.
+    pub(crate) fn steps(&self) -> usize {
+        let bytes: usize = self.arguments.iter().map(Bytes::len).sum();
+        let extra = self.spec.options.steps.map_or(0, |steps| steps(&self.arguments));
+        1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
+    }
+
+    /// Returns whether the call needs several commits if it runs outside a transaction.
+    pub(crate) fn deletes_in_batches(&self) -> bool {
+        let is_large_delete =
+            self.spec.has(CommandFlag::Deletes) && self.arguments.len() > RUN_KEYS_MAX;
+        self.spec.kind == CommandKind::Flush || is_large_delete
+    }
+
+    /// Returns the database that is selected after the call.
+    pub(crate) fn database_after(&self, database: DatabaseNumber) -> DatabaseNumber {
+        match &*self.arguments {
+            [number] if self.spec.has(CommandFlag::Selects) => {
+                DatabaseNumber::parse(number).unwrap_or(database)
+            }
+            _ => database,
+        }
+    }
+
+    /// Returns the keys of the call. Invalid keys are skipped here and rejected by the handler.
+    pub(crate) fn keys(
+        &self,
+        database: DatabaseNumber,
+    ) -> impl Iterator<Item = (Key, ReadRequirement)> {
+        let Self { spec, arguments } = self;
+        let need = spec.options.needs.map_or(spec.read_requirement, |needs| needs(arguments));
+        spec.key_names(arguments).filter_map(move |name| Some((database.key(name).ok()?, need)))
+    }
+}

@@ -1,0 +1,37 @@
+//! Looks up commands by name, without regard to case.
+
+use foldhash::HashMap;
+
+use crate::handler::command::{CommandSpec, CommandTable};
+
+impl CommandTable {
+    pub(crate) fn new(specs: &'static [CommandSpec]) -> Self {
+        let mut indexes = HashMap::default();
+        for (index, spec) in specs.iter().enumerate() {
+            if let Some(name) = pack(spec.name.as_bytes()) {
+                indexes.insert(name, index);
+            }
+        }
+        Self { specs, indexes }
+    }
+
+    /// Looks up a command and returns its index in the table and its specification.
+    pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static CommandSpec)> {
+        // The two most frequent commands are first in the table, and need no hashing.
+        let index = match name {
+            b"GET" | b"get" => 0,
+            b"SET" | b"set" => 1,
+            _ => *self.indexes.get(&pack(name)?)?,
+        };
+        Some((index, self.specs.get(index)?))
+    }
+}
+
+/// Returns a name in lowercase as a number, with its length. The length distinguishes a name from
+/// the same name with trailing zero bytes. A name of more than 16 bytes yields `None`.
+fn pack(name: &[u8]) -> Option<(u128, usize)> {
+    let mut padded = [0; 16];
+    padded.get_mut(..name.len())?.copy_from_slice(name);
+    padded.make_ascii_lowercase();
+    Some((u128::from_le_bytes(padded), name.len()))
+}

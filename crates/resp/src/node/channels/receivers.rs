@@ -1,0 +1,172 @@
+//! Finds the subscriptions that receive a message, by channel name or by pattern.
+//!
+//! `PUBLISH` counts the receivers, and fails if matching the patterns takes too long. The delivery
+//! of a message must not fail, so it disconnects the subscribers of a slow pattern instead.
+
+use std::{collections::HashMap, sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use kvstore_net::DropReason;
+use kvstore_service::Channel;
+use kvstore_types::Key;
+use parking_lot::MutexGuard;
+
+use super::{
+    Channels,
+    registry::SubscriptionRegistry,
+    subscription::{CountedReceivers, Subscription},
+};
+use crate::{
+    data::glob::Glob,
+    error::CommandError,
+    handler::deadline::Deadline,
+    limits::DELIVERY_MATCH_TIME_MAX,
+    node::subscriber_counts::{SubscriberCounts, SubscriptionKind},
+};
+
+/// If matching all patterns against a channel name may take more steps than this, the matching runs
+/// without the registry lock and outside the async workers.
+const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
+
+impl Channels {
+    /// Counts the subscriptions that will receive a message if its transaction commits.
+    pub(crate) fn count_receivers(
+        &self,
+        name: &[u8],
+        channel: &Channel,
+        counted: &mut CountedReceivers,
+        deadline: &Deadline,
+    ) -> Result<usize, CommandError> {
+        let mut count = 0;
+        for subscription in self.receivers_for_publish(name, channel.permission_key(), deadline)? {
+            // Acquire the tracker token before checking whether the tracker is closed. Then either
+            // an unsubscribing connection waits for this token, or this check sees that the
+            // connection is unsubscribing.
+            let token = subscription.publishers.token();
+            if !subscription.publishers.is_closed() {
+                counted.0.insert(subscription.id, token);
+                count += 1;
+            }
+        }
+
+        if let Some(cluster) = &self.cluster {
+            count += count_remote_receivers(cluster, name, deadline)?;
+        }
+        Ok(count)
+    }
+
+    fn receivers_for_publish(
+        &self,
+        name: &[u8],
+        key: &Key,
+        deadline: &Deadline,
+    ) -> Result<Vec<Arc<Subscription>>, CommandError> {
+        let mut registry = self.registry.lock();
+        let patterns = if is_quick_to_match(registry.patterns.keys(), name) {
+            matching_patterns(registry.patterns.keys(), name, Some(deadline))?
+        } else {
+            match_without_lock(&mut registry, |patterns| {
+                matching_patterns(patterns.iter(), name, Some(deadline))
+            })?
+        };
+        Ok(permitted_receivers(&registry, name, &patterns, key))
+    }
+
+    /// Returns the subscriptions that match a channel and whose tokens may read `key`.
+    pub(crate) fn receivers_for_delivery(&self, name: &[u8], key: &Key) -> Vec<Arc<Subscription>> {
+        let mut registry = self.registry.lock();
+        let patterns = if is_quick_to_match(registry.patterns.keys(), name) {
+            // This cannot fail, because there is no deadline and `PSUBSCRIBE` checks each pattern.
+            matching_patterns(registry.patterns.keys(), name, None).unwrap_or_default()
+        } else {
+            match_without_lock(&mut registry, |mut patterns| {
+                patterns.retain(|pattern| self.matches_in_time(pattern, name));
+                patterns
+            })
+        };
+        permitted_receivers(&registry, name, &patterns, key)
+    }
+
+    /// Matches a pattern during the delivery. If that takes so long that it holds up all other
+    /// subscribers, the subscribers of the pattern are disconnected.
+    fn matches_in_time(&self, pattern: &Bytes, name: &[u8]) -> bool {
+        let deadline = Deadline::at(Instant::now() + DELIVERY_MATCH_TIME_MAX);
+        let result =
+            Glob::new(pattern).and_then(|glob| glob.matches_with_deadline(name, &deadline));
+        if result.is_err()
+            && let Some(subscriptions) = self.registry.lock().patterns.get(pattern)
+        {
+            for subscription in subscriptions.values() {
+                subscription.mailbox.fail(DropReason::SlowPattern);
+            }
+        }
+
+        result.unwrap_or(false)
+    }
+}
+
+/// Counts the subscriptions of the other cluster nodes that match a channel.
+fn count_remote_receivers(
+    cluster: &SubscriberCounts,
+    name: &[u8],
+    deadline: &Deadline,
+) -> Result<usize, CommandError> {
+    use SubscriptionKind::{Channel, Pattern, ShardChannel};
+    let by_name = cluster.remote_count(Channel, name) + cluster.remote_count(ShardChannel, name);
+
+    let patterns = cluster.remote_names(Pattern);
+    let matching = if is_quick_to_match(patterns.iter(), name) {
+        matching_patterns(patterns.iter(), name, Some(deadline))?
+    } else {
+        tokio::task::block_in_place(|| matching_patterns(patterns.iter(), name, Some(deadline)))?
+    };
+    let by_pattern: usize =
+        matching.iter().map(|pattern| cluster.remote_count(Pattern, pattern)).sum();
+
+    Ok(by_name + by_pattern)
+}
+
+fn is_quick_to_match<'a>(patterns: impl Iterator<Item = &'a Bytes>, name: &[u8]) -> bool {
+    patterns.map(Bytes::len).sum::<usize>().saturating_mul(name.len()) <= INLINE_MATCH_STEPS_MAX
+}
+
+fn matching_patterns<'a>(
+    patterns: impl Iterator<Item = &'a Bytes>,
+    name: &[u8],
+    deadline: Option<&Deadline>,
+) -> Result<Vec<Bytes>, CommandError> {
+    let mut found = Vec::new();
+    for pattern in patterns {
+        let glob = Glob::new(pattern)?;
+        let is_match = match deadline {
+            Some(deadline) => glob.matches_with_deadline(name, deadline)?,
+            None => glob.matches(name),
+        };
+        if is_match {
+            found.push(pattern.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// Runs slow matching on a copy of the patterns, without the lock and outside the async workers.
+fn match_without_lock<T>(
+    registry: &mut MutexGuard<'_, SubscriptionRegistry>,
+    matching: impl FnOnce(Vec<Bytes>) -> T,
+) -> T {
+    let patterns = registry.patterns.keys().cloned().collect();
+    MutexGuard::unlocked(registry, || tokio::task::block_in_place(|| matching(patterns)))
+}
+
+/// Returns the subscriptions to `name` and to `patterns` whose tokens may read `key`.
+fn permitted_receivers(
+    registry: &SubscriptionRegistry,
+    name: &[u8],
+    patterns: &[Bytes],
+    key: &Key,
+) -> Vec<Arc<Subscription>> {
+    let by_name = [registry.channels.get(name), registry.shard_channels.get(name)];
+    let by_pattern = patterns.iter().filter_map(|pattern| registry.patterns.get(pattern));
+    let all = by_name.into_iter().flatten().chain(by_pattern).flat_map(HashMap::values);
+    all.filter(|subscription| subscription.caller.may_read(key)).cloned().collect()
+}
