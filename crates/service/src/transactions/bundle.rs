@@ -1,45 +1,21 @@
-//! A bundle of jobs that hold their locks. It makes attempts, and takes the step that
-//! [`next_step`] chooses for each job, until no job is left.
+//! A bundle of jobs that hold their locks, and the loop that makes attempts until no job is left.
 //!
-//! A *job* is one transaction. The jobs of a bundle share one read and one commit per attempt. A
-//! `Single` bundle has one job, the jobs of a `Queued` bundle are connected by shared keys, and a
-//! `Combined` bundle joins several such bundles that share no keys. An attempt *conflicts* if a key
-//! that it has read changes before the commit.
-//!
-//! After an attempt, a job that has not ended continues in one of four ways:
-//!
-//! - `Retry` keeps the job in `jobs` for the next attempt.
-//! - `RunInTurn` moves the job to `in_turn`, from which it runs alone under this bundle's locks.
-//! - `Split` moves the job and its locks to a new bundle.
-//! - `Requeue` returns the job to the lock queue.
-//!
-//! Retries end because each job has a deadline and a limit on its conflicts. When the bundle
-//! unlocks its keys, it *releases* the jobs that have waited for them, which form the next bundles.
+//! A *job* is one transaction. In each *attempt* (`attempt.rs`), the jobs of a bundle share one
+//! read and one commit. Each job then ends, stays for the next attempt or leaves the bundle
+//! (`bundle_steps.rs`). The loop ends because each job has a deadline and a limit on its conflicts.
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use foldhash::HashSet;
-use kvstore_storage::RejectionReason;
 use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
 use super::{
-    bundling::{bundle_released, split_by_keys},
-    job::{JobEnd, TransactionJob},
+    job::TransactionJob,
     key_locks::LockRequest,
-    leader_locks::LeaderLocks,
-    next_step::{AttemptOutcome, BundleKind, JobMode, NextStep, next_step},
+    next_step::{AttemptOutcome, BundleKind},
     view::TransactionView,
 };
-use crate::{
-    Service,
-    collections::CommittedPages,
-    limits::{OVERDUE_CHECK_MS, RETRY_DELAY_MS_MAX},
-};
+use crate::{Service, collections::CommittedPages, limits::RETRY_DELAY_MS_MAX};
 
 /// The number of conflicts after which a bundle still retries at once.
 const IMMEDIATE_RETRIES_MAX: u32 = 2;
@@ -57,8 +33,8 @@ pub(super) struct TransactionBundle {
     pub(super) handover: Option<Handover>,
     /// How long the latest commit took. It is only measured if there is a handover.
     pub(super) commit_time: Duration,
-    /// The jobs that will run afterward, one at a time.
-    in_turn: VecDeque<TransactionJob>,
+    /// The jobs that cannot share a commit. They run one at a time once `jobs` is empty.
+    pub(super) in_turn: VecDeque<TransactionJob>,
 }
 
 /// The state that a bundle on busy keys passes on to the bundles that it releases.
@@ -107,7 +83,7 @@ impl TransactionBundle {
     }
 
     /// Returns whether the store postpones its next commit until this bundle has submitted its batch.
-    pub(super) fn holds_back_next_commit(&self) -> bool {
+    pub(super) fn is_store_waiting(&self) -> bool {
         self.handover.as_ref().is_some_and(|handover| handover.hold.is_some())
     }
 
@@ -127,14 +103,12 @@ impl TransactionBundle {
             }
 
             let outcome = self.attempt().await.unwrap_or_else(AttemptOutcome::BundleFailed);
-            let is_finished =
-                matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty();
-            if is_finished {
+            if matches!(outcome, AttemptOutcome::Committed) && self.in_turn.is_empty() {
                 drop(leader_locks);
                 return self.finish().await;
             }
 
-            self.take_next_steps(Some(&outcome));
+            self.take_next_steps(&outcome);
             if self.jobs.is_empty() {
                 self.start_next_in_turn();
                 conflicts = 0;
@@ -163,7 +137,7 @@ impl TransactionBundle {
     /// may first wait for its clients to send their next commands (`returning_clients.rs`).
     async fn finish(&mut self) {
         let service = Arc::clone(&self.service);
-        let returning_clients = if self.holds_back_next_commit() {
+        let returning_clients = if self.is_store_waiting() {
             service.transactions.returning.expect(self.jobs.len(), self.commit_time)
         } else {
             None
@@ -172,96 +146,12 @@ impl TransactionBundle {
         if let Some(returning_clients) = returning_clients {
             // The keys stay locked until the bundle is dropped, so the clients' next commands
             // gather in the lock queue and share one commit.
-            self.take_next_steps(Some(&AttemptOutcome::Committed));
+            self.take_next_steps(&AttemptOutcome::Committed);
             Box::pin(returning_clients).await;
         } else {
             // Unlock before replying, so that a client's next command finds its keys free.
             self.unlock();
-            self.take_next_steps(Some(&AttemptOutcome::Committed));
-        }
-    }
-
-    /// Returns whether this node is a follower on which a job's write has conflicted. A bundle's
-    /// locks only exclude the jobs of this node, so the leader's clients could cause a conflict in
-    /// every attempt unless the leader locks the keys too.
-    fn needs_leader_locks(&self) -> bool {
-        self.jobs.iter().any(|job| job.state.conflicts > 0 && job.state.has_written)
-            && self.service.is_follower()
-    }
-
-    /// Makes sure that the leader has locked the keys of the previous attempt for this bundle.
-    async fn lock_on_leader(&mut self, locks: &mut Option<Box<LeaderLocks>>) {
-        let used = self.jobs.iter().flat_map(|job| job.keys().chain(&job.usage.keys));
-        let keys = used.cloned().collect();
-        if locks.as_ref().is_some_and(|locks| locks.cover(&keys)) {
-            return;
-        }
-
-        // Release the old locks first, because the new request would wait for them.
-        *locks = None;
-        *locks = Some(Box::new(LeaderLocks::acquire(&self.service.store, keys).await));
-    }
-
-    /// Takes the next step for the jobs that have their own outcome. The other jobs stay.
-    pub(super) fn settle_own_outcomes(&mut self) {
-        if self.jobs.iter().any(|job| job.outcome.is_some()) {
-            self.take_next_steps(None);
-        }
-    }
-
-    /// Takes the next step for each job, based on its own outcome or else on the `shared` one.
-    fn take_next_steps(&mut self, shared: Option<&AttemptOutcome>) {
-        let mut requeued = Vec::new();
-        let mut split = Vec::new();
-        for mut job in std::mem::take(&mut self.jobs) {
-            let own_outcome = job.outcome.take();
-            let outcome = own_outcome.as_ref().or(shared);
-            match outcome.map(|outcome| next_step(outcome, job.state, self.kind)) {
-                None | Some(NextStep::Retry) => self.jobs.push(job),
-                Some(NextStep::Reply) => job.work.finish(JobEnd::Committed),
-                Some(NextStep::GiveUp) => job.work.finish(JobEnd::GaveUp),
-                Some(NextStep::Fail(error)) => job.work.finish(JobEnd::Failed(error)),
-                Some(NextStep::RunInTurn) => self.in_turn.push_back(job),
-                Some(NextStep::Split) => split.push(job),
-                Some(NextStep::Requeue(mode)) => {
-                    job.state.mode = mode;
-                    requeued.push(job);
-                }
-            }
-        }
-
-        if !split.is_empty() {
-            self.split_off(split);
-        }
-        if !requeued.is_empty() {
-            self.requeue(requeued);
-        }
-    }
-
-    /// Starts new bundles for these jobs, which take over their locks.
-    fn split_off(&mut self, jobs: Vec<TransactionJob>) {
-        let moved: HashSet<&Key> = jobs.iter().flat_map(LockRequest::keys).collect();
-        self.keys.retain(|key| !moved.contains(key));
-
-        for jobs in split_by_keys(jobs) {
-            let mut bundle = Self::new(&self.service, jobs, BundleKind::Queued);
-            bundle.handover.clone_from(&self.handover);
-            bundle.spawn();
-        }
-    }
-
-    fn requeue(&self, jobs: Vec<TransactionJob>) {
-        let ready = self.service.transactions.locks.requeue(jobs);
-        start_released(&self.service, ready, &Handover::default());
-        watch_lock_queue(&self.service);
-    }
-
-    fn unlock(&mut self) {
-        let keys = std::mem::take(&mut self.keys);
-        let handover = self.handover.take().unwrap_or_default();
-        if !keys.is_empty() {
-            let ready = self.service.transactions.locks.unlock(&keys);
-            start_released(&self.service, ready, &handover);
+            self.take_next_steps(&AttemptOutcome::Committed);
         }
     }
 }
@@ -269,60 +159,6 @@ impl TransactionBundle {
 impl Drop for TransactionBundle {
     fn drop(&mut self) {
         self.unlock();
-    }
-}
-
-/// Starts jobs that have left the lock queue.
-fn start_released(service: &Arc<Service>, ready: Vec<Vec<TransactionJob>>, handover: &Handover) {
-    // Only a remote store hands over pages. Its pages are read on a blocking thread, which a
-    // bundle that combines unrelated jobs cannot use.
-    let may_combine = handover.pages.is_none();
-
-    for (kind, jobs) in ready.into_iter().flat_map(|jobs| bundle_released(jobs, may_combine)) {
-        // The store must not wait for a job that may be slow. `Quick` and `Trial` jobs run on an
-        // async worker, and are known to be short or have a time limit. The later modes need a
-        // blocking thread, so their bundles do not get the hold.
-        let is_short = jobs.iter().all(|job| job.mode() <= JobMode::Trial);
-        let hold = if is_short { handover.hold.clone() } else { None };
-
-        let mut bundle = TransactionBundle::new(service, jobs, kind);
-        bundle.handover = Some(Handover { hold, pages: handover.pages.clone() });
-        bundle.spawn();
-    }
-}
-
-/// Ends overdue jobs for as long as any job waits for locks, so that no job needs its own timer.
-pub(super) fn watch_lock_queue(service: &Arc<Service>) {
-    let is_first_watcher = service.transactions.locks.begin_watch();
-    if is_first_watcher {
-        tokio::spawn(end_overdue_jobs(Arc::clone(service)));
-    }
-}
-
-/// Runs until the lock queue is empty. During a shutdown, every waiting job is overdue.
-async fn end_overdue_jobs(service: Arc<Service>) {
-    let locks = &service.transactions.locks;
-    // This bundle holds no locks and never runs. It only replies to the overdue jobs.
-    let mut overdue = TransactionBundle::new(&service, Vec::new(), BundleKind::Queued);
-
-    loop {
-        tokio::time::sleep(Duration::from_millis(OVERDUE_CHECK_MS)).await;
-
-        let now = Instant::now();
-        let is_closed = service.transactions.closed.is_cancelled();
-        let ready = locks.withdraw(
-            |job| is_closed || now > job.deadline(now, service.limits().time),
-            &mut overdue.jobs,
-        );
-        let Some(ready) = ready else { return };
-        start_released(&service, ready, &Handover::default());
-
-        let outcome = if is_closed {
-            AttemptOutcome::Failed(RejectionReason::ShuttingDown.into())
-        } else {
-            AttemptOutcome::Overdue
-        };
-        overdue.take_next_steps(Some(&outcome));
     }
 }
 

@@ -7,55 +7,65 @@
 //! a `Queued` bundle are connected by shared keys, and a `Combined` bundle joins several unrelated
 //! groups. The cost of a job is measured in *steps*, an estimate of its number of small operations.
 
-use std::collections::BTreeMap;
-
-use foldhash::{HashMap, HashMapExt};
+use foldhash::HashMap;
 use kvstore_storage::WriteSize;
 use kvstore_types::WriteBatch;
 
 use super::{
-    job::TransactionJob,
-    key_locks::LockRequest,
-    next_step::{BundleKind, JobMode},
+    job::TransactionJob, key_groups::split_by_keys, key_locks::LockRequest, next_step::BundleKind,
 };
 use crate::limits::COMBINED_STEPS_MAX;
 
+/// Whether jobs that share no keys may form one bundle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Combining {
+    Allowed,
+    Forbidden,
+}
+
 /// Forms the bundles of jobs that have left the lock queue together. Only jobs that are expected to
-/// be short share a bundle with jobs for other keys, and only if `may_combine` is set.
+/// be short share a bundle with jobs for other keys.
 pub(super) fn bundle_released(
     jobs: Vec<TransactionJob>,
-    may_combine: bool,
+    combining: Combining,
 ) -> Vec<(BundleKind, Vec<TransactionJob>)> {
     let mut bundles = Vec::new();
-    let mut combined: Vec<(BundleKind, Vec<TransactionJob>)> = Vec::new();
-    // The total cost of the last bundle in `combined`.
-    let mut combined_steps = 0;
+    let mut short_bundles = ShortBundles::default();
 
     for group in split_by_keys(jobs) {
         let steps: usize = group.iter().map(steps_of).sum();
-        // The modes up to `Trial` run on an async worker, and the later ones need a thread.
-        let is_short = group.iter().all(|job| job.mode() <= JobMode::Trial);
-        let is_combinable = may_combine && is_short && steps <= COMBINED_STEPS_MAX;
-        if !is_combinable {
-            bundles.push((BundleKind::Queued, group));
-            continue;
-        }
-
-        if combined_steps + steps <= COMBINED_STEPS_MAX
-            && let Some((kind, earlier_jobs)) = combined.last_mut()
-        {
-            *kind = BundleKind::Combined;
-            earlier_jobs.extend(group);
-            combined_steps += steps;
+        let needs_thread = group.iter().any(|job| job.mode().needs_thread());
+        let is_short = !needs_thread && steps <= COMBINED_STEPS_MAX;
+        if is_short && combining == Combining::Allowed {
+            short_bundles.add(group, steps);
         } else {
-            // The bundle counts as combined only once a second group joins it.
-            combined.push((BundleKind::Queued, group));
-            combined_steps = steps;
+            bundles.push((BundleKind::Queued, group));
         }
     }
 
-    bundles.append(&mut combined);
+    bundles.append(&mut short_bundles.bundles);
     bundles
+}
+
+/// Packs short groups of jobs into bundles of at most [`COMBINED_STEPS_MAX`] steps.
+#[derive(Default)]
+struct ShortBundles {
+    bundles: Vec<(BundleKind, Vec<TransactionJob>)>,
+    last_bundle_steps: usize,
+}
+
+impl ShortBundles {
+    fn add(&mut self, group: Vec<TransactionJob>, steps: usize) {
+        let fits_last_bundle = self.last_bundle_steps + steps <= COMBINED_STEPS_MAX;
+        if fits_last_bundle && let Some((kind, jobs)) = self.bundles.last_mut() {
+            *kind = BundleKind::Combined;
+            jobs.extend(group);
+            self.last_bundle_steps += steps;
+        } else {
+            self.bundles.push((BundleKind::Queued, group));
+            self.last_bundle_steps = steps;
+        }
+    }
 }
 
 /// Removes the next combined bundle from jobs that have arrived together and share no keys.
@@ -92,87 +102,6 @@ pub(super) fn delays_smaller_job(batch: &WriteBatch, jobs: &[TransactionJob]) ->
     })
 }
 
-/// Divides jobs into as many lists as possible that share no keys. Each list keeps its order.
-pub(super) fn split_by_keys<J: LockRequest>(jobs: Vec<J>) -> Vec<Vec<J>> {
-    // A union-find forest, in which the root of each list is its first job.
-    let mut parents = Vec::from_iter(0..jobs.len());
-    let mut first_users = HashMap::new();
-    for (index, job) in jobs.iter().enumerate() {
-        for key in job.keys() {
-            let first_user = *first_users.entry(key).or_insert(index);
-            join_lists(&mut parents, first_user, index);
-        }
-    }
-
-    let mut lists = BTreeMap::<_, Vec<J>>::new();
-    for (index, job) in jobs.into_iter().enumerate() {
-        lists.entry(root_of(&parents, index)).or_default().push(job);
-    }
-    lists.into_values().collect()
-}
-
-/// Joins the lists of two jobs under the earlier of their roots.
-fn join_lists(parents: &mut [usize], first: usize, second: usize) {
-    let first_root = root_of(parents, first);
-    let second_root = root_of(parents, second);
-    if let Some(parent) = parents.get_mut(first_root.max(second_root)) {
-        *parent = first_root.min(second_root);
-    }
-}
-
-fn root_of(parents: &[usize], mut index: usize) -> usize {
-    while let Some(&parent) = parents.get(index)
-        && parent != index
-    {
-        index = parent;
-    }
-    index
-}
-
 fn steps_of(job: &TransactionJob) -> usize {
     job.spec.steps.max(job.spec.keys.len())
-}
-
-#[cfg(test)]
-mod tests {
-    use kvstore_types::Key;
-    use proptest::prelude::*;
-
-    use super::*;
-
-    impl LockRequest for (u64, Vec<Key>) {
-        fn id(&self) -> u64 {
-            self.0
-        }
-
-        fn keys(&self) -> impl Iterator<Item = &Key> {
-            self.1.iter()
-        }
-
-        fn mode(&self) -> JobMode {
-            JobMode::Quick
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn lists_are_connected_disjoint_and_in_order(
-            names in prop::collection::vec(prop::collection::vec("[a-p]", 0..4), 0..14),
-        ) {
-            let keys = |names: &Vec<String>| names.iter().map(|it| Key::new(it).unwrap()).collect();
-            let lists = split_by_keys(Vec::from_iter((0..).zip(names.iter().map(keys))));
-            let share_key = |a: &(u64, Vec<Key>), b: &(u64, Vec<Key>)| a.keys().any(|key| b.1.contains(key));
-            prop_assert_eq!(lists.iter().flatten().count(), names.len());
-            for list in &lists {
-                let mut reached = vec![&list[0]];
-                while let Some(next) = lists.iter().flatten().find(|job| {
-                    !reached.contains(job) && reached.iter().any(|other| share_key(job, other))
-                }) {
-                    reached.push(next);
-                }
-                reached.sort();
-                prop_assert_eq!(reached, Vec::from_iter(list));
-            }
-        }
-    }
 }

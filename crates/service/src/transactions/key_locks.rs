@@ -1,41 +1,27 @@
-//! Key locks. Transactions on the same node that share a key wait for each other instead of
-//! conflicting. When a key is released, all transactions that have waited for it leave the queue
-//! together.
+//! Key locks, which make a node's transactions on the same key wait for each other instead of
+//! conflicting. Queues chosen by a key's hash would not be enough, because a transaction can have
+//! several keys.
 //!
-//! Queues chosen by a key's hash would not be enough, because transactions with several keys must
-//! wait for each other if they share any one of them.
-//!
-//! A *job* is one transaction. It acquires all of its keys at once and never overtakes an earlier
-//! job that shares a key. A method that returns jobs has already locked their keys, so the caller
-//! must run each returned list as a *bundle* and then call `unlock`. For example, while `a` is
-//! held, a job for `a` and `b` waits, and so does a later job for only `b`. Unlocking `a` returns
-//! both jobs in one list.
+//! A *job* is one transaction. It gets all of its keys at once, and never overtakes an earlier job
+//! that shares a key. For example, while `a` is locked, a job for `a` and `b` waits, and so does a
+//! later job for only `b`. Unlocking `a` returns both jobs as one group.
 //!
 //! A *plain write* is a write outside a transaction. It takes no locks, and only waits for the
-//! current holders of its keys (`releases_of`).
+//! current holders of its keys.
 
-use std::{
-    collections::VecDeque,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+mod request;
+mod table;
+
+use std::sync::{
+    Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use foldhash::{HashMap, HashMapExt, HashSet, HashSetExt};
 use kvstore_types::Key;
 use tokio_util::sync::CancellationToken;
 
-use super::next_step::JobMode;
-use crate::limits::BUNDLE_KEYS_MAX;
-
-/// A job that can wait for key locks.
-pub(super) trait LockRequest {
-    /// Returns the job's ID from [`KeyLocks::next_id`], which determines its position in the queue.
-    fn id(&self) -> u64;
-    fn keys(&self) -> impl Iterator<Item = &Key>;
-    fn mode(&self) -> JobMode;
-}
+pub(super) use self::request::LockRequest;
+use self::table::LockTable;
 
 /// The locks that transactions hold or wait for. The queue's length is bounded only by admission
 /// control.
@@ -44,31 +30,35 @@ pub(super) struct KeyLocks<J> {
     /// Lets plain writes skip the mutex while no transaction is running.
     is_in_use: AtomicBool,
     /// Whether a task is checking the queue for overdue jobs.
-    is_watched: AtomicBool,
+    has_watcher: AtomicBool,
     next_id: AtomicU64,
 }
 
-struct LockTable<J> {
-    held: HashSet<Key>,
-    /// The number of times that each key occurs in `waiting`.
-    awaited: HashMap<Key, usize>,
-    waiting: VecDeque<J>,
-    /// The signal for each held key that a plain write is waiting for.
-    releases: HashMap<Key, CancellationToken>,
+/// Groups of jobs that have left the queue and now hold their locks. The caller must run each group
+/// and then unlock its keys. The groups share no keys.
+pub(super) type ReadyGroups<J> = Vec<Vec<J>>;
+
+pub(super) enum LockOutcome<J> {
+    /// The job holds its locks. The caller must run it and then unlock its keys.
+    Acquired(J),
+    /// The job waits in the queue, and will be returned in [`ReadyGroups`].
+    Queued,
+}
+
+/// The result of checking the queue for overdue jobs.
+pub(super) enum QueueCheck<J> {
+    /// The queue is empty, so it no longer has a watcher.
+    Empty,
+    /// The `overdue` jobs have been removed, and the `ready` jobs have waited only for them.
+    Checked { overdue: Vec<J>, ready: ReadyGroups<J> },
 }
 
 impl<J> Default for KeyLocks<J> {
     fn default() -> Self {
-        let table = LockTable {
-            held: HashSet::new(),
-            awaited: HashMap::new(),
-            waiting: VecDeque::new(),
-            releases: HashMap::new(),
-        };
         Self {
-            table: Mutex::new(table),
+            table: Mutex::default(),
             is_in_use: AtomicBool::new(false),
-            is_watched: AtomicBool::new(false),
+            has_watcher: AtomicBool::new(false),
             next_id: AtomicU64::new(0),
         }
     }
@@ -79,105 +69,85 @@ impl<J: LockRequest> KeyLocks<J> {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Locks a job's keys and returns the job. If a key is not free, queues the job and returns
-    /// `None`.
-    pub(super) fn lock(&self, job: J) -> Option<J> {
+    /// Locks a job's keys if all of them are free, and queues the job otherwise.
+    pub(super) fn lock(&self, job: J) -> LockOutcome<J> {
         let mut table = self.table();
         self.is_in_use.store(true, Ordering::Relaxed);
 
-        if job.keys().any(|key| table.is_held_or_awaited(key)) {
+        if job.keys().all(|key| table.is_free(key)) {
+            table.lock(job.keys());
+            LockOutcome::Acquired(job)
+        } else {
             table.enqueue(job);
-            return None;
+            LockOutcome::Queued
         }
-
-        table.held.extend(job.keys().cloned());
-        Some(job)
     }
 
-    /// Locks more keys for a running bundle, unless another job holds or awaits one of them.
+    /// Locks more keys for a running job if all of them are free, and returns whether they were.
     pub(super) fn try_lock(&self, keys: &[Key]) -> bool {
         let mut table = self.table();
-        let is_free = !keys.iter().any(|key| table.is_held_or_awaited(key));
-        if is_free {
-            table.held.extend(keys.iter().cloned());
+        let are_free = keys.iter().all(|key| table.is_free(key));
+        if are_free {
+            table.lock(keys.iter());
             self.is_in_use.store(true, Ordering::Relaxed);
         }
-        is_free
+        are_free
     }
 
-    /// Puts jobs back at their original position in the queue. Returns the jobs that can start.
-    pub(super) fn requeue(&self, jobs: Vec<J>) -> Vec<Vec<J>> {
+    pub(super) fn unlock(&self, keys: &[Key]) -> ReadyGroups<J> {
+        let mut table = self.table();
+        table.unlock(keys);
+
+        if keys.iter().any(|key| table.has_waiters(key)) {
+            return self.lock_ready_groups(&mut table);
+        }
+        self.is_in_use.store(table.has_locks(), Ordering::Relaxed);
+        Vec::new()
+    }
+
+    /// Puts jobs back at their original position in the queue.
+    pub(super) fn requeue(&self, jobs: Vec<J>) -> ReadyGroups<J> {
         let mut table = self.table();
         for job in jobs {
             table.enqueue(job);
         }
-        self.ready_lists(&mut table)
+        self.lock_ready_groups(&mut table)
     }
 
-    /// Call this after queuing a job. If it returns `true`, the caller must call [`Self::withdraw`]
-    /// regularly until that returns `None`.
-    pub(super) fn begin_watch(&self) -> bool {
-        !self.is_watched.swap(true, Ordering::Relaxed)
+    /// Makes the caller the queue's only watcher, and returns `false` if there already is one. The
+    /// watcher must call [`Self::remove_overdue`] regularly until the queue is empty.
+    pub(super) fn try_become_watcher(&self) -> bool {
+        let had_watcher = self.has_watcher.swap(true, Ordering::Relaxed);
+        !had_watcher
     }
 
-    /// Moves the overdue jobs to `withdrawn`, and returns the jobs that can start without them.
-    /// Returns `None` if the queue is empty, which ends the watch that `begin_watch` has started.
-    pub(super) fn withdraw(
-        &self,
-        mut is_overdue: impl FnMut(&mut J) -> bool,
-        withdrawn: &mut Vec<J>,
-    ) -> Option<Vec<Vec<J>>> {
+    pub(super) fn remove_overdue(&self, is_overdue: impl FnMut(&mut J) -> bool) -> QueueCheck<J> {
         let mut table = self.table();
-        if table.waiting.is_empty() {
-            // The mutex orders this before the next job's call of `begin_watch`.
-            self.is_watched.store(false, Ordering::Relaxed);
-            return None;
+        if table.is_queue_empty() {
+            // The mutex orders this before the next job's call of `try_become_watcher`.
+            self.has_watcher.store(false, Ordering::Relaxed);
+            return QueueCheck::Empty;
         }
 
-        for mut job in std::mem::take(&mut table.waiting) {
-            if is_overdue(&mut job) {
-                for key in job.keys() {
-                    table.stop_awaiting(key);
-                }
-                withdrawn.push(job);
-            } else {
-                table.waiting.push_back(job);
-            }
-        }
-
-        Some(if withdrawn.is_empty() { Vec::new() } else { self.ready_lists(&mut table) })
+        let overdue = table.dequeue_if(is_overdue);
+        let ready =
+            if overdue.is_empty() { Vec::new() } else { self.lock_ready_groups(&mut table) };
+        QueueCheck::Checked { overdue, ready }
     }
 
-    /// Unlocks keys and returns the jobs that have acquired their locks as a result. The lists
-    /// share no keys.
-    pub(super) fn unlock(&self, keys: &[Key]) -> Vec<Vec<J>> {
-        let mut table = self.table();
-        for key in keys {
-            table.held.remove(key);
-        }
-
-        table.signal_releases(keys);
-
-        if keys.iter().any(|key| table.awaited.contains_key(key)) {
-            return self.ready_lists(&mut table);
-        }
-        self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
-        Vec::new()
-    }
-
-    /// Returns whether a transaction holds any of these keys. This is only a hint, because
-    /// correctness depends on the commit's conditions.
+    /// Returns whether a transaction holds any of these keys. This is only a hint for plain writes,
+    /// because correctness depends on the commit's conditions.
     pub(super) fn is_any_held<'a>(&self, mut keys: impl Iterator<Item = &'a Key>) -> bool {
         if !self.is_in_use.load(Ordering::Relaxed) {
             return false;
         }
 
         let table = self.table();
-        keys.any(|key| table.held.contains(key))
+        keys.any(|key| table.is_locked(key))
     }
 
-    /// Returns a token for each of these keys that is held. It is canceled when the current holder
-    /// unlocks the key, even if another bundle then takes over.
+    /// Returns a token for each of these keys that is locked, on which a plain write can wait. It is
+    /// canceled when the current holder unlocks the key, even if another job then takes over.
     pub(super) fn releases_of<'a>(
         &self,
         keys: impl Iterator<Item = &'a Key>,
@@ -186,24 +156,23 @@ impl<J: LockRequest> KeyLocks<J> {
             return Vec::new();
         }
 
-        let LockTable { held, releases, .. } = &mut *self.table();
-        let locked = keys.filter(|key| held.contains(*key));
-        locked.map(|key| releases.entry(key.clone()).or_default().clone()).collect()
+        let mut table = self.table();
+        keys.filter_map(|key| table.unlock_signal(key)).collect()
     }
 
-    /// Dequeues and locks all waiting jobs that can start.
-    fn ready_lists(&self, table: &mut LockTable<J>) -> Vec<Vec<J>> {
-        let mut lists = Vec::new();
+    /// Dequeues all waiting jobs that can start, and locks their keys.
+    fn lock_ready_groups(&self, table: &mut LockTable<J>) -> ReadyGroups<J> {
+        let mut groups = Vec::new();
         loop {
-            let list = table.take_ready();
-            if list.is_empty() {
+            let group = table.lock_next_group();
+            if group.is_empty() {
                 break;
             }
-            lists.push(list);
+            groups.push(group);
         }
 
-        self.is_in_use.store(!table.held.is_empty(), Ordering::Relaxed);
-        lists
+        self.is_in_use.store(table.has_locks(), Ordering::Relaxed);
+        groups
     }
 
     fn table(&self) -> MutexGuard<'_, LockTable<J>> {
@@ -211,87 +180,10 @@ impl<J: LockRequest> KeyLocks<J> {
     }
 }
 
-impl<J: LockRequest> LockTable<J> {
-    fn is_held_or_awaited(&self, key: &Key) -> bool {
-        self.held.contains(key) || self.awaited.contains_key(key)
-    }
-
-    /// Wakes the plain writes that are waiting for these keys.
-    fn signal_releases(&mut self, keys: &[Key]) {
-        if self.releases.is_empty() {
-            return;
-        }
-
-        for key in keys {
-            if let Some(release) = self.releases.remove(key) {
-                release.cancel();
-            }
-        }
-    }
-
-    fn enqueue(&mut self, job: J) {
-        for key in job.keys() {
-            *self.awaited.entry(key.clone()).or_default() += 1;
-        }
-
-        let position = self.waiting.partition_point(|earlier| earlier.id() < job.id());
-        self.waiting.insert(position, job);
-    }
-
-    fn stop_awaiting(&mut self, key: &Key) {
-        match self.awaited.get_mut(key) {
-            Some(count) if *count > 1 => *count -= 1,
-            _ => {
-                self.awaited.remove(key);
-            }
-        }
-    }
-
-    /// Dequeues and locks the next list of waiting jobs whose keys are free. A job never overtakes
-    /// an earlier job that shares a key with it.
-    fn take_ready(&mut self) -> Vec<J> {
-        let ready = self.dequeue_ready();
-        for key in ready.iter().flat_map(LockRequest::keys) {
-            self.stop_awaiting(key);
-            // Jobs can share a key, and the check avoids cloning it for each of them.
-            if !self.held.contains(key) {
-                self.held.insert(key.clone());
-            }
-        }
-        ready
-    }
-
-    /// Removes as many jobs with free keys from the queue as may share one bundle.
-    fn dequeue_ready(&mut self) -> Vec<J> {
-        let mut ready = Vec::new();
-        let mut ready_key_count = 0;
-        let mut is_exclusive = false;
-        // The keys of the earlier jobs that stay in the queue.
-        let mut blocked = HashSet::new();
-
-        for job in std::mem::take(&mut self.waiting) {
-            let key_count = job.keys().count();
-            let runs_alone = job.mode() == JobMode::Alone;
-            let may_join =
-                !is_exclusive && !runs_alone && ready_key_count + key_count <= BUNDLE_KEYS_MAX;
-            let fits = ready.is_empty() || may_join;
-
-            if fits && !job.keys().any(|key| self.held.contains(key) || blocked.contains(key)) {
-                ready_key_count += key_count;
-                is_exclusive = runs_alone;
-                ready.push(job);
-            } else {
-                blocked.extend(job.keys().cloned());
-                self.waiting.push_back(job);
-            }
-        }
-        ready
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::transactions::next_step::JobMode;
 
     struct TestLockRequest(u64, Vec<Key>, JobMode);
 
@@ -319,10 +211,8 @@ mod tests {
         let locks = KeyLocks::default();
         assert!(locks.try_lock(&keys(held)));
         for (names, mode) in waiting {
-            assert!(
-                locks.lock(TestLockRequest(locks.next_id(), keys(names), *mode)).is_none(),
-                "{names}"
-            );
+            let outcome = locks.lock(TestLockRequest(locks.next_id(), keys(names), *mode));
+            assert!(matches!(outcome, LockOutcome::Queued), "{names}");
         }
         locks
     }
@@ -363,12 +253,14 @@ mod tests {
     fn withdrawing_a_job_starts_the_jobs_that_waited_only_for_it() {
         let locks = locks("a", &[("a b", JobMode::Quick), ("b", JobMode::Quick)]);
         assert!(!locks.try_lock(&keys("b")), "a job is waiting for b");
-        assert!(locks.begin_watch() && !locks.begin_watch());
-        let mut withdrawn = Vec::new();
-        assert_eq!(ids(&locks.withdraw(|job| job.0 == 0, &mut withdrawn).unwrap()), [[1]]);
-        assert!(locks.withdraw(|_| true, &mut withdrawn).is_none(), "the job is running");
-        assert_eq!(ids(&[withdrawn]), [[0]]);
-        assert!(locks.begin_watch(), "an empty queue ends the watch");
+        assert!(locks.try_become_watcher() && !locks.try_become_watcher());
+        let QueueCheck::Checked { overdue, ready } = locks.remove_overdue(|job| job.0 == 0) else {
+            panic!("two jobs are waiting");
+        };
+        assert_eq!(ids(&ready), [[1]]);
+        assert!(matches!(locks.remove_overdue(|_| true), QueueCheck::Empty), "the job is running");
+        assert_eq!(ids(&[overdue]), [[0]]);
+        assert!(locks.try_become_watcher(), "an empty queue ends the watch");
     }
 
     #[test]

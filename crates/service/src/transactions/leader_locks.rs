@@ -7,6 +7,7 @@
 //! provide fairness, because the batch still has its conditions. They can therefore simply time out
 //! if the follower fails.
 
+mod borrowing;
 mod lending;
 
 use std::{

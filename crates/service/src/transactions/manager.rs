@@ -13,10 +13,13 @@ use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
-    bundle::{TransactionBundle, watch_lock_queue},
+    bundle::TransactionBundle,
     bundling::take_combined,
-    job::{Job, JobEnd, LockGuard, TransactionJob, TransactionSpec, TransactionWork},
+    job::{Job, JobEnd, LockGuard, TransactionJob, TransactionWork},
+    key_locks::LockOutcome,
+    lock_queue::watch_lock_queue,
     next_step::{BundleKind, JobMode, JobState},
+    spec::TransactionSpec,
     view::{KeyUsage, TransactionView},
 };
 use crate::{Caller, Service, ServiceError};
@@ -97,20 +100,21 @@ impl TransactionManager {
 
     /// Starts a job, or queues it if another job holds one of its keys.
     fn submit(&self, job: TransactionJob) {
-        let Some(job) = self.service.transactions.locks.lock(job) else {
-            // The job is now in the lock queue. After a slow commit, a bundle may keep its locks
-            // until most of its clients have sent their next jobs, so that those jobs share a
-            // commit. Any queued job counts as such a client. The watcher ends overdue jobs.
-            self.service.transactions.returning.record_arrival();
-            watch_lock_queue(&self.service);
-            return;
-        };
-        if job.state.mode == JobMode::Alone {
-            TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
-            return;
+        match self.service.transactions.locks.lock(job) {
+            LockOutcome::Acquired(job) if job.state.mode == JobMode::Alone => {
+                TransactionBundle::new(&self.service, vec![job], BundleKind::Single).spawn();
+            }
+            LockOutcome::Acquired(job) => self.add_to_arrivals(job),
+            LockOutcome::Queued => {
+                // The holder of the locks may be waiting for more jobs to share the next commit.
+                self.service.transactions.returning.record_arrival();
+                watch_lock_queue(&self.service);
+            }
         }
+    }
 
-        // The first arrival spawns the task that starts all of them.
+    /// Adds a job to those that will start together. The first one spawns the task that starts them.
+    fn add_to_arrivals(&self, job: TransactionJob) {
         let mut arrivals = self.arrivals();
         arrivals.push(job);
         if arrivals.len() == 1 {

@@ -75,171 +75,49 @@
 
 mod attempt;
 mod bundle;
+mod bundle_steps;
 mod bundling;
 #[cfg(test)]
 mod busy_key_tests;
 mod commit;
 mod concurrent_reads;
+mod declared_reads;
+mod direct_writes;
+mod executor;
 mod job;
+mod key_groups;
 mod key_locks;
 pub(crate) mod leader_locks;
+mod limited_reads;
+mod load_view;
+mod lock_queue;
 mod manager;
 mod next_step;
 mod reads;
 mod returning_clients;
+mod run_jobs;
 #[cfg(test)]
 mod shared_page_tests;
 mod slot;
+mod spec;
 pub(crate) mod state;
 #[cfg(test)]
 mod test_store;
 #[cfg(test)]
 mod tests;
+mod thread_reads;
 mod threads;
+mod transact;
 mod undo_log;
 mod view;
 mod view_error;
 
-use std::sync::Arc;
-
-use kvstore_storage::RejectionReason;
-use kvstore_types::{Item, Key, Mutation, Patch, WriteBatch, limits::TRANSACTION_KEYS_MAX};
-
-use self::next_step::JobMode;
 pub use self::{
-    job::{DeclaredKeys, ReadRequirement, TransactionSpec},
     manager::TransactionManager,
     reads::{InlineRead, ReadObstacle},
     slot::TransactionValue,
+    spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
     threads::ReadPool,
     view::{KeyExpiry, TransactionView},
     view_error::ViewError,
 };
-use crate::{
-    BatchOutcome, Caller, Channel, LongName, Permission, Service, ServiceError, Session,
-    admission::low_space::SpaceClaim, change_feed::messages,
-};
-
-impl Session<'_> {
-    /// Runs a closure as a transaction, retries it after each conflict, and returns when its writes
-    /// are durable. If the closure fails, its writes are rolled back. Returns `None` if the retries
-    /// are exhausted, in which case nothing was applied.
-    ///
-    /// # Errors
-    /// Fails if the transaction has too many keys or times out, or if the store fails.
-    #[inline(always)]
-    pub fn transact<T: Send + 'static, E: Send + 'static>(
-        &self,
-        transactions: &TransactionManager,
-        mut transaction: TransactionSpec,
-        closure: impl FnMut(&mut TransactionView) -> Result<T, E> + Send + 'static,
-    ) -> impl Future<Output = Result<Option<Result<T, E>>, ViewError>> {
-        assert!(
-            std::ptr::eq(self.caller, &*transaction.caller),
-            "the transaction must belong to the session's caller"
-        );
-
-        let fits = transaction.keys.len() <= TRANSACTION_KEYS_MAX;
-
-        // A caller must not be able to lock or prefetch keys that it cannot access.
-        transaction.keys.retain(|(key, _)| {
-            self.caller.may_read(key) || self.caller.check_key(Permission::Write, key).is_ok()
-        });
-
-        let mode = if transaction.may_block { JobMode::Trial } else { JobMode::Quick };
-        // The job is submitted before the returned future is polled.
-        let submitted =
-            if fits { Some(transactions.run(transaction, mode, closure)) } else { None };
-        async move {
-            let submitted = submitted.ok_or(ViewError::TooManyKeys)?;
-            Ok(submitted.await?)
-        }
-    }
-
-    /// Applies a patch instead of a transaction that keeps conflicting. The store computes a patch
-    /// at the point where it orders writes, so a patch cannot conflict. Like a transaction, it
-    /// publishes no message.
-    ///
-    /// # Errors
-    /// Fails if a permission is missing or the store fails.
-    pub async fn patch_key(
-        &self,
-        key: Key,
-        name: Option<LongName>,
-        patch: Patch,
-    ) -> Result<BatchOutcome, ServiceError> {
-        // A write of a key under `pubsub:` is published as a message, unless its batch also has a
-        // silence marker. `name` is the original Redis name of a key that had to be shortened.
-        let marker = self.silence_marker_if_needed(&key);
-        let item = Item { key, mutation: Mutation::Patch(patch), condition: None };
-        self.check_item(0, &item)?;
-
-        let name = name.and_then(|name| name.to_item(&*self.store));
-        let items = [item].into_iter().chain(marker).chain(name).collect();
-        let batch =
-            WriteBatch::last_of_each(items).map_err(|_| ServiceError::unexpected_outcome())?;
-        self.write_checked(batch, None).await
-    }
-
-    /// Commits unconditional puts as one batch, in which the last value for each key wins.
-    ///
-    /// Returns `false` without writing anything if the puts need a transaction. That is the case if
-    /// a key is locked, because bypassing the lock could starve its holder. It is also the case if
-    /// a put must be rejected individually, or if a key under `pubsub:` must be stored without
-    /// publishing it. For `is_divisible`, see [`TransactionSpec::is_divisible`].
-    ///
-    /// # Errors
-    /// Fails if the store fails.
-    pub async fn put_all(
-        &self,
-        mut items: Vec<Item>,
-        names: &[LongName],
-        is_divisible: bool,
-    ) -> Result<bool, ServiceError> {
-        if !items.iter().all(|item| self.is_plain_put(item))
-            || self.transactions.locks.is_any_held(items.iter().map(|item| &item.key))
-        {
-            return Ok(false);
-        }
-
-        items.extend(names.iter().filter_map(|name| name.to_item(&*self.store)));
-        let Ok(batch) = WriteBatch::last_of_each(items) else { return Ok(false) };
-
-        let claim = SpaceClaim { class: self.caller.space_class(&batch), is_divisible };
-        self.write_ignoring_locks(&Arc::new(batch), claim).await?;
-        Ok(true)
-    }
-
-    /// Returns whether an item is a permitted, unconditional put that would publish no message.
-    fn is_plain_put(&self, item: &Item) -> bool {
-        let Mutation::Put { value, .. } = &item.mutation else { return false };
-        self.check_value_size(value.len(), None).is_ok()
-            && item.condition.is_none()
-            && Channel::from_key(&item.key).is_none()
-            && self.caller.check_key(Permission::Write, &item.key).is_ok()
-    }
-
-    /// Returns the item that keeps the change feed from publishing a write of this key.
-    fn silence_marker_if_needed(&self, key: &Key) -> Option<Item> {
-        let marker = messages::silence_item_for(key)?;
-        self.has_change_feed().then_some(marker)
-    }
-}
-
-impl Service {
-    /// Runs the service's own transaction on one key.
-    pub(crate) async fn transact_on_key<T: Send + 'static>(
-        &self,
-        caller: Arc<Caller>,
-        key: Key,
-        steps: usize,
-        closure: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
-    ) -> Result<T, ServiceError> {
-        let spec = TransactionSpec { steps, ..TransactionSpec::new(caller, [key]) };
-        let manager = TransactionManager::new(self.clone());
-        let Some(result) = manager.run(spec, JobMode::Trial, closure).await? else {
-            return Err(RejectionReason::Contention.into());
-        };
-        Ok(result?)
-    }
-}

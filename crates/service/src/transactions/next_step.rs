@@ -21,6 +21,12 @@ pub(super) enum JobMode {
     Alone,
 }
 
+impl JobMode {
+    pub(super) const fn needs_thread(self) -> bool {
+        matches!(self, Self::Thread | Self::Alone)
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 pub(super) struct JobState {
     pub(super) mode: JobMode,

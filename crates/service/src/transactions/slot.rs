@@ -134,19 +134,28 @@ impl KeySlot {
 
     /// Returns whether the transaction sees no value, or JSON that needs no validation.
     pub(super) fn is_missing_or_valid_json(&self) -> bool {
-        let stored_json = self.entry().filter(|entry| is_json(entry.media_type.as_ref()));
         match &self.change {
-            PendingWrite::Unchanged => self.entry().is_none() || stored_json.is_some(),
+            PendingWrite::Unchanged => match self.entry() {
+                Some(entry) => is_json(entry.media_type.as_ref()),
+                None => true,
+            },
             PendingWrite::Delete => true,
             PendingWrite::Put(value) => {
-                // A value is known to be valid if it is the very buffer of a valid value. These
-                // buffers are kept alive, so no other value can have their address.
-                let stored_bytes = stored_json.and_then(|entry| entry.value.as_ref());
-                let mut valid_buffers = self.valid_json.iter().chain(stored_bytes);
-                is_json(value.media_type.as_ref())
-                    && valid_buffers.any(|bytes| std::ptr::eq(&**bytes, &*value.bytes))
+                is_json(value.media_type.as_ref()) && self.is_validated_buffer(&value.bytes)
             }
         }
+    }
+
+    /// Returns whether `bytes` is the very buffer of a value that is known to be valid JSON. The slot
+    /// keeps those buffers alive, so no other value can have their address.
+    fn is_validated_buffer(&self, bytes: &[u8]) -> bool {
+        let mut validated = [self.valid_json.as_deref(), self.stored_json()].into_iter().flatten();
+        validated.any(|buffer| std::ptr::eq(buffer, bytes))
+    }
+
+    fn stored_json(&self) -> Option<&[u8]> {
+        let entry = self.entry()?;
+        if is_json(entry.media_type.as_ref()) { entry.value.as_deref() } else { None }
     }
 
     pub(super) fn mark_as_valid_json(&mut self) {
@@ -164,7 +173,11 @@ impl KeySlot {
             PendingWrite::Unchanged => Mutation::Check,
             PendingWrite::Delete => Mutation::Delete,
             PendingWrite::Put(TransactionValue { bytes, media_type, ttl }) => {
-                let value = stored_value(bytes, media_type, is_valid_json);
+                let value = match media_type {
+                    None => bytes.into(),
+                    Some(_) if is_valid_json => Value::from_stored(bytes, media_type),
+                    Some(_) => validated_value(bytes, media_type),
+                };
 
                 // An update keeps the expiry without sending it as an absolute time, which a leader
                 // of an earlier version could not decode.
@@ -188,12 +201,6 @@ fn is_json(media_type: Option<&MediaType>) -> bool {
 }
 
 /// Builds the value to store. It loses its media type if the bytes are not valid for that type.
-fn stored_value(bytes: Bytes, media_type: Option<MediaType>, is_valid_json: bool) -> Value {
-    if media_type.is_none() {
-        bytes.into()
-    } else if is_valid_json {
-        Value::from_stored(bytes, media_type)
-    } else {
-        Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into())
-    }
+fn validated_value(bytes: Bytes, media_type: Option<MediaType>) -> Value {
+    Value::new(bytes.clone(), media_type).unwrap_or_else(|_| bytes.into())
 }

@@ -1,103 +1,54 @@
-//! Defines `TransactionView`, which holds a transaction's read set and write set in memory. It
-//! checks the caller's permissions on every access, and it is finally converted into the batch that
-//! commits the transaction.
+//! Defines `TransactionView`, which holds a transaction's reads and pending writes in memory until
+//! they become the batch that commits it. The submodules implement its operations, starting with
+//! `keys.rs`.
 //!
-//! A *job* is one transaction, and the jobs of a *bundle* run one after another on the same view. A
-//! *part* is a hidden entry that holds elements of a paged collection.
-//!
-//! Each key has one *slot*, which holds the stored entry and the pending write. A read returns the
-//! pending write if there is one, so a job sees the writes of the earlier jobs in its bundle.
-//! Otherwise, the read makes the entry's revision or presence a condition of the commit. *Declared*
-//! keys are loaded before the jobs run, and any other key is read on first use.
-//!
-//! A *read barrier* makes a cluster node's data current before a read. A *message* is a Pub/Sub
-//! message, which the commit carries as an entry with its own key.
+//! A *job* is one transaction, and the jobs of a *bundle* run one after another on the same view.
+//! Each key has one *slot*, with its stored entry and its pending write. *Declared* keys are loaded
+//! before the jobs run, and any other key is read on first use. A *part* is a hidden entry that
+//! holds elements of a large collection.
 
+mod blocking;
 mod clock;
+mod collection_support;
 mod cost;
+mod into_commit;
+mod job_notes;
+mod key_expiry;
+mod key_usage;
+mod keys;
+mod listing;
 mod memory;
 mod names;
+mod part_prefetch;
 mod part_state;
 mod parts;
+mod pending_commit;
 mod publishing;
+mod read_state;
+mod slot_table;
 mod slots;
 mod store_reads;
+mod time_check;
 mod validation;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use bytes::Bytes;
-use foldhash::{HashMap, HashMapExt, HashSet};
 use kvstore_storage::{Budget, Reservation, Store, StoreSnapshot, TimeLimits};
-use kvstore_types::{
-    Consistency, Entry, ForwardId, Key, MediaType, Projection, Receipt, Revision, Timestamp, Ttl,
-    WriteBatch,
-};
-use smallvec::SmallVec;
+use kvstore_types::{Consistency, Entry, Key, Revision, Timestamp};
 use tokio::runtime::Handle;
 
-use self::part_state::PartState;
-use super::{
-    next_step::AttemptOutcome,
-    slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue},
-    undo_log::UndoLog,
-    view_error::ViewError,
+pub use self::key_expiry::KeyExpiry;
+pub(super) use self::{
+    key_usage::KeyUsage,
+    pending_commit::PendingCommit,
+    read_state::{AwaitedPart, ReadBarrier},
 };
+use self::{part_state::PartState, slot_table::SlotTable};
+use super::{next_step::AttemptOutcome, undo_log::UndoLog};
 use crate::{
-    Caller, CollectionSettings, DeletionAudit, LongName, Permission,
-    collections::{CheckedPages, SharedPages, is_paged_head},
+    Caller, CollectionSettings, LongName,
+    collections::{SharedPages, is_paged_head},
 };
-
-/// The keys that one job has used, not counting messages and parts.
-#[derive(Default)]
-pub(super) struct KeyUsage {
-    pub(super) keys: SmallVec<[Key; 2]>,
-    /// Whether the job read any key. A job that only overwrites keys cannot conflict.
-    pub(super) has_read: bool,
-    /// The number of writes, including those that were rolled back.
-    pub(super) writes: usize,
-    /// Whether all of the job's writes are deletes, pops or trims.
-    pub(super) only_removes: bool,
-    /// Set if the job has written on behalf of another node.
-    pub(super) receipt: Option<(ForwardId, Receipt)>,
-    /// The bulk deletes to log if the job commits.
-    pub(super) audits: Vec<DeletionAudit>,
-    /// Whether the job may have seen the pending writes of an earlier job in its bundle.
-    may_see_others: bool,
-}
-
-/// The changes that the jobs of a bundle have made to their view.
-pub(super) struct PendingCommit {
-    /// `None` if there is nothing to commit or validate.
-    pub(super) batch: Option<WriteBatch>,
-    /// The keys that changed while the jobs ran.
-    pub(super) torn: HashSet<Key>,
-    pub(super) has_read_parts: bool,
-    pub(super) may_be_stale: bool,
-    pub(super) needs_own_commit: bool,
-    /// The pages that are worth passing on to the next bundle.
-    pub(super) pages: CheckedPages,
-}
-
-/// Whether and when a key expires.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum KeyExpiry {
-    NoKey,
-    Never,
-    Expires(Ttl),
-}
-
-impl KeyExpiry {
-    /// Returns the TTL with which a write keeps this expiry.
-    #[must_use]
-    pub const fn ttl(self) -> Option<Ttl> {
-        match self {
-            Self::Expires(ttl) => Some(ttl),
-            Self::NoKey | Self::Never => None,
-        }
-    }
-}
 
 /// The store and the limits that a view works with.
 pub(super) struct ViewResources {
@@ -113,49 +64,49 @@ pub(super) struct ViewResources {
 /// The entries that a transaction works on.
 pub struct TransactionView {
     resources: ViewResources,
+
+    // The pending writes and their limits.
     /// The total size of the values in pending writes.
     written_bytes: usize,
     written_keys: usize,
     /// The memory of undeclared keys and of parts that has not been reserved yet.
     unreserved_bytes: usize,
-    /// The number of messages that have been published, which gives each of them a distinct key.
+    /// The number of Pub/Sub messages that have been published, which gives each a distinct key.
     messages: usize,
-    /// Whether the store keeps its data on this node. Undeclared keys are then read even on an
-    /// async worker if they are in memory, and only the first read needs to be linearizable.
+    /// Whether a job has a bulk delete, or has reached a limit that applies per transaction.
+    needs_own_commit: bool,
+
+    // How the store is read.
+    /// Whether the store keeps its data on this node, so that a read may finish without waiting.
     reads_locally: bool,
+    /// The consistency of the next read. On a local store, only the first one is linearizable.
     consistency: Consistency,
-    /// Whether the reads had no read barrier, so that only a write can validate them.
+    /// Whether no read was linearizable, so that only a write can validate the reads.
     pub(super) may_be_stale: bool,
     pub(crate) parts: PartState,
     /// The snapshot that serves all reads except listings of keys, if there is one.
     pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
-    /// Whether a job has a bulk delete, or has reached a limit that applies per transaction.
-    needs_own_commit: bool,
-    pub(super) caller: Arc<Caller>,
-    pub(super) now: Timestamp,
-    /// Set if the view is on a blocking thread, in which case undeclared keys are read on first
-    /// use.
-    pub(super) runtime: Option<Handle>,
-    /// Why the running job must not commit.
-    pub(super) interruption: Option<AttemptOutcome>,
-    /// The keys that changed between reading their header and reading their value.
-    pub(super) torn: Vec<Key>,
     /// The number of leading slots that were read from one snapshot.
     pub(super) snapshot_slot_count: usize,
-    /// The number of the running job, counted from 1. `usage`, `started` and `time_limit` belong to
-    /// that job.
+    /// The keys that changed between reading their header and reading their value.
+    pub(super) torn: Vec<Key>,
+    /// Set if the view is on a blocking thread, where it can wait for the store.
+    pub(super) runtime: Option<Handle>,
+    pub(super) now: Timestamp,
+
+    // The running job.
+    /// The job's number, counted from 1. It stays 0 in a read that takes no locks.
     job: usize,
+    pub(super) caller: Arc<Caller>,
+    /// Why the job must not commit.
+    pub(super) interruption: Option<AttemptOutcome>,
     pub(super) usage: KeyUsage,
     started: Option<Instant>,
     time_limit: Option<Instant>,
+
+    // The entries.
     pub(super) reservations: Vec<Reservation>,
-    /// The keys in order of first use, which is also their order in the batch and in the change
-    /// feed.
-    slots: SmallVec<[KeySlot; 1]>,
-    /// The index of each slot but the first, so that a view of one key needs no table.
-    slot_indexes: HashMap<Key, usize>,
-    /// The slot that was used last. The next access is usually to that slot or the following one.
-    last_slot: usize,
+    slots: SlotTable,
     undo_log: UndoLog,
     /// The original names of shortened keys. The commit stores a name if its key is written.
     long_names: BTreeMap<Key, LongName>,
@@ -192,9 +143,7 @@ impl TransactionView {
             usage: KeyUsage::default(),
             time_limit: None,
             reservations: Vec::new(),
-            slots: SmallVec::with_capacity(keys),
-            last_slot: 0,
-            slot_indexes: HashMap::with_capacity(keys.saturating_sub(1)),
+            slots: SlotTable::with_capacity(keys),
             undo_log: UndoLog::default(),
             long_names: BTreeMap::new(),
         }
@@ -233,103 +182,6 @@ impl TransactionView {
     #[must_use]
     pub const fn is_on_thread(&self) -> bool {
         self.runtime.is_some()
-    }
-
-    /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.
-    pub fn get(
-        &mut self,
-        key: &Key,
-        projection: Projection,
-    ) -> Result<Option<TransactionValue>, ViewError> {
-        self.caller.check_key(Permission::Read, key)?;
-        self.read_value(key, projection, ReadDependency::Revision)
-    }
-
-    /// Returns the length of a key's value without reading the value.
-    pub fn value_len(&mut self, key: &Key) -> Result<Option<u64>, ViewError> {
-        let Some(content) = self.get(key, Projection::Header)? else { return Ok(None) };
-
-        let (_, slot) = self.slot(key)?;
-        match slot.entry() {
-            Some(entry) if slot.change.is_unchanged() => Ok(Some(entry.header.value_len)),
-            _ => Ok(Some(content.bytes.len() as u64)),
-        }
-    }
-
-    /// Returns whether a key exists, if the caller has `permission` for it. Write permission can be
-    /// enough, because a conditional write reveals the same information without read permission.
-    pub fn contains(&mut self, key: &Key, permission: Permission) -> Result<bool, ViewError> {
-        self.caller.check_key(permission, key)?;
-        Ok(self.read_value(key, Projection::Header, ReadDependency::Presence)?.is_some())
-    }
-
-    /// Returns the expiry of a key that is about to be written.
-    pub fn expiry_before_write(&mut self, key: &Key) -> Result<KeyExpiry, ViewError> {
-        self.caller.check_key(Permission::Write, key)?;
-        match self.read_value(key, Projection::Header, ReadDependency::Revision)? {
-            None => Ok(KeyExpiry::NoKey),
-            Some(TransactionValue { ttl: None, .. }) => Ok(KeyExpiry::Never),
-            Some(TransactionValue { ttl: Some(ttl), .. }) => Ok(KeyExpiry::Expires(ttl)),
-        }
-    }
-
-    /// Returns whether a key still has `revision`, or still does not exist if `revision` is `None`.
-    pub fn is_unchanged(
-        &mut self,
-        key: &Key,
-        revision: Option<Revision>,
-    ) -> Result<bool, ViewError> {
-        // This checks the permission, loads the entry, and makes its revision a condition.
-        self.get(key, Projection::Header)?;
-        let (_, slot) = self.slot(key)?;
-        Ok(slot.change.is_unchanged() && revision_of(slot.entry()) == revision)
-    }
-
-    /// Stores a value.
-    pub fn put(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
-        self.caller.check_key(Permission::Write, key)?;
-        let bytes = self.admit(content.bytes)?;
-        self.store_key(key, TransactionValue { bytes, ..content })
-    }
-
-    /// Stores a JSON document that is valid if the key's current value is, or if the key is missing.
-    /// The commit then does not have to parse it again.
-    pub fn put_edited_json(
-        &mut self,
-        key: &Key,
-        bytes: Bytes,
-        ttl: Option<Ttl>,
-    ) -> Result<(), ViewError> {
-        let is_valid = self.find_slot(key).is_some_and(KeySlot::is_missing_or_valid_json);
-        self.put(key, TransactionValue { bytes, media_type: Some(MediaType::json()), ttl })?;
-
-        if is_valid {
-            let (_, slot) = self.slot(key)?;
-            slot.mark_as_valid_json();
-        }
-        Ok(())
-    }
-
-    /// Changes the expiry of a key if it exists.
-    pub fn set_ttl(&mut self, key: &Key, ttl: Option<Ttl>) -> Result<(), ViewError> {
-        self.caller.check_key(Permission::Write, key)?;
-        match self.read_value(key, Projection::Full, ReadDependency::Revision)? {
-            Some(content) => self.store_key(key, TransactionValue { ttl, ..content }),
-            None => Ok(()),
-        }
-    }
-
-    /// Deletes a key without reading it.
-    pub fn delete(&mut self, key: &Key) -> Result<(), ViewError> {
-        self.caller.check_key(Permission::Write, key)?;
-        self.change(key, PendingWrite::Delete)
-    }
-
-    /// Logs a bulk delete after the commit, because only then is its revision known.
-    pub fn audit_on_commit(&mut self, audit: DeletionAudit) {
-        // An undo reverses the whole commit, so other transactions must not share it.
-        self.needs_own_commit = true;
-        self.usage.audits.push(audit);
     }
 
     /// Runs `step` under a savepoint, and rolls back its writes if it fails. Its reads are still

@@ -1,14 +1,9 @@
-//! The table of a view's keys. Each key has one slot with its stored entry and its pending write.
+//! Fills and changes the slots of a view. Each key has one *slot*, with its stored entry and its
+//! pending write.
 //!
-//! A *view* holds the reads and pending writes of a *bundle*, which is a list of *jobs*
-//! (transactions) that share one commit. A key is *declared* if a job names it before running.
-//!
-//! `slots` has the keys in the order in which they were added, and `slot_indexes` maps each key to
-//! its index. The map omits the first slot, so that a view of one key needs no map. `last_slot` is
-//! the index that was used last.
-//!
-//! The limits apply to the whole view, so other jobs may have used them up. A job that reaches a
-//! limit therefore sets `needs_own_commit`, which separates the jobs of the bundle.
+//! A *view* holds the reads and pending writes of several transactions (*jobs*) that share one
+//! commit. Its limits apply to the whole view, so other jobs may have used them up. A job that
+//! reaches a limit therefore sets `needs_own_commit`, which makes the jobs run again separately.
 
 use kvstore_storage::ReservedRead;
 use kvstore_types::{
@@ -28,16 +23,14 @@ impl TransactionView {
     /// Returns the key with these bytes if it is in the slot that was used last or in the following
     /// one. The caller then does not have to build and validate the key again.
     pub fn next_key(&self, bytes: &[u8]) -> Option<Key> {
-        let key = self
-            .key_at_if_equal(self.last_slot + 1, bytes)
-            .or_else(|| self.key_at_if_equal(self.last_slot, bytes));
-        key.cloned()
+        self.slots.nearby_key(bytes).cloned()
     }
 
     /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
     pub(in crate::transactions) fn declare(&mut self, key: &Key) -> bool {
-        let next_index = self.slots.len();
-        self.find_or_add(key) == next_index
+        let count_before = self.slots.len();
+        self.slots.find_or_add(key);
+        self.slots.len() > count_before
     }
 
     /// Records the stored entry for a key.
@@ -47,7 +40,7 @@ impl TransactionView {
             self.parts.has_paged_heads |= is_paged_entry(entry);
         }
 
-        let index = self.find_or_add(key);
+        let index = self.slots.find_or_add(key);
         if let Some(slot) = self.slots.get_mut(index) {
             slot.stored = entry.into();
         }
@@ -67,12 +60,12 @@ impl TransactionView {
     /// Returns the index and the slot of a key, which it adds if necessary. It also records that
     /// the running job uses the key.
     pub(super) fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.index_of(key).is_none() {
+        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.slots.index_of(key).is_none() {
             self.needs_own_commit = true;
             return Err(ViewError::TooManyKeys);
         }
 
-        let index = self.find_or_add(key);
+        let index = self.slots.find_or_add(key);
         let slot = self.slots.get_mut(index).ok_or(ViewError::TooManyKeys)?;
 
         let previous_job = std::mem::replace(&mut slot.last_job, self.job);
@@ -122,51 +115,6 @@ impl TransactionView {
     }
 
     pub(super) fn find_slot(&self, key: &Key) -> Option<&KeySlot> {
-        self.slots.get(self.index_of(key)?)
-    }
-
-    pub(super) fn index_of(&self, key: &Key) -> Option<usize> {
-        match self.slot_indexes.get(key) {
-            Some(&index) => Some(index),
-            // The table omits the first slot.
-            None => self.has_key_at(0, key).then_some(0),
-        }
-    }
-
-    /// Returns the index of a key's slot, which it adds if necessary. Keys are usually used in the
-    /// order of their slots, so two comparisons avoid most lookups in the table.
-    #[inline]
-    fn find_or_add(&mut self, key: &Key) -> usize {
-        if self.has_key_at(self.last_slot, key) {
-            return self.last_slot;
-        }
-
-        let following_slot = self.last_slot + 1;
-        self.last_slot = if self.has_key_at(following_slot, key) {
-            following_slot
-        } else {
-            self.index_of(key).unwrap_or_else(|| self.add_slot(key))
-        };
-        self.last_slot
-    }
-
-    #[inline(never)]
-    fn add_slot(&mut self, key: &Key) -> usize {
-        let index = self.slots.len();
-        if index > 0 {
-            self.slot_indexes.insert(key.clone(), index);
-        }
-        self.slots.push(KeySlot::new(key.clone()));
-        index
-    }
-
-    #[inline]
-    fn has_key_at(&self, index: usize, key: &Key) -> bool {
-        self.slots.get(index).is_some_and(|slot| slot.key == *key)
-    }
-
-    fn key_at_if_equal(&self, index: usize, bytes: &[u8]) -> Option<&Key> {
-        let key = &self.slots.get(index)?.key;
-        (key.as_bytes() == bytes).then_some(key)
+        self.slots.get(self.slots.index_of(key)?)
     }
 }

@@ -1,0 +1,153 @@
+//! Creates the *view* of a read that takes no locks, which holds the entries that the read uses,
+//! and loads the keys that the read names in advance. `reads.rs` then runs the read.
+
+use std::sync::Arc;
+
+use kvstore_storage::StoreError;
+use kvstore_types::{Consistency, Key, Projection, Revision, limits::READ_KEYS_MAX};
+use smallvec::SmallVec;
+
+use super::{
+    concurrent_reads::read_concurrently,
+    spec::{DeclaredKeys, ReadRequirement},
+    view::{ReadBarrier, TransactionView, ViewResources},
+};
+use crate::{Caller, Permission, Service, ServiceError, Session};
+
+impl Service {
+    /// Creates an empty view with capacity for this number of keys.
+    #[must_use]
+    #[inline(always)]
+    pub fn view(&self, caller: &Arc<Caller>, keys: usize) -> TransactionView {
+        let limits = self.limits();
+        let resources = ViewResources {
+            store: Arc::clone(&self.store),
+            budget: self.budget().clone(),
+            value_bytes_max: limits.value_bytes_max,
+            written_bytes_max: limits.body_bytes_max.max(limits.value_bytes_max),
+            collections: self.collections,
+            shared_pages: Arc::clone(&self.shared_pages),
+            time_limits: limits.time,
+        };
+        TransactionView::new(resources, Arc::clone(caller), self.store_clock(), keys)
+    }
+
+    /// Returns whether a read of several keys never sees part of a commit.
+    #[must_use]
+    pub fn has_common_snapshot(&self) -> bool {
+        self.store.capabilities().common_snapshot
+    }
+}
+
+impl Session<'_> {
+    /// Fills an empty view for a read. Each chunk of up to [`READ_KEYS_MAX`] keys comes from one
+    /// snapshot. If their values are too large for that and `may_split` is set, the keys are read
+    /// separately. Keys that the caller may not read are omitted.
+    ///
+    /// # Errors
+    /// Fails if the memory budget is exhausted or the store fails.
+    pub async fn load_view(
+        &self,
+        view: &mut TransactionView,
+        keys: DeclaredKeys,
+        consistency: Consistency,
+        may_split: bool,
+    ) -> Result<(), ServiceError> {
+        assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
+
+        let needs_values = keys.iter().any(|(_, need)| *need >= ReadRequirement::Bytes);
+        let projection = if needs_values { Projection::Full } else { Projection::Header };
+        let keys = self.declare_readable_keys(view, keys);
+
+        if keys.len() == 1 {
+            // A single key needs no snapshot.
+            self.load_separately(view, &keys, projection, consistency).await?;
+        } else {
+            match self.load_chunks(view, &keys, consistency).await {
+                Ok(()) => {}
+                Err(StoreError::TooLarge { .. }) if may_split => {
+                    *view = self.view(&view.caller, keys.len());
+                    self.load_separately(view, &keys, projection, consistency).await?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+
+        view.allow_undeclared_reads(ReadBarrier::after_reading(keys.len()));
+        Ok(())
+    }
+
+    /// Adds the keys that the caller may read to the view, and returns them without duplicates.
+    #[inline]
+    fn declare_readable_keys(
+        &self,
+        view: &mut TransactionView,
+        keys: DeclaredKeys,
+    ) -> SmallVec<[Key; 1]> {
+        let mut distinct = SmallVec::with_capacity(keys.len());
+        for (key, _) in keys {
+            let is_new = self.caller.may_read(&key) && view.declare(&key);
+            if is_new {
+                distinct.push(key);
+            }
+        }
+        distinct
+    }
+
+    /// Reads keys into the view one after another.
+    #[inline]
+    async fn load_separately(
+        &self,
+        view: &mut TransactionView,
+        keys: &[Key],
+        projection: Projection,
+        consistency: Consistency,
+    ) -> Result<(), ServiceError> {
+        for key in keys {
+            match self.store.start_read(key, projection, consistency).await {
+                Ok(entry) => view.insert(key, entry),
+                Err(error) => {
+                    // Release the values that were read.
+                    *view = self.view(&view.caller, 0);
+                    return Err(Box::pin(self.classify_read_error(error.into(), keys)).await);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads keys into the view, with one snapshot for each chunk.
+    async fn load_chunks(
+        &self,
+        view: &mut TransactionView,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<(), StoreError> {
+        for chunk in keys.chunks(READ_KEYS_MAX) {
+            let entries = self.store.read_many(chunk, consistency).await?;
+            view.insert_all(chunk, entries);
+        }
+        Ok(())
+    }
+
+    /// Returns each key with its current revision, or with `None` if it does not exist.
+    ///
+    /// # Errors
+    /// Fails if a permission is missing or the store fails.
+    pub async fn revisions(
+        &self,
+        keys: &[Key],
+    ) -> Result<Vec<(Key, Option<Revision>)>, ServiceError> {
+        for key in keys {
+            self.caller.check_key(Permission::Read, key)?;
+        }
+
+        let keys: Vec<_> = keys.iter().map(|key| (key, Projection::Header)).collect();
+        let mut revisions = Vec::with_capacity(keys.len());
+        read_concurrently(&*self.store, &keys, Consistency::Linearizable, |key, entry| {
+            revisions.push((key.clone(), entry.map(|entry| entry.header.revision)));
+        })
+        .await?;
+        Ok(revisions)
+    }
+}

@@ -1,0 +1,133 @@
+//! Runs reads that take no locks on a blocking thread, where they can wait for the store.
+//!
+//! A read is a closure on a *view*, which holds the entries that it uses. A large collection has a
+//! *head* under its key, and hidden *parts* that hold its elements. Parts are read on demand, so
+//! they only belong to the head if the head is still unchanged afterward, or if both come from a
+//! snapshot.
+
+use std::sync::Arc;
+
+use kvstore_storage::RejectionReason;
+use kvstore_types::{Entry, Key, limits::READ_KEYS_MAX};
+use tokio::{runtime::Handle, time::Instant};
+
+use super::{
+    manager::TransactionManager,
+    next_step::{AttemptOutcome, JobMode},
+    spec::TransactionSpec,
+    threads::{ReadPool, ThreadPermit},
+    view::{ReadBarrier, TransactionView},
+    view_error::ViewError,
+};
+use crate::{Caller, Service, ServiceError};
+
+impl Service {
+    /// Reads the parts of a collection. Returns `None` if its head has changed in the meantime.
+    pub(crate) async fn read_parts_of<T: Send + 'static>(
+        &self,
+        head: Entry,
+        read: impl FnMut(&mut TransactionView) -> Result<T, ViewError> + Send + 'static,
+    ) -> Result<Option<T>, ServiceError> {
+        let mut view = Box::new(self.view(Caller::unrestricted(), 1));
+        view.insert(&head.key.clone(), Some(head));
+        view.allow_undeclared_reads(ReadBarrier::Passed);
+
+        let thread = self.read_thread(ReadPool::Parts).await?;
+        let mut finished = read_on_thread(thread, view, read).await?;
+        if !finished.view.validate_parts().await? {
+            return Ok(None);
+        }
+        Ok(Some(finished.result?))
+    }
+
+    /// Repeats a read whose keys have changed, on a snapshot. It runs as a transaction with up to
+    /// `retries` retries instead if the store has no snapshots, or if the read needs a commit
+    /// because it calls `fence_earlier_writes`.
+    pub(crate) async fn read_snapshot<T: Send + 'static>(
+        &self,
+        caller: Arc<Caller>,
+        keys: Vec<Key>,
+        retries: u32,
+        mut read: impl FnMut(&mut TransactionView) -> T + Send + 'static,
+    ) -> Result<T, ServiceError> {
+        let thread = self.read_thread(ReadPool::Parts).await?;
+        if let Some(view) = self.snapshot_view(&caller, &keys).await? {
+            let finished = read_on_thread(thread, view, read).await?;
+            let needs_commit = !finished.view.torn.is_empty();
+            if !needs_commit {
+                return Ok(finished.result);
+            }
+            read = finished.read;
+        } else {
+            drop(thread);
+        }
+
+        let spec = TransactionSpec { retries, ..TransactionSpec::new(caller, keys) };
+        let manager = TransactionManager::new(self.clone());
+        let result = manager.run(spec, JobMode::Alone, move |view| Ok(read(view))).await?;
+        result.ok_or(RejectionReason::Contention)?
+    }
+
+    /// Creates a view that reads from a snapshot, if the store provides one. Acquire a thread
+    /// first, because a database ends a snapshot that is idle while it waits for a thread.
+    pub(super) async fn snapshot_view(
+        &self,
+        caller: &Arc<Caller>,
+        keys: &[Key],
+    ) -> Result<Option<Box<TransactionView>>, ServiceError> {
+        let Some(snapshot) = self.store.snapshot().await? else { return Ok(None) };
+        let mut view = Box::new(self.view(caller, keys.len()));
+
+        for keys in keys.chunks(READ_KEYS_MAX) {
+            match snapshot.read_many(keys).await.map_err(ServiceError::from) {
+                // These keys are read one at a time when they are used.
+                Err(error) if error.is_too_large_to_read() => {}
+                entries => view.insert_all(keys, entries?),
+            }
+        }
+
+        view.snapshot = Some(snapshot);
+        Ok(Some(view))
+    }
+
+    pub(super) async fn read_thread(&self, pool: ReadPool) -> Result<ThreadPermit, ServiceError> {
+        let threads = &self.transactions.threads;
+        let pool = match pool {
+            ReadPool::Heavy => &threads.heavy_reads,
+            ReadPool::Listing => &threads.listings,
+            ReadPool::Parts => &threads.part_reads,
+        };
+        pool.acquire(Instant::now() + self.limits().time.lock_wait).await
+    }
+}
+
+/// The result of a read on a thread, with the view and the closure that were moved there.
+pub(super) struct FinishedRead<T, F> {
+    pub(super) result: T,
+    pub(super) view: Box<TransactionView>,
+    pub(super) read: F,
+}
+
+pub(super) async fn read_on_thread<
+    T: Send + 'static,
+    F: FnMut(&mut TransactionView) -> T + Send + 'static,
+>(
+    thread: ThreadPermit,
+    mut view: Box<TransactionView>,
+    mut read: F,
+) -> Result<FinishedRead<T, F>, ServiceError> {
+    view.begin_read();
+    view.runtime = Some(Handle::current());
+
+    let running = thread.run(move || {
+        let result = read(&mut view);
+        FinishedRead { result, view, read }
+    });
+    let mut finished = running.await?;
+
+    finished.view.runtime = None;
+    match finished.view.interruption.take() {
+        Some(AttemptOutcome::Failed(error)) => Err(error),
+        _ => Ok(finished),
+    }
+}

@@ -1,0 +1,22 @@
+//! What remains of a view after the transactions (*jobs*) of a bundle have run on it.
+
+use foldhash::HashSet;
+use kvstore_types::{Key, WriteBatch};
+
+use crate::collections::CheckedPages;
+
+/// The changes that the jobs of a bundle have made to their view.
+pub(in crate::transactions) struct PendingCommit {
+    /// `None` if there is nothing to commit or validate.
+    pub(in crate::transactions) batch: Option<WriteBatch>,
+    /// The keys that changed while the jobs ran.
+    pub(in crate::transactions) torn: HashSet<Key>,
+    /// Whether the jobs have read the hidden entries of a large collection.
+    pub(in crate::transactions) has_read_parts: bool,
+    /// Whether the reads were not linearizable, so that only a write can validate them.
+    pub(in crate::transactions) may_be_stale: bool,
+    /// Whether a job must not share this commit with other jobs.
+    pub(in crate::transactions) needs_own_commit: bool,
+    /// The pages that are worth passing on to the next bundle.
+    pub(in crate::transactions) pages: CheckedPages,
+}
