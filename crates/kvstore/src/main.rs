@@ -13,6 +13,7 @@ mod memory_limit;
 mod processor;
 mod reference;
 mod resources;
+mod runtime;
 mod serve;
 mod settings;
 mod terminal;

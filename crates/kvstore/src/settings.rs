@@ -8,16 +8,22 @@ mod backup;
 mod database;
 mod environment;
 mod file;
+mod file_value;
 mod flags;
 mod listen;
+mod local_server;
 mod log_filter;
 mod nodes;
 mod origin;
+mod path_expansion;
 mod paths;
 mod stray_text;
+mod syntax_errors;
+mod text_values;
 mod tls;
 mod token;
 mod unexpanded;
+mod usage_tips;
 mod warnings;
 
 use std::net::SocketAddr;
@@ -29,17 +35,19 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::{
     archive::aws_settings,
-    args::{LocalServer, SettingsArgs},
+    args::SettingsArgs,
     environment::{
         find_unknown_variables, https_proxy, journal_stream, notify_socket,
         without_ignored_variable,
     },
     flags::ServerSettings,
     listen::RedisListen,
+    local_server::LocalServer,
     origin::{EffectiveSetting, explain},
     paths::with_path_expansion,
     token::{invisible_character, read_token},
-    unexpanded::{secret_warning, with_shell_syntax_tip},
+    unexpanded::secret_warning,
+    usage_tips::with_shell_syntax_tip,
 };
 use crate::limits::{CONNECTIONS_PER_MB_MAX, MEMORY_MB_MIN};
 
@@ -172,8 +180,10 @@ impl ServerSettings {
     }
 
     fn check_listeners(&self) -> anyhow::Result<()> {
+        let shares_port =
+            self.redis_address().is_some_and(|redis| listen::overlap(redis, self.listen));
         ensure!(
-            !self.redis_address().is_some_and(|redis| listen::overlap(redis, self.listen)),
+            !shares_port,
             "HTTP and the Redis protocol cannot share port {}; choose another port with \
              --redis-listen",
             self.listen.port()

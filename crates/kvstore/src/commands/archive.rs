@@ -6,7 +6,7 @@ mod status;
 
 use clap::{Args, Subcommand};
 
-use crate::{client_args::server::block_on, exit::Exit};
+use crate::{exit::Exit, runtime::block_on};
 
 const HELP: &str = "Exit codes: 0 success; 2 invalid usage, a failed snapshot, or a rejected \
     request; 3 the location contains no archive; 4 the latest state cannot be restored; 7 the \

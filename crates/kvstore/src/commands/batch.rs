@@ -1,24 +1,24 @@
 //! `kvstore batch`: atomically applies multiple, optionally conditional, writes from a file or
 //! stdin.
 
+mod input;
+mod item_errors;
+
 use std::{
     fs::File,
     io::{self, IsTerminal, Read, Write},
     path::PathBuf,
 };
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, ensure};
 use clap::Args;
-use kvstore_client::{ClientError, EncodedItems, ValidationError};
+use kvstore_client::EncodedItems;
 use kvstore_text::decode;
-use kvstore_transfer::{explain_syntax_error, read_error_message};
-use kvstore_types::{
-    IdempotencyKey,
-    limits::{BATCH_ITEMS_MAX, BODY_BYTES_MAX_DEFAULT},
-};
-use serde::Deserialize;
+use kvstore_transfer::read_error_message;
+use kvstore_types::{IdempotencyKey, limits::BODY_BYTES_MAX_DEFAULT};
 use serde_json::value::RawValue;
 
+use self::{input::parse_items, item_errors::with_keys};
 use super::patch::explain_patch;
 use crate::{
     client_args::server::{ServerArgs, parse_idempotency_key},
@@ -50,13 +50,6 @@ pub(super) struct BatchCommand {
 
     #[command(flatten)]
     server: ServerArgs,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BatchDocument<'a> {
-    #[serde(borrow)]
-    items: Vec<&'a RawValue>,
 }
 
 impl BatchCommand {
@@ -139,121 +132,4 @@ fn encode_items(raw: &[&RawValue]) -> EncodedItems {
         }
     }
     items
-}
-
-/// Adds the key of the affected item to each validation error.
-fn with_keys(mut error: ClientError, items: &[&RawValue]) -> ClientError {
-    let (ClientError::ConditionFailed { problem, .. } | ClientError::Refused { problem }) =
-        &mut error
-    else {
-        return error;
-    };
-
-    for item_error in &mut problem.errors {
-        if let Some(pointer) = &item_error.pointer
-            && let Some(key) = key_at(pointer, items)
-        {
-            item_error.detail = format!("{key:?}: {}", item_error.detail);
-        }
-    }
-
-    // With a single error, the summary describes that error, so the summary needs the key too.
-    if let [ValidationError { pointer: Some(pointer), detail }] = &problem.errors[..] {
-        problem.detail = format!("{pointer}: {detail}");
-    }
-    error
-}
-
-/// Returns the key of the item that a JSON pointer such as `/items/3/value` refers to.
-fn key_at(pointer: &str, items: &[&RawValue]) -> Option<String> {
-    #[derive(Deserialize)]
-    struct BatchItemKey {
-        key: String,
-    }
-
-    let index_text = pointer.strip_prefix("/items/")?.split('/').next()?;
-    let index: usize = index_text.parse().ok()?;
-    let item: BatchItemKey = serde_json::from_str(items.get(index)?.get()).ok()?;
-    Some(item.key)
-}
-
-/// Returns an error for the first syntax error in the input, if the cause is stray text or a number
-/// such as `NaN`.
-fn stray_text_error(text: &str) -> Option<anyhow::Error> {
-    let mut documents = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
-    let error = documents.find_map(Result::err)?;
-    let cause = explain_syntax_error(text, &error, |line_before_error: &str| {
-        format!("column {}", line_before_error.chars().count() + 1)
-    })?;
-    Some(anyhow!("line {}: invalid JSON: {cause}", error.line()))
-}
-
-/// Parses the input as a JSON array, an object with an `items` field, or NDJSON.
-fn parse_items(text: &str) -> anyhow::Result<Vec<&RawValue>> {
-    let trimmed = text.trim();
-    let raw: Vec<&RawValue> = if trimmed.starts_with('[') {
-        serde_json::from_str(trimmed).map_err(|error| {
-            stray_text_error(text)
-                .unwrap_or_else(|| anyhow!("the input is not a valid array of items: {error}"))
-        })?
-    } else if let Ok(BatchDocument { items }) = serde_json::from_str(trimmed) {
-        items
-    } else {
-        parse_ndjson(text)?
-    };
-
-    ensure!(
-        raw.len() <= BATCH_ITEMS_MAX,
-        "the input has {} items, but the batch limit is {BATCH_ITEMS_MAX}; use `kvstore import` \
-         instead",
-        raw.len()
-    );
-    Ok(raw)
-}
-
-fn parse_ndjson(text: &str) -> anyhow::Result<Vec<&RawValue>> {
-    let mut items = Vec::new();
-    for (index, line) in text.lines().enumerate() {
-        if line.trim().is_empty() {
-            continue;
-        }
-
-        let item = serde_json::from_str(line).map_err(|error| {
-            stray_text_error(text)
-                .unwrap_or_else(|| anyhow!("line {}: invalid JSON: {error}", index + 1))
-        })?;
-        items.push(item);
-    }
-    Ok(items)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn array_object_and_ndjson_parse_to_the_same_items() {
-        let (a, b) = (r#"{"key":"a","value":"1"}"#, r#"{"key":"b","value":"2","if_match":3}"#);
-        let texts = |text: &str| {
-            parse_items(text)
-                .expect("items")
-                .iter()
-                .map(|item| item.get().to_owned())
-                .collect::<Vec<_>>()
-        };
-        for text in
-            [format!("{a}\n\n{b}"), format!("[{a},\n{b}]"), format!("{{\"items\": [{a}, {b}]}}\n")]
-        {
-            assert_eq!(texts(&text), [a, b], "{text}");
-        }
-        let one = parse_items(a).expect("one line is one item");
-        assert_eq!(one.len(), 1);
-        assert_eq!(parse_items(" \n").expect("no items").len(), 0);
-        assert!(
-            parse_items(&format!("{a}\n{{"))
-                .expect_err("a bad line")
-                .to_string()
-                .starts_with("line 2: ")
-        );
-    }
 }

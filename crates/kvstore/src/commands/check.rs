@@ -1,34 +1,23 @@
 //! `kvstore check`: reads an entire data directory, backup or archive and reports any corruption,
 //! without modifying anything.
 
+mod archive;
+mod directory;
 mod drill;
 mod report;
 
-use std::{
-    io::{self, Write},
-    path::{Path, PathBuf},
-    time::Instant,
-};
+use std::{path::PathBuf, time::Instant};
 
 use clap::Args;
-use indicatif::HumanBytes;
-use kvstore_archive::CheckedArchive;
-use kvstore_embedded::{CHECK_MEMORY_MB, check_database, check_embedded};
-use kvstore_objects::ArchiveLocation;
-use kvstore_storage::{
-    BackupDir, CheckFinding, CheckObserver, CheckProgress, CheckSummary, OpenError,
-};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
+use kvstore_transfer::{ProgressTotal, ProgressUnit};
 
-use self::report::{FindingPrinter, exit_for, print_summary};
-use super::{restore::parse_location, wrong_directory};
+use self::{archive::check_archive, directory::check_directory, report::FindingPrinter};
+use super::{archive_download::parse_location, wrong_directory};
 use crate::{
-    client_args::server::block_on_multi_thread,
-    error::FatalError,
     exit::Exit,
-    serve::archive,
+    runtime::block_on_multi_thread,
     terminal::{
-        output::{self, OutputArgs},
+        output::OutputArgs,
         progress::{ProgressMode, TerminalProgress},
     },
 };
@@ -87,19 +76,9 @@ impl CheckCommand {
         };
 
         let unit = if is_archive { ProgressUnit::BytesOnly } else { ProgressUnit::Records };
-        let progress = TerminalProgress::start(
-            self.progress,
-            unit,
-            ProgressTotal::Items(0),
-            ProgressAmount::default(),
-        );
-        let observer = FindingPrinter {
-            progress,
-            is_json: self.output_args.is_json(),
-            findings: 0,
-            processed: ProgressAmount::default(),
-            output_error: None,
-        };
+        // The check sets the real total when it reports progress.
+        let progress = TerminalProgress::start(self.progress, unit, ProgressTotal::Items(0));
+        let observer = FindingPrinter::new(progress, &self.output_args);
 
         if self.restore {
             if !is_archive && let Some(dir) = location.directory() {
@@ -115,126 +94,4 @@ impl CheckCommand {
             check_directory(&dir, observer, started)
         }
     }
-}
-
-/// Checks a backup or a data directory and prints the result.
-fn check_directory(
-    dir: &Path,
-    mut observer: FindingPrinter,
-    started: Instant,
-) -> anyhow::Result<Exit> {
-    let checked = if BackupDir::is_backup(dir) {
-        check_backup(dir, &mut observer)
-    } else {
-        let summary = check_embedded(dir, kvstore_cluster::check_log, &mut observer)
-            .map_err(|error| explain_open_error(dir, error))?;
-        Ok(summary)
-    };
-    observer.finish()?;
-
-    let CheckSummary { items, bytes, position, .. } = checked?;
-    let findings = observer.findings;
-    let seconds = started.elapsed().as_secs_f64();
-
-    if observer.is_json {
-        output::print_json_line(&serde_json::json!({
-            "sound": findings == 0,
-            "directory": dir.display().to_string(),
-            "findings": findings,
-            "records": items,
-            "bytes": bytes,
-            "seconds": seconds,
-            "revision": position.map(|position| position.revision.0),
-        }))?;
-    } else {
-        let read_summary = format!("{items} records, {}, in {seconds:.1} s", HumanBytes(bytes));
-        let revision_note = match position {
-            Some(position) => format!(", up to revision {}", position.revision),
-            None => String::new(),
-        };
-        print_summary(&dir.display(), findings, &format!("{read_summary}{revision_note}"))?;
-    }
-    Ok(exit_for(findings))
-}
-
-fn explain_open_error(dir: &Path, error: OpenError) -> FatalError {
-    let is_rejected = matches!(error, OpenError::NotADataDir { .. } | OpenError::Unusable { .. });
-
-    // Every data directory has an IDENTITY file, so without that file the path is probably wrong.
-    if is_rejected && !dir.join("IDENTITY").exists() {
-        return wrong_directory::error_for(dir, "data directory, backup or archive");
-    }
-    FatalError::from(error)
-}
-
-/// Checks all objects in an archive and reports the restorable ranges.
-async fn check_archive(
-    location: &ArchiveLocation,
-    mut observer: FindingPrinter,
-    started: Instant,
-) -> anyhow::Result<Exit> {
-    let checked =
-        kvstore_archive::check(&archive::open_for_reading(location)?, &mut observer).await;
-    observer.finish()?;
-
-    let CheckedArchive { read: CheckProgress { items, bytes, .. }, ranges } =
-        checked.map_err(FatalError::from)?;
-    let findings = observer.findings;
-    let seconds = started.elapsed().as_secs_f64();
-
-    if observer.is_json {
-        output::print_json_line(&serde_json::json!({
-            "sound": findings == 0,
-            "place": location.to_string(),
-            "findings": findings,
-            "objects": items,
-            "bytes": bytes,
-            "seconds": seconds,
-            "restorable": ranges.iter().map(archive::restorable_range_json).collect::<Vec<_>>(),
-        }))?;
-    } else {
-        for range in &ranges {
-            writeln!(io::stdout(), "restorable: {range}")?;
-        }
-        print_summary(
-            location,
-            findings,
-            &format!("{items} objects, {}, in {seconds:.1} s", HumanBytes(bytes)),
-        )?;
-    }
-    Ok(exit_for(findings))
-}
-
-/// Checks a backup by verifying the checksums of its files and then the records in them.
-fn check_backup(dir: &Path, observer: &mut FindingPrinter) -> anyhow::Result<CheckSummary> {
-    let backup = match BackupDir::open_metadata(dir) {
-        Ok(backup) => backup,
-        Err(error) => {
-            let fatal = FatalError::from(error);
-            if fatal.exit() != Exit::Corrupt {
-                return Err(fatal.into());
-            }
-
-            // Corrupt metadata is a finding. No file can be verified without it, so the check ends.
-            observer.finding(backup_finding(fatal.to_string()));
-            return Ok(CheckSummary::default());
-        }
-    };
-
-    let total = ProgressTotal::Bytes(backup.manifest().bytes());
-    observer.progress.begin_phase(ProgressUnit::BytesOnly, total);
-    let errors = backup.verify(&mut |bytes| {
-        observer.processed.bytes += bytes;
-        observer.progress.update(observer.processed);
-    });
-
-    observer.begin_record_phase();
-    for error in errors {
-        observer.finding(backup_finding(error.to_string()));
-    }
-    Ok(check_database(&backup.data_dir(), CHECK_MEMORY_MB, observer))
-}
-
-fn backup_finding(description: String) -> CheckFinding {
-    CheckFinding { location: "the backup".into(), key: None, description }
 }

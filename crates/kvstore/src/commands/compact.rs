@@ -13,7 +13,7 @@ use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 use serde_json::json;
 
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::{
         output::{self, OutputArgs},
@@ -87,12 +87,8 @@ impl CompactCommand {
         mut compaction: Compaction,
     ) -> anyhow::Result<Compaction> {
         let mut done = ProgressAmount::default();
-        let mut progress = TerminalProgress::start(
-            self.progress,
-            ProgressUnit::BytesOnly,
-            ProgressTotal::Unknown,
-            done,
-        );
+        let mut progress =
+            TerminalProgress::start(self.progress, ProgressUnit::BytesOnly, ProgressTotal::Unknown);
 
         while compaction.state == "running" {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::key_args::KeyRangeArgs;
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };

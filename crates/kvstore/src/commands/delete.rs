@@ -14,7 +14,8 @@ use kvstore_types::{Key, limits::BATCH_ITEMS_MAX};
 use super::key_args::KeySyntaxArgs;
 use crate::{
     client_args::{
-        server::{ServerArgs, explain, explain_write},
+        hints::{explain, explain_write},
+        server::ServerArgs,
         write_conditions::WriteConditionArgs,
     },
     exit::Exit,
@@ -161,7 +162,6 @@ async fn delete_with_progress(client: &Client, prefix: &str, total: u64) -> anyh
         ProgressMode::Auto,
         ProgressUnit::Entries,
         ProgressTotal::Items(total),
-        done,
     );
 
     let mut keys = client.prefix(prefix);

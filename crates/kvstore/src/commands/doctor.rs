@@ -14,6 +14,7 @@ mod files;
 mod port;
 mod proc;
 mod redis;
+mod redis_port;
 mod tls;
 
 use std::io::{self, Write};
@@ -102,10 +103,10 @@ fn resolve(given: &SettingsArgs) -> anyhow::Result<(ServerSettings, Vec<String>)
 async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -> Vec<Diagnosis> {
     let mut diagnoses = diagnose_settings(settings, &unknown_variables);
 
-    let (port, health) = port::diagnose(settings).await;
-    let is_serving = health.is_some();
-    diagnoses.push(port);
-    diagnoses.extend(port::diagnose_redis(settings, is_serving));
+    let port = port::diagnose(settings).await;
+    let is_serving = port.server_health.is_some();
+    diagnoses.push(port.diagnosis);
+    diagnoses.extend(redis_port::diagnose(settings, is_serving));
     diagnoses.push(access::diagnose(settings));
     diagnoses.extend(tls::diagnose(settings));
 
@@ -128,7 +129,7 @@ async fn run_checks(settings: &ServerSettings, unknown_variables: Vec<String>) -
         StorageBackend::Embedded => kvstore_embedded::last_write(&settings.data_dir),
         StorageBackend::Postgres => None,
     };
-    diagnoses.push(clock::diagnose(last_write, health.as_ref()));
+    diagnoses.push(clock::diagnose(last_write, port.server_health.as_ref()));
     diagnoses
 }
 

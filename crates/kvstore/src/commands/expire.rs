@@ -1,30 +1,26 @@
 //! `kvstore expire`: sets or removes the TTL of a key, or of all keys with a prefix.
 
+mod prefix;
+
 use std::io::{self, Write};
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::Args;
-use futures_util::{StreamExt as _, stream};
-use kvstore_client::{Client, ClientError, Entry, PageQuery, PatchOptions};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
-use kvstore_types::{Condition, Edit, Expiry};
+use kvstore_client::Entry;
+use kvstore_types::{Edit, Expiry};
 
+use self::prefix::{ExpireTotals, PrefixExpiry};
 use super::{patch::PatchArgs, put::parse_ttl};
 use crate::{
-    client_args::server::explain,
     exit::Exit,
-    limits::EXPIRE_REQUESTS_MAX,
     terminal::{
         confirm::confirm,
         output::{self, counted},
-        progress::{ProgressMode, TerminalProgress},
     },
 };
 
 const USAGE: &str = "kvstore expire [OPTIONS] <KEY> <DURATION>
        kvstore expire [OPTIONS] --prefix <PREFIX> <DURATION>";
-const NOT_FOUND: u16 = 404;
-const PRECONDITION_FAILED: u16 = 412;
 
 /// Set or remove the TTL of a key, or of all keys with a prefix
 #[derive(Debug, Args)]
@@ -54,49 +50,18 @@ pub(super) struct ExpireCommand {
     request: PatchArgs,
 }
 
-/// The numbers of keys that a change to a prefix has affected.
-#[derive(Default)]
-struct ExpireTotals {
-    changed: u64,
-    /// The keys that another client wrote after they were listed.
-    skipped: u64,
-}
-
-impl ExpireTotals {
-    /// Counts the outcome of one request. Fails for an error that concerns more than that key.
-    fn count(&mut self, result: Result<(), ClientError>) -> anyhow::Result<()> {
-        let Err(error) = result else {
-            self.changed += 1;
-            return Ok(());
-        };
-
-        match error.status() {
-            // The key was deleted or expired after it was listed.
-            Some(NOT_FOUND) => {}
-            Some(PRECONDITION_FAILED) => self.skipped += 1,
-            _ => return Err(explain(error)),
-        }
-        Ok(())
-    }
-
-    fn progress(&self) -> ProgressAmount {
-        ProgressAmount { entries: self.changed, bytes: 0 }
-    }
-}
-
 impl ExpireCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
-        if let Some(key) = &self.key
-            && let Some(ttl) = self.ttl
-        {
-            return self.expire_key(key, ttl).await;
+        match (&self.key, self.ttl) {
+            (Some(key), Some(ttl)) => self.expire_key(key, ttl).await,
+            _ => self.expire_prefix(self.ttl_for_prefix()?).await,
         }
+    }
 
-        // With `--prefix`, the duration is the first argument, so clap stores it in `key`.
+    /// With `--prefix`, the duration is the only positional argument, so clap stores it in `key`.
+    fn ttl_for_prefix(&self) -> anyhow::Result<Expiry> {
         let text = self.key.as_deref().context("the duration is missing; add one such as 1h")?;
-        let ttl = parse_expiry(text)
-            .map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))?;
-        self.expire_prefix(ttl).await
+        parse_expiry(text).map_err(|error| anyhow!("{text:?} is not a valid duration: {error}"))
     }
 
     async fn expire_key(&self, key: &str, ttl: Expiry) -> anyhow::Result<Exit> {
@@ -120,17 +85,16 @@ impl ExpireCommand {
             "--prefix must not be empty, because that would change every key"
         );
 
-        let query =
-            PageQuery { prefix: Some(prefix.clone()), keys_only: true, ..PageQuery::default() };
-        let total = self.count_selected(&client, &query).await?;
+        let change =
+            PrefixExpiry { client: &client, prefix: &prefix, ttl, if_no_ttl: self.if_no_ttl };
+        let total = change.count_selected().await?;
         let is_confirmed = total == 0 || self.yes || confirm_change(total, &prefix)?;
         if !is_confirmed {
             writeln!(io::stdout(), "nothing changed")?;
             return Ok(Exit::Ok);
         }
 
-        let ExpireTotals { changed, skipped } =
-            self.change_all(&client, &query, ttl, total).await?;
+        let ExpireTotals { changed, skipped } = change.change_all(total).await?;
 
         if self.request.output_args.is_json() {
             output::print_json_line(
@@ -147,67 +111,6 @@ impl ExpireCommand {
             self.request.syntax.explain_no_match(argument)?;
         }
         Ok(Exit::Ok)
-    }
-
-    const fn selects(&self, entry: &Entry) -> bool {
-        if self.if_no_ttl { entry.expires_at.is_none() } else { true }
-    }
-
-    async fn count_selected(&self, client: &Client, query: &PageQuery) -> anyhow::Result<u64> {
-        let mut total = 0;
-        let mut pages = client.pages(query);
-        while let Some(page) = pages.next_page().await.map_err(explain)? {
-            total += page.iter().filter(|entry| self.selects(entry)).count() as u64;
-        }
-        Ok(total)
-    }
-
-    /// Changes the TTL of the selected keys. Each key gets its own request, because a batch would
-    /// fail as a whole whenever one of its keys is deleted.
-    async fn change_all(
-        &self,
-        client: &Client,
-        query: &PageQuery,
-        ttl: Expiry,
-        total: u64,
-    ) -> anyhow::Result<ExpireTotals> {
-        let mut pages = client.pages(query);
-        let mut totals = ExpireTotals::default();
-        let mut progress = TerminalProgress::start(
-            ProgressMode::Auto,
-            ProgressUnit::Entries,
-            ProgressTotal::Items(total),
-            totals.progress(),
-        );
-
-        while let Some(page) = pages.next_page().await.map_err(explain)? {
-            let selected = page.iter().filter(|entry| self.selects(entry));
-            let requests = selected.map(|entry| self.change_one(client, entry, ttl));
-
-            let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
-            while let Some(result) = results.next().await {
-                totals.count(result)?;
-                progress.update(totals.progress());
-            }
-        }
-
-        progress.end(totals.progress());
-        Ok(totals)
-    }
-
-    async fn change_one(
-        &self,
-        client: &Client,
-        entry: &Entry,
-        ttl: Expiry,
-    ) -> Result<(), ClientError> {
-        // Another client may have set a TTL since the key was listed, and `--if-no-ttl` must not
-        // replace that TTL.
-        let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
-        let options = PatchOptions { condition, idempotency: None };
-
-        client.patch(&entry.key, &Edit::Keep, ttl, &options).await?;
-        Ok(())
     }
 }
 

@@ -1,25 +1,24 @@
 //! `kvstore get`: prints the raw value of a key, or its entry as JSON. For a collection, it prints
 //! the elements. For several keys, it prints one line for each entry.
 
+mod collection;
+
 use std::{
-    fs::File,
     io::{self, Write},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
-use kvstore_client::{Client, CollectionSummary, ElementsResponse};
-use kvstore_text::{escape_json, escape_lines};
+use kvstore_client::Client;
+use kvstore_text::escape_lines;
 use kvstore_transfer::write_error_message;
-use kvstore_types::{
-    CollectionKind, Key,
-    limits::{ELEMENTS_MAX, READ_KEYS_MAX},
-};
+use kvstore_types::{Key, limits::READ_KEYS_MAX};
 
+use self::collection::CollectionReader;
 use super::key_args::KeySyntaxArgs;
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::{entry_text::Audience, escapes::show_binary, output},
 };
@@ -76,8 +75,29 @@ impl GetCommand {
         }
     }
 
-    fn is_json(&self) -> bool {
-        self.json || self.output == Some(GetOutputFormat::Json)
+    async fn get_one(&self, client: &Client, key: &Key) -> anyhow::Result<Exit> {
+        if self.is_json() {
+            let entry = client.get(key).await.map_err(explain)?;
+            let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
+            output::print_document(&entry)?;
+            return Ok(Exit::Ok);
+        }
+
+        let entry = client.get_raw(key).await.map_err(explain)?;
+        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
+
+        let has_default_format = self.output.is_none();
+        let collection = CollectionReader { client, key, syntax: &self.syntax };
+        if has_default_format && collection.is_collection(&entry.value).await? {
+            collection.write_elements(self.file.as_deref()).await?;
+        } else if let Some(file) = &self.file {
+            std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
+        } else if has_default_format && output::stdout_is_terminal() {
+            output::print(format_for_terminal(&entry.value).as_bytes())?;
+        } else {
+            output::print(&entry.value)?;
+        }
+        Ok(Exit::Ok)
     }
 
     async fn get_many(&self, client: &Client, keys: &[Key]) -> anyhow::Result<Exit> {
@@ -107,111 +127,8 @@ impl GetCommand {
         Ok(Exit::Ok)
     }
 
-    async fn get_one(&self, client: &Client, key: &Key) -> anyhow::Result<Exit> {
-        if self.is_json() {
-            let entry = client.get(key).await.map_err(explain)?;
-            let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
-            output::print_document(&entry)?;
-            return Ok(Exit::Ok);
-        }
-
-        let entry = client.get_raw(key).await.map_err(explain)?;
-        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
-
-        let has_default_format = self.output.is_none();
-        if has_default_format && self.is_collection(client, key, &entry.value).await? {
-            self.write_elements(client, key).await?;
-        } else if let Some(file) = &self.file {
-            std::fs::write(file, &entry.value).with_context(|| write_error_message(file))?;
-        } else if has_default_format && output::stdout_is_terminal() {
-            output::print(format_for_terminal(&entry.value).as_bytes())?;
-        } else {
-            output::print(&entry.value)?;
-        }
-        Ok(Exit::Ok)
-    }
-
-    /// Returns whether the key holds a collection. Only the media type identifies a collection, and
-    /// a raw read does not return it. If `value` looks like a collection, this function therefore
-    /// reads the entry again to get its media type.
-    async fn is_collection(
-        &self,
-        client: &Client,
-        key: &Key,
-        value: &[u8],
-    ) -> anyhow::Result<bool> {
-        // The values of all kinds of collections have the same shape, so any kind works here.
-        let assumed_type = CollectionKind::List.media_type();
-        let looks_like_collection =
-            CollectionSummary::of(Some(assumed_type.as_str()), value).is_some();
-        if !looks_like_collection {
-            return Ok(false);
-        }
-
-        let entry = client.get(key).await.map_err(explain)?;
-        let entry = entry.ok_or_else(|| self.syntax.not_found(key))?;
-        Ok(CollectionSummary::of(entry.content_type.as_deref(), value).is_some())
-    }
-
-    /// Writes one line for each element of the collection.
-    async fn write_elements(&self, client: &Client, key: &Key) -> anyhow::Result<()> {
-        let mut destination = ElementDestination::open(self.file.as_deref())?;
-
-        let mut page = self.read_page(client, key, None).await?;
-        let kind = page.kind;
-        let first_revision = page.revision;
-        destination.write(&page)?;
-
-        while let Some(cursor) = page.next_cursor {
-            page = self.read_page(client, key, Some(&cursor)).await?;
-            ensure!(
-                page.continues(kind, first_revision),
-                "the collection {key:?} changed while it was being read, so the output is \
-                 incomplete; run the command again"
-            );
-            destination.write(&page)?;
-        }
-        Ok(())
-    }
-
-    async fn read_page(
-        &self,
-        client: &Client,
-        key: &Key,
-        cursor: Option<&str>,
-    ) -> anyhow::Result<ElementsResponse> {
-        let page = client.read_elements(key, cursor, ELEMENTS_MAX).await.map_err(explain)?;
-        Ok(page.ok_or_else(|| self.syntax.not_found(key))?)
-    }
-}
-
-/// Where the elements of a collection are written.
-enum ElementDestination<'a> {
-    File { file: File, path: &'a Path },
-    Terminal,
-    RedirectedStdout,
-}
-
-impl<'a> ElementDestination<'a> {
-    fn open(path: Option<&'a Path>) -> anyhow::Result<Self> {
-        if let Some(path) = path {
-            let file = File::create(path).with_context(|| write_error_message(path))?;
-            return Ok(Self::File { file, path });
-        }
-        Ok(if output::stdout_is_terminal() { Self::Terminal } else { Self::RedirectedStdout })
-    }
-
-    fn write(&mut self, page: &ElementsResponse) -> anyhow::Result<()> {
-        let lines: String =
-            page.elements.iter().flat_map(|element| [element.get(), "\n"]).collect();
-        match self {
-            Self::File { file, path } => {
-                file.write_all(lines.as_bytes()).with_context(|| write_error_message(path))?;
-            }
-            Self::Terminal => output::print(show_binary(escape_json(&lines)).as_bytes())?,
-            Self::RedirectedStdout => output::print(lines.as_bytes())?,
-        }
-        Ok(())
+    fn is_json(&self) -> bool {
+        self.json || self.output == Some(GetOutputFormat::Json)
     }
 }
 

@@ -8,7 +8,7 @@ use kvstore_text::escape;
 use serde_json::Value;
 
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::output,
 };

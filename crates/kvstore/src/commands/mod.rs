@@ -3,6 +3,7 @@
 //! crates directly on a data directory that no server is using.
 
 mod archive;
+mod archive_download;
 mod backup;
 mod batch;
 mod bench;
@@ -43,10 +44,10 @@ mod wrong_directory;
 use clap::{ArgMatches, Command, CommandFactory, Parser, Subcommand};
 
 use crate::{
-    client_args::server::{block_on, block_on_multi_thread},
     exit::{self, Exit},
     interrupt::Interruption,
-    settings::{self, SettingsArgs},
+    runtime::{block_on, block_on_multi_thread},
+    settings::{self, LocalServer},
 };
 
 /// A persistent key-value store with a REST API and support for the Redis protocol
@@ -141,7 +142,7 @@ pub(crate) fn command() -> Command {
 }
 
 fn adapt_to_environment(command: Command) -> Command {
-    let local_url = SettingsArgs::server_in_environment().map(|server| server.url.as_str());
+    let local_url = LocalServer::in_environment().map(|server| server.url.as_str());
     command.mut_subcommands(adapt_to_environment).mut_args(|argument| {
         let argument = settings::without_ignored_variable(argument);
         if argument.get_id() == "url"
@@ -196,11 +197,12 @@ pub(crate) fn run(cli: Cli) -> anyhow::Result<Exit> {
 }
 
 impl Cli {
-    /// Returns how the command reacts to a signal. Returns `None` if the command has its own signal
-    /// handlers, or if the default action of the signals is enough.
+    /// Returns how the command reacts to a signal. Returns `None` if `main` must not handle
+    /// signals.
     pub(crate) fn interruption(&self) -> Option<Interruption> {
         let resume = "run it again, with --resume if it has left a state file";
-        Some(match &self.command {
+        let interruption = match &self.command {
+            // These commands have their own signal handlers.
             CliSubcommand::Serve(_) | CliSubcommand::Bench(_) => return None,
             CliSubcommand::Backup(_) => {
                 Interruption::new("the backup", "the partial backup was removed")
@@ -220,7 +222,9 @@ impl Cli {
             _ if std::process::id() == 1 => {
                 Interruption::new("the command", "it may be incomplete")
             }
+            // The default action of the signals is enough.
             _ => return None,
-        })
+        };
+        Some(interruption)
     }
 }

@@ -6,10 +6,7 @@ use kvstore_types::{Edit, Expiry};
 
 use super::key_args::KeySyntaxArgs;
 use crate::{
-    client_args::{
-        server::{ServerArgs, explain_write},
-        write_conditions::WriteConditionArgs,
-    },
+    client_args::{hints::explain_write, server::ServerArgs, write_conditions::WriteConditionArgs},
     error::RequestError,
     terminal::output::OutputArgs,
 };

@@ -15,10 +15,7 @@ use kvstore_types::{Expiry, MediaType, Ttl, limits};
 
 use super::key_args::KeySyntaxArgs;
 use crate::{
-    client_args::{
-        server::{ServerArgs, explain_write},
-        write_conditions::PutConditionArgs,
-    },
+    client_args::{hints::explain_write, server::ServerArgs, write_conditions::PutConditionArgs},
     duration::parse_seconds,
     exit::Exit,
     terminal::output::{self, OutputArgs},
@@ -79,12 +76,17 @@ impl PutCommand {
         let media_type = if self.is_json {
             value = decode(&value).context("cannot read the value")?.into();
             Some(MediaType::json())
+        } else if self.content_type.is_some() {
+            self.content_type
         } else {
-            self.content_type.or_else(|| guess_media_type(self.file.as_deref()?, &value))
+            self.file.and_then(|file| guess_media_type(&file, &value))
         };
 
         let options = PutOptions {
-            ttl: if let Some(Expiry::Set(ttl)) = self.ttl { ttl } else { None },
+            ttl: match self.ttl {
+                Some(Expiry::Set(ttl)) => ttl,
+                Some(Expiry::Keep) | None => None,
+            },
             keeps_expiry: self.ttl == Some(Expiry::Keep),
             media_type,
             condition: self.conditions.condition(),

@@ -7,7 +7,7 @@ use kvstore_text::escape;
 use serde_json::Value;
 
 use crate::{
-    client_args::server::{ServerArgs, explain_write},
+    client_args::{hints::explain_write, server::ServerArgs},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };

@@ -10,7 +10,7 @@ use kvstore_client::SlowLogEntry;
 use kvstore_text::escape;
 
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::{
         escapes::show_binary,

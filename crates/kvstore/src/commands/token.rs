@@ -7,7 +7,7 @@ use kvstore_client::{Grant, NewToken};
 use kvstore_text::escape;
 
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
 };
 

@@ -10,7 +10,7 @@ use kvstore_transfer::{
 };
 
 use crate::{
-    client_args::server::{explain, message_with_hint},
+    client_args::hints::{explain, message_with_hint},
     error::RequestError,
     serve::shutdown::ShutdownSignals,
     terminal::progress::{ProgressMode, StatusPrinter, TerminalProgress},
@@ -25,7 +25,7 @@ impl Frontend for TerminalFrontend {
         total: ProgressTotal,
         before: ProgressAmount,
     ) -> Box<dyn ProgressReporter> {
-        Box::new(TerminalProgress::start(self.0, ProgressUnit::Entries, total, before))
+        Box::new(TerminalProgress::resume(self.0, ProgressUnit::Entries, total, before))
     }
 
     fn register_signals(&self) -> io::Result<Box<dyn StopSignals>> {

@@ -2,47 +2,42 @@
 //! there to a running server. The temporary store has no listener and no archiver, and it reads no
 //! server settings.
 
+mod batch;
 mod collections;
 mod copy;
+mod expired_fields;
 mod field_ttls;
+mod key_copy;
 mod report;
 mod selection;
+mod source;
+mod writer;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{anyhow, ensure};
 use clap::Args;
-use kvstore_archive::{HistoryId, PointInTime, RestoreRequest, format_time, is_archive};
+use kvstore_archive::{HistoryId, PointInTime, format_time};
 use kvstore_client::{Client, PageQuery};
-use kvstore_embedded::{
-    EmbeddedConfig, RestoredStore, TokenPolicy, open_embedded, restore_embedded,
-};
-use kvstore_objects::ArchiveLocation;
+use kvstore_embedded::{EmbeddedConfig, open_embedded};
 use kvstore_service::{ResourceDemand, Service, ServiceLimits};
-use kvstore_storage::{BackupDir, Position, SystemClock};
-use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
-use kvstore_types::{Consistency, Revision, limits::REDIS_DATABASES};
+use kvstore_storage::{Position, SystemClock};
+use kvstore_transfer::{ProgressTotal, ProgressUnit};
+use kvstore_types::{Consistency, limits::REDIS_DATABASES};
 
 use self::{
     copy::PrefixCopy,
     report::{UndoMode, UndoReport},
     selection::UndoSelection,
+    source::UndoSource,
 };
-use super::{
-    key_args::KeySyntaxArgs,
-    restore::{download, ends_before_requested_time, parse_location, warn, warn_about_point},
-    temporary_dir::TemporaryDir,
-    wrong_directory,
-};
+use super::{key_args::KeySyntaxArgs, temporary_dir::TemporaryDir};
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     error::FatalError,
     exit::Exit,
     terminal::{
-        output::{OutputArgs, counted},
+        output::{OutputArgs, counted, warn},
         progress::{ProgressMode, TerminalProgress},
     },
 };
@@ -134,7 +129,8 @@ impl UndoCommand {
         check_read_access(&client, &selection.into).await?;
 
         let temporary = TemporaryDir::create("kvstore-undo-", self.temp_dir.as_deref())?;
-        let restored = self.restore(temporary.path(), &mut selection).await?;
+        let restored = self.source().restore(temporary.path()).await?;
+        selection.deleted = restored.deleted_keys;
 
         let config = EmbeddedConfig::new(temporary.path());
         let store =
@@ -144,117 +140,24 @@ impl UndoCommand {
         let limits = ServiceLimits { value_bytes_max: 0, ..ServiceLimits::default() };
         let service = Service::new(Arc::clone(&store), config.budget, limits);
 
-        let source = self.reported_position(&restored);
-        let report = self.copy(&service, &client, &selection).await;
-        let exit = report.and_then(|report| self.report(source, &report));
+        let exit = match self.copy(&service, &client, &selection).await {
+            Ok(report) => self.print_report(restored.position, &report),
+            Err(error) => Err(error),
+        };
 
         // The temporary store is deleted next, so a failure to flush it does not matter.
         let _ = store.shutdown().await;
         exit
     }
 
-    /// Returns the point in time that the report names as the source of the copy. With
-    /// `--deleted-at`, that is the revision just before the last deletion.
-    fn reported_position(&self, restored: &RestoredStore) -> Position {
-        match self.deleted_at.iter().max() {
-            Some(last_deletion) => Position {
-                revision: Revision(last_deletion.saturating_sub(1)),
-                ..restored.position
-            },
-            None => restored.position,
-        }
-    }
-
-    fn start_progress(&self, unit: ProgressUnit) -> TerminalProgress {
-        TerminalProgress::start(
-            self.progress,
-            unit,
-            ProgressTotal::Unknown,
-            ProgressAmount::default(),
-        )
-    }
-
-    /// Restores the backup or the archive into `data_dir`.
-    async fn restore(
-        &self,
-        data_dir: &Path,
-        selection: &mut UndoSelection,
-    ) -> anyhow::Result<RestoredStore> {
-        let location = parse_location(&self.from)?;
-        if let Some(dir) = location.directory() {
-            if BackupDir::is_backup(dir) {
-                ensure!(
-                    self.at.is_none() && self.deleted_at.is_empty() && self.history.is_none(),
-                    "{location} is a backup, which contains a single point in time; omit --at, \
-                     --deleted-at and --history"
-                );
-                return self.restore_backup(dir, data_dir);
-            }
-            if !is_archive(dir) {
-                return Err(wrong_directory::error_for(dir, "backup or archive").into());
-            }
-        }
-
-        self.restore_archive(&location, data_dir, selection).await
-    }
-
-    fn restore_backup(&self, backup_dir: &Path, data_dir: &Path) -> anyhow::Result<RestoredStore> {
-        let backup = BackupDir::open(backup_dir).map_err(FatalError::from)?;
-
-        let mut progress = self.start_progress(ProgressUnit::BytesOnly);
-        let mut copied = ProgressAmount::default();
-        let restored = restore_embedded(&backup, data_dir, TokenPolicy::Drop, &mut |bytes| {
-            copied.bytes += bytes;
-            progress.update(copied);
-        });
-        progress.end(copied);
-
-        Ok(restored.map_err(FatalError::from)?)
-    }
-
-    /// With `--deleted-at`, also narrows `selection` to the keys that those revisions deleted.
-    async fn restore_archive(
-        &self,
-        location: &ArchiveLocation,
-        data_dir: &Path,
-        selection: &mut UndoSelection,
-    ) -> anyhow::Result<RestoredStore> {
-        ensure!(
-            self.at.is_some() || !self.deleted_at.is_empty(),
-            "an archive also contains the mistake; add --at with an earlier time, or --deleted-at \
-             with the revisions that the server logged as `deleted_at`"
-        );
-
-        // With `--deleted-at`, replay the log from the first to the last deletion, but leave out
-        // the deletions themselves. Each deleted key then still has its last value.
-        let deletions = Vec::from_iter(self.deleted_at.iter().copied().map(Revision));
-        let last_deletion = deletions.iter().max().copied();
-        let wanted = RestoreRequest {
-            at: self.at.or(last_deletion.map(PointInTime::Revision)),
+    fn source(&self) -> UndoSource<'_> {
+        UndoSource {
+            from: &self.from,
+            at: self.at,
+            deleted_at: &self.deleted_at,
             history: self.history,
-            replays_from: deletions.iter().min().copied(),
-        };
-        let mut progress = self.start_progress(ProgressUnit::BytesOnly);
-        let downloaded = download(location, wanted, &deletions, data_dir, &mut progress).await?;
-        let mut outcome = downloaded.map_err(FatalError::from)?;
-
-        // Stale values would be hard to repair, because a second run keeps existing keys.
-        let end = outcome.point.position;
-        ensure!(
-            !ends_before_requested_time(self.at, &outcome),
-            "the archive ends at {}, before --at, so nothing was copied. Wait for the next upload \
-             (--archive-every) and try again, or use --at {} to copy its last state. If the \
-             server's clock was behind, give --at a revision instead",
-            format_time(end.stamp),
-            end.revision
-        );
-        warn_about_point(self.at, &outcome)?;
-
-        if !deletions.is_empty() {
-            let deleted = std::mem::take(&mut outcome.sink.deletions).into_keys();
-            selection.deleted = Some(deleted.map_err(anyhow::Error::msg)?);
+            progress: self.progress,
         }
-        Ok(outcome.sink.finish(&outcome.point, TokenPolicy::Drop).map_err(FatalError::from)?)
     }
 
     async fn copy(
@@ -270,47 +173,46 @@ impl UndoCommand {
             .token_cache()
             .caller(token)
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
+        let source = service.enter(&caller, ResourceDemand::Control)?;
 
-        let mut copy = PrefixCopy {
-            source: service.enter(&caller, ResourceDemand::Control)?,
-            target,
-            selection,
-            mode: self.mode(),
-            report: UndoReport::default(),
-        };
-
+        let copy = PrefixCopy { source: &source, target, selection, mode: self.mode() };
         if self.overwrite && !self.dry_run {
-            self.warn_about_overwrites(&mut copy).await?;
+            self.warn_about_overwrites(copy).await?;
         }
 
-        let result = copy.run(&mut self.start_progress(ProgressUnit::Entries)).await;
-        let has_written = !self.dry_run && copy.report.copied > 0;
+        let mut report = UndoReport::default();
+        let result = copy.run(&mut report, &mut self.start_progress()).await;
+
+        let has_written = !self.dry_run && report.copied > 0;
         if result.is_err() && has_written {
             warn(INCOMPLETE)?;
         }
-        result.map(|()| copy.report)
+        result?;
+        Ok(report)
     }
 
-    /// Uses a dry run to count the keys that `copy` would overwrite, and warns about them. Leaves
-    /// `copy` with an empty report for the real run.
-    async fn warn_about_overwrites(&self, copy: &mut PrefixCopy<'_>) -> anyhow::Result<()> {
-        copy.mode.is_dry_run = true;
-        copy.run(&mut self.start_progress(ProgressUnit::Entries)).await?;
-        copy.mode.is_dry_run = false;
+    /// Uses a dry run to count the keys that `copy` would overwrite, and warns about them.
+    async fn warn_about_overwrites(&self, copy: PrefixCopy<'_>) -> anyhow::Result<()> {
+        let dry_run = PrefixCopy { mode: UndoMode { is_dry_run: true, ..copy.mode }, ..copy };
+        let mut report = UndoReport::default();
+        dry_run.run(&mut report, &mut self.start_progress()).await?;
 
-        let dry_run = std::mem::take(&mut copy.report);
-        if dry_run.overwritten > 0 {
-            let keys = counted(dry_run.overwritten, "existing key", "existing keys");
+        if report.overwritten > 0 {
+            let keys = counted(report.overwritten, "existing key", "existing keys");
             warn(&format!("--overwrite replaces {keys}"))?;
         }
         Ok(())
+    }
+
+    fn start_progress(&self) -> TerminalProgress {
+        TerminalProgress::start(self.progress, ProgressUnit::Entries, ProgressTotal::Unknown)
     }
 
     const fn mode(&self) -> UndoMode {
         UndoMode { overwrites: self.overwrite, is_dry_run: self.dry_run }
     }
 
-    fn report(&self, source: Position, report: &UndoReport) -> anyhow::Result<Exit> {
+    fn print_report(&self, source: Position, report: &UndoReport) -> anyhow::Result<Exit> {
         if report.copied + report.kept + report.failed == 0 {
             return Err(self.no_keys_error(source).into());
         }

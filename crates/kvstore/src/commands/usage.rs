@@ -1,26 +1,25 @@
-//! `kvstore usage`: adds up the server's usage pages, and keeps only the largest folders and keys.
-//! A folder is a key prefix that ends with a delimiter, such as `user:`.
+//! `kvstore usage`: scans the keys page by page, and shows the largest folders and keys. A folder
+//! is a key prefix that ends with a delimiter, such as `user:`.
 
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    io::{self, Write},
-};
+mod sum;
+mod tables;
+
+use std::io::{self, Write};
 
 use clap::Args;
-use indicatif::{HumanBytes, HumanCount};
-use kvstore_client::{Client, FolderUsage, KeyUsage, UsagePage, UsageTotals};
-use kvstore_service::USAGE_RANKED_KEYS_MAX;
-use kvstore_text::escape;
+use kvstore_client::{Client, UsagePage};
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
+use self::{
+    sum::{add_page, keep_largest},
+    tables::{print_folders, print_rankings},
+};
 use super::key_args::KeySyntaxArgs;
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     serve::shutdown::ShutdownSignals,
     terminal::{
-        escapes::show_binary,
         output::{self, OutputArgs},
         progress::{ProgressMode, TerminalProgress},
     },
@@ -92,12 +91,8 @@ impl UsageCommand {
     ) -> anyhow::Result<(UsagePage, Exit)> {
         let mut sum = UsagePage::default();
         let mut done = ProgressAmount::default();
-        let mut progress = TerminalProgress::start(
-            self.progress,
-            ProgressUnit::Entries,
-            ProgressTotal::Unknown,
-            done,
-        );
+        let mut progress =
+            TerminalProgress::start(self.progress, ProgressUnit::Entries, ProgressTotal::Unknown);
 
         let exit = loop {
             let request =
@@ -107,7 +102,7 @@ impl UsageCommand {
                 _ = signals.next() => break Exit::Interrupted,
             };
 
-            self.add(&mut sum, page);
+            add_page(&mut sum, page, self.limit);
             done = ProgressAmount { entries: sum.totals.keys, bytes: sum.totals.bytes };
             progress.update(done);
             if sum.next_cursor.is_none() {
@@ -118,117 +113,4 @@ impl UsageCommand {
         progress.end(done);
         Ok((sum, exit))
     }
-
-    fn add(&self, sum: &mut UsagePage, page: UsagePage) {
-        sum.totals += page.totals;
-        sum.next_cursor = page.next_cursor;
-
-        for folder in page.folders {
-            self.add_folder(&mut sum.folders, folder);
-        }
-
-        sum.largest.extend(page.largest);
-        keep_largest(&mut sum.largest, USAGE_RANKED_KEYS_MAX, |key| key.bytes);
-        sum.longest.extend(page.longest);
-        keep_highest_of_each_type(&mut sum.longest, |key| key.length);
-        sum.active.extend(page.active);
-        keep_highest_of_each_type(&mut sum.active, |key| key.updated_at.clone());
-    }
-
-    /// Folders arrive in key order, so only the last folder can continue on the next page.
-    fn add_folder(&self, folders: &mut Vec<FolderUsage>, folder: FolderUsage) {
-        if let Some(last) = folders.last_mut()
-            && last.prefix == folder.prefix
-        {
-            last.totals += folder.totals;
-            return;
-        }
-
-        // All earlier folders are complete now, so the small ones can be dropped to save memory.
-        // Waiting until there are twice as many as needed avoids a sort for every folder.
-        if folders.len() / 2 > self.limit {
-            keep_largest(folders, self.limit, |folder| folder.totals.bytes);
-        }
-        folders.push(folder);
-    }
-}
-
-/// Sorts by descending `measure`, and keeps the first `USAGE_RANKED_KEYS_MAX` keys of each type.
-fn keep_highest_of_each_type<T: Ord>(keys: &mut Vec<KeyUsage>, measure: fn(&KeyUsage) -> T) {
-    keys.sort_by_key(|key| Reverse(measure(key)));
-
-    let mut counts = HashMap::new();
-    keys.retain(|key| {
-        let count = counts.entry(key.type_name.clone()).or_insert(0);
-        *count += 1;
-        *count <= USAGE_RANKED_KEYS_MAX
-    });
-}
-
-fn keep_largest<T>(items: &mut Vec<T>, count: usize, measure: fn(&T) -> u64) {
-    items.sort_by_key(|item| Reverse(measure(item)));
-    items.truncate(count);
-}
-
-fn print_folders(sum: &UsagePage) -> io::Result<()> {
-    let mut folders: Vec<(&str, UsageTotals)> =
-        sum.folders.iter().map(|folder| (folder.prefix.as_str(), folder.totals)).collect();
-    let other = totals_outside_folders(sum);
-    if other.keys > 0 && !folders.is_empty() {
-        folders.push(("(other keys)", other));
-    }
-    folders.push(("(total)", sum.totals));
-
-    // The minimum prevents a division by zero.
-    let total_bytes = sum.totals.bytes.max(1) as f64;
-    let rows = folders.into_iter().map(|(name, totals)| {
-        [
-            show_binary(escape(name.as_bytes())),
-            HumanBytes(totals.bytes).to_string(),
-            format!("{:.1}%", 100.0 * totals.bytes as f64 / total_bytes),
-            HumanCount(totals.keys).to_string(),
-            HumanCount(totals.keys_without_ttl).to_string(),
-        ]
-    });
-    output::print_rows(["FOLDER", "SIZE", "SHARE", "KEYS", "WITHOUT TTL"], rows)
-}
-
-/// Returns the totals of the keys that are in none of the listed folders.
-fn totals_outside_folders(sum: &UsagePage) -> UsageTotals {
-    let mut totals = sum.totals;
-    for folder in &sum.folders {
-        totals.keys -= folder.totals.keys;
-        totals.bytes -= folder.totals.bytes;
-        totals.keys_without_ttl -= folder.totals.keys_without_ttl;
-    }
-    totals
-}
-
-fn print_rankings(sum: &UsagePage) -> io::Result<()> {
-    for (title, keys) in [
-        ("LARGEST KEYS", &sum.largest),
-        ("LONGEST COLLECTIONS", &sum.longest),
-        ("RECENTLY CHANGED QUEUES", &sum.active),
-    ] {
-        if !keys.is_empty() {
-            writeln!(io::stdout())?;
-            output::print_rows([title, "TYPE", "SIZE", "ELEMENTS"], keys.iter().map(key_row))?;
-        }
-    }
-    Ok(())
-}
-
-fn key_row(key: &KeyUsage) -> [String; 4] {
-    let length = key.length.map(|length| HumanCount(length).to_string()).unwrap_or_default();
-    let length = match key.pending {
-        Some(pending @ 1..) => format!("{length} ({} pending)", HumanCount(pending)),
-        _ => length,
-    };
-
-    [
-        show_binary(escape(key.key.as_bytes())),
-        key.type_name.clone(),
-        HumanBytes(key.bytes).to_string(),
-        length,
-    ]
 }

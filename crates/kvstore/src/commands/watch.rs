@@ -1,15 +1,16 @@
 //! `kvstore watch`: prints one line for each change as it is committed.
 
+mod format;
+
 use std::io::{self, Write};
 
-use clap::{Args, ValueEnum};
-use kvstore_client::{Change, Changes, ClientError, Retries};
-use kvstore_text::escape_json;
-use kvstore_types::{Key, Revision};
+use clap::Args;
+use kvstore_client::{Changes, ClientError, Retries};
 
+use self::format::WatchFormat;
 use super::key_args::KeySyntaxArgs;
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     error::RequestError,
     exit::Exit,
     terminal::{entry_text::Audience, output},
@@ -46,60 +47,37 @@ pub(super) struct WatchCommand {
     server: ServerArgs,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum WatchFormat {
-    /// One line per change, with the operation, key and value separated by tabs
-    Plain,
-    /// One JSON object per change
-    Json,
-}
-
-struct ReceivedBatch {
-    batch: Vec<Change>,
-    /// Whether the batch is the first one after an outage.
-    has_reconnected: bool,
+/// The state of the connection, judging by the previous request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Connection {
+    Working,
+    Lost,
 }
 
 impl WatchCommand {
     pub(super) async fn run(self) -> anyhow::Result<Exit> {
         let mut changes = self.open_feed()?;
         let audience = Audience::of_stdout();
+        let mut connection = Connection::Working;
 
-        loop {
-            let ReceivedBatch { batch, has_reconnected } = self.receive(&mut changes).await?;
-
-            if changes.is_reset() {
-                let detail = "some changes were missed; listing all entries again";
-                self.output.notice("reset", detail)?;
-            }
-            if has_reconnected {
-                self.output.notice_reconnection(&changes)?;
-            }
-            self.output.print(&batch, audience)?;
-        }
-    }
-
-    /// Waits for the next batch of changes. Retries during an outage, and reports the outage once.
-    async fn receive(&self, changes: &mut Changes) -> anyhow::Result<ReceivedBatch> {
-        let mut was_disconnected = false;
         loop {
             // Exit as soon as the reader of stdout is gone, even if no key changes.
             let response = tokio::select! {
-                            response = changes.next() => response,
-                            closed = output::closed() => return Err(closed.into()),
-            };
-            let error = match response {
-                Ok(batch) => return Ok(ReceivedBatch { batch, has_reconnected: was_disconnected }),
-                Err(error) => error,
+                response = changes.next() => response,
+                closed = output::closed() => return Err(closed.into()),
             };
 
-            if !should_retry(changes, &error) {
-                return Err(explain_feed_error(error));
-            }
-            if !was_disconnected {
-                was_disconnected = true;
-                let detail = format!("{error}; retrying until the server responds");
-                self.output.notice("disconnected", &detail)?;
+            match response {
+                Ok(batch) => {
+                    self.report_recovery(&changes, connection)?;
+                    connection = Connection::Working;
+                    self.output.print(&batch, audience)?;
+                }
+                Err(error) if should_retry(&changes, &error) => {
+                    self.report_outage(&error, connection)?;
+                    connection = Connection::Lost;
+                }
+                Err(error) => return Err(explain_feed_error(error)),
             }
         }
     }
@@ -123,34 +101,26 @@ impl WatchCommand {
         let changes = client.changes(prefix, self.keys_only, cursor);
         Ok(if self.initial { changes.from_beginning() } else { changes })
     }
-}
 
-impl WatchFormat {
-    /// Prints a status event to stderr.
-    fn notice(self, event: &str, detail: &str) -> anyhow::Result<()> {
-        let line = if self == Self::Json {
-            serde_json::json!({ "event": event, "detail": detail }).to_string()
-        } else {
-            detail.to_owned()
-        };
-        Ok(writeln!(io::stderr(), "{line}")?)
-    }
-
-    fn notice_reconnection(self, changes: &Changes) -> anyhow::Result<()> {
-        let missed = if changes.is_reset() { "" } else { "; no changes were missed" };
-        self.notice("connected", &format!("reconnected to the server{missed}"))
-    }
-
-    fn print(self, batch: &[Change], audience: Audience) -> anyhow::Result<()> {
-        let mut out = io::stdout().lock();
-        for change in batch {
-            let line = match self {
-                Self::Plain => plain_line(change, audience),
-                Self::Json => json_line(change)?,
-            };
-            writeln!(out, "{line}")?;
+    /// Reports that changes were missed, or that the connection works again.
+    fn report_recovery(&self, changes: &Changes, previous: Connection) -> anyhow::Result<()> {
+        if changes.is_reset() {
+            self.output.notice("reset", "some changes were missed; listing all entries again")?;
         }
-        Ok(out.flush()?)
+
+        if previous == Connection::Lost {
+            let missed = if changes.is_reset() { "" } else { "; no changes were missed" };
+            self.output.notice("connected", &format!("reconnected to the server{missed}"))?;
+        }
+        Ok(())
+    }
+
+    /// Reports only the first failure of an outage.
+    fn report_outage(&self, error: &ClientError, previous: Connection) -> anyhow::Result<()> {
+        if previous == Connection::Lost {
+            return Ok(());
+        }
+        self.output.notice("disconnected", &format!("{error}; retrying until the server responds"))
     }
 }
 
@@ -169,35 +139,4 @@ fn explain_feed_error(error: ClientError) -> anyhow::Error {
     let text = "some changes were missed because the server no longer retains them or now serves a \
         different store; list the keys and start watching again";
     RequestError::from_client_error(&error, text.to_owned())
-}
-
-fn plain_line(change: &Change, audience: Audience) -> String {
-    match change {
-        Change::Put(entry) => {
-            let key = audience.key(&entry.key);
-            match &entry.value {
-                Some(value) => format!("put\t{key}\t{}", audience.value(entry, value)),
-                None => format!("put\t{key}"),
-            }
-        }
-        Change::Deleted(key, _) => format!("delete\t{}", audience.key(key)),
-        Change::Expired(key, _) => format!("expire\t{}", audience.key(key)),
-    }
-}
-
-fn json_line(change: &Change) -> serde_json::Result<String> {
-    let line = match change {
-        Change::Put(entry) => {
-            // Insert `type` as the first field of the entry's JSON object.
-            serde_json::to_string(entry)?.replacen('{', "{\"type\":\"put\",", 1)
-        }
-        Change::Deleted(key, revision) => removal_json("delete", key, *revision)?,
-        Change::Expired(key, revision) => removal_json("expire", key, *revision)?,
-    };
-    Ok(if output::stdout_is_terminal() { escape_json(&line) } else { line })
-}
-
-fn removal_json(kind: &str, key: &Key, revision: Revision) -> serde_json::Result<String> {
-    let key = serde_json::to_string(key.as_str())?;
-    Ok(format!("{{\"type\":\"{kind}\",\"key\":{key},\"revision\":{revision}}}"))
 }

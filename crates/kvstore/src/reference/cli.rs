@@ -3,8 +3,13 @@
 
 use clap::{Arg, Args, Command, CommandFactory};
 
-use super::{assert_page, code_list, parse_sources, string_literal, table};
-use crate::{client_args::server::ServerArgs, commands::Cli, exit::Exit, settings::ServerSettings};
+use super::{
+    argument_help::{ArgumentHelp, as_sentences},
+    assert_page, code_list,
+    exit_codes::exit_codes,
+    table,
+};
+use crate::{client_args::server::ServerArgs, commands::Cli, settings::ServerSettings};
 
 const COMMANDS_INTRODUCTION: &str = "# Commands\n\n\
     This page summarizes each option. Run `kvstore COMMAND --help` for details.\n\n\
@@ -158,7 +163,8 @@ fn exit_codes_note(command: &Command) -> Option<String> {
 fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
     let rows = options.map(|option| {
         let short = option.get_short().map(|letter| format!("-{letter}, ")).unwrap_or_default();
-        let (mut description, default) = description_and_default(option, option.get_help());
+        let ArgumentHelp { mut description, default } =
+            ArgumentHelp::new(option, option.get_help());
         if let Some(variable) = option.get_env() {
             description += &format!(" Variable: `{}`.", variable.display());
         }
@@ -168,81 +174,15 @@ fn options_table<'a>(options: impl Iterator<Item = &'a Arg>) -> String {
 }
 
 fn setting_row(setting: &Arg) -> [String; 5] {
-    let (description, default) =
-        description_and_default(setting, setting.get_long_help().or(setting.get_help()));
+    let ArgumentHelp { description, default } =
+        ArgumentHelp::new(setting, setting.get_long_help().or(setting.get_help()));
     let flag = format!("`--{}`", setting.get_long().unwrap());
     let variable = code_list(setting.get_env().map(|name| name.display()));
     // A settings file cannot include another one.
-    let name_in_file = code_list(Some(setting.get_id()).filter(|id| *id != "config"));
-    [flag, variable, name_in_file, default, description]
-}
-
-/// Returns an argument's description and its default. The description is the help text followed by
-/// the possible values. If the help text contains `[default: ...]`, that part is removed and
-/// returned as the default, because clap does not know such defaults.
-fn description_and_default(
-    argument: &Arg,
-    help: Option<&clap::builder::StyledStr>,
-) -> (String, String) {
-    let mut help = help.expect("every argument has a help text").to_string();
-
-    let mut default = String::new();
-    let mut values = Vec::new();
-    if argument.get_action().takes_values() {
-        default = code_list(argument.get_default_values().iter().map(|value| value.display()));
-        values = argument.get_possible_values();
-    }
-
-    if let Some((before, rest)) = help.split_once(" [default: ") {
-        let (stated, after) = rest.split_once(']').unwrap();
-        default = stated.to_owned();
-        help = format!("{before}{after}");
-    }
-
-    let mut description = as_sentences(&help);
-    if !values.is_empty() {
-        description +=
-            &format!(" Values: {}.", code_list(values.iter().map(|value| value.get_name())));
-    }
-    (description, default)
-}
-
-/// Joins the paragraphs of a help text, adding the period that the summary omits and formatting
-/// example commands as code.
-fn as_sentences(help: &str) -> String {
-    let sentences =
-        help.split("\n\n").map(|paragraph| match paragraph.strip_prefix("For example: ") {
-            Some(example) => format!("For example: `{example}`."),
-            None => format!("{}.", paragraph.trim_end_matches('.')),
-        });
-    sentences.collect::<Vec<_>>().join(" ")
-}
-
-/// Reads the number and doc comment of each exit code from the source of the enum.
-fn exit_codes() -> Vec<[String; 2]> {
-    let name = std::any::type_name::<Exit>().rsplit("::").next().unwrap();
-    let items = parse_sources(&[&format!("enum {name} ")]).into_iter().flat_map(|file| file.items);
-    let variants = items.filter_map(|item| match item {
-        syn::Item::Enum(item) if item.ident == name => Some(item.variants),
-        _ => None,
-    });
-
-    let rows: Vec<_> = variants.flatten().filter_map(exit_code_row).collect();
-    assert!(!rows.is_empty(), "the enum {name} was not found");
-    rows
-}
-
-/// Returns the discriminant and the doc comment of a variant.
-fn exit_code_row(variant: syn::Variant) -> Option<[String; 2]> {
-    let (_equals_sign, discriminant) = variant.discriminant?;
-    let syn::Expr::Lit(syn::ExprLit { lit: syn::Lit::Int(code), .. }) = discriminant else {
-        return None;
+    let name_in_file = if setting.get_id() == "config" {
+        String::new()
+    } else {
+        format!("`{}`", setting.get_id())
     };
-
-    // Each line of a doc comment is an attribute of the form `#[doc = "..."]`.
-    let doc_lines = variant
-        .attrs
-        .iter()
-        .filter_map(|attribute| string_literal(&attribute.meta.require_name_value().ok()?.value));
-    Some([code.to_string(), doc_lines.collect()])
+    [flag, variable, name_in_file, default, description]
 }

@@ -1,22 +1,14 @@
-//! Generates `metrics.md`. Types and descriptions come from the `describe_*!` calls, and labels
-//! come from the calls that record values. The generator parses the source because no single server
-//! registers the metrics of every deployment.
+//! Generates `metrics.md`, which lists the metrics by section.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use syn::{
-    Expr, Token,
-    parse::ParseStream,
-    visit::{self, Visit},
+use super::{
+    assert_page, code_list,
+    metric_sources::{DocumentedMetric, collect_metrics},
+    table,
 };
-
-use super::{assert_page, code_list, parse_sources, string_literal, table};
 
 const INTRODUCTION: &str = "# Metrics\n\nThe server exports these metrics at `/metrics` in the \
     Prometheus text format. Metrics for a feature, such as clustering or archiving, appear only \
     if the feature is in use.\n\n";
-
-const METRIC_TYPES: [&str; 3] = ["counter", "gauge", "histogram"];
 
 /// The sections of the page, with the name prefixes that belong in each. The longest matching
 /// prefix wins.
@@ -47,130 +39,6 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("Process", &["kvstore_build_", "kvstore_log_lines_", "process_"]),
 ];
 
-#[derive(Default)]
-struct DocumentedMetric {
-    type_and_description: Option<(&'static str, String)>,
-    labels: BTreeSet<String>,
-}
-
-/// Collects the calls of metric macros, and the constants that those calls may use as metric names.
-#[derive(Default)]
-struct MetricCallCollector {
-    constants: BTreeMap<String, String>,
-    calls: Vec<MetricMacroCall>,
-}
-
-struct MetricMacroCall {
-    metric_type: &'static str,
-    is_description: bool,
-    arguments: Vec<Expr>,
-}
-
-impl Visit<'_> for MetricCallCollector {
-    fn visit_item_const(&mut self, item: &syn::ItemConst) {
-        if let Some(value) =
-            string_literal(&item.expr).filter(|value| value.starts_with("kvstore_"))
-        {
-            let previous = self.constants.insert(item.ident.to_string(), value);
-            assert!(previous.is_none(), "two metric constants are named {}", item.ident);
-        }
-        visit::visit_item_const(self, item);
-    }
-
-    fn visit_macro(&mut self, call: &syn::Macro) {
-        let macro_name = call.path.segments.last().unwrap().ident.to_string();
-        let is_description = macro_name.starts_with("describe_");
-        let type_name = macro_name.trim_start_matches("describe_");
-        let Some(metric_type) = METRIC_TYPES.into_iter().find(|known| *known == type_name) else {
-            return;
-        };
-
-        let arguments = call.parse_body_with(parse_arguments).unwrap();
-        self.calls.push(MetricMacroCall { metric_type, is_description, arguments });
-    }
-}
-
-/// Parses the arguments of a metric macro, keeping only the label of each `label => value` pair.
-fn parse_arguments(input: ParseStream<'_>) -> syn::Result<Vec<Expr>> {
-    let mut arguments = Vec::new();
-    while !input.is_empty() {
-        arguments.push(input.parse()?);
-        let arrow: Option<Token![=>]> = input.parse()?;
-        if arrow.is_some() {
-            let _label_value: Expr = input.parse()?;
-        }
-        input.parse::<Option<Token![,]>>()?;
-    }
-    Ok(arguments)
-}
-
-fn collect_metrics() -> BTreeMap<String, DocumentedMetric> {
-    let mut collector = MetricCallCollector::default();
-    for file in parse_sources(&["counter!", "gauge!", "histogram!", "\"kvstore_"]) {
-        collector.visit_file(&file);
-    }
-
-    let mut metrics = BTreeMap::<String, DocumentedMetric>::new();
-    for call in &collector.calls {
-        let Some(name) = call.metric_name(&collector.constants) else {
-            // Names computed at run time are checked by the integration tests, which scrape a real
-            // server.
-            assert!(
-                !call.is_description,
-                "a description must name its metric with a literal or a constant"
-            );
-            continue;
-        };
-
-        metrics.entry(name).or_default().add_call(call);
-    }
-    metrics
-}
-
-impl MetricMacroCall {
-    /// Returns the value of the first argument, if it is a literal or one of the `constants`.
-    fn metric_name(&self, constants: &BTreeMap<String, String>) -> Option<String> {
-        match &self.arguments[0] {
-            Expr::Path(path) => {
-                let constant_name = path.path.segments.last().unwrap().ident.to_string();
-                constants.get(&constant_name).cloned()
-            }
-            other => string_literal(other),
-        }
-    }
-}
-
-impl DocumentedMetric {
-    /// Records the description or the labels that a macro call provides.
-    fn add_call(&mut self, call: &MetricMacroCall) {
-        let (_name, other_arguments) = call.arguments.split_first().unwrap();
-        let mut literals = other_arguments.iter().filter_map(string_literal);
-        if call.is_description {
-            self.type_and_description =
-                literals.next().map(|description| (call.metric_type, description));
-        } else {
-            self.labels.extend(literals);
-        }
-    }
-}
-
-fn section_of(name: &str) -> &'static str {
-    let prefixes = SECTIONS
-        .iter()
-        .flat_map(|(title, prefixes)| prefixes.iter().map(move |prefix| (*title, *prefix)));
-    let longest = prefixes
-        .filter(|(_, prefix)| name.starts_with(prefix))
-        .max_by_key(|(_, prefix)| prefix.len());
-    longest.unwrap_or_else(|| panic!("{name} matches no section")).0
-}
-
-fn metric_row(name: &str, metric: &DocumentedMetric) -> [String; 4] {
-    let Some((metric_type, description)) = metric.type_and_description.clone() else {
-        panic!("{name} has no description");
-    };
-    [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
-}
-
 #[test]
 fn metrics_page_is_up_to_date() {
     let metrics = collect_metrics();
@@ -186,4 +54,24 @@ fn metrics_page_is_up_to_date() {
     }
 
     assert_page("metrics.md", &page);
+}
+
+fn section_of(name: &str) -> &'static str {
+    let mut candidates = Vec::new();
+    for (title, prefixes) in SECTIONS {
+        for prefix in prefixes.iter().filter(|prefix| name.starts_with(**prefix)) {
+            candidates.push((*title, prefix.len()));
+        }
+    }
+
+    let longest = candidates.into_iter().max_by_key(|(_, prefix_length)| *prefix_length);
+    let Some((title, _)) = longest else { panic!("{name} matches no section") };
+    title
+}
+
+fn metric_row(name: &str, metric: &DocumentedMetric) -> [String; 4] {
+    let Some((metric_type, description)) = metric.type_and_description.clone() else {
+        panic!("{name} has no description");
+    };
+    [format!("`{name}`"), metric_type.to_owned(), code_list(&metric.labels), description]
 }

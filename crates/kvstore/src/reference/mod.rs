@@ -3,7 +3,10 @@
 //! `errors.md`, because its problem types are private.
 #![cfg(test)]
 
+mod argument_help;
 mod cli;
+mod exit_codes;
+mod metric_sources;
 mod metrics;
 
 use std::{

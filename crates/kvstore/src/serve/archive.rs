@@ -14,74 +14,39 @@ use crate::{
     settings::{ServerSettings, aws_settings},
 };
 
+/// Opens the configured archive, if any, without sending any request.
+pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<ArchiveHandle>> {
+    let Some(location) = settings.archive_location()? else { return Ok(None) };
+    Ok(Some(open(&location)?))
+}
+
 /// Opens the archive at a location for a restore or a check, without sending any request.
 pub(crate) fn open_for_reading(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
     Ok(open(location)?
         .retrying(|error| kvstore_objects::error_kind(error) == StorageErrorKind::Unreachable))
 }
 
-/// A restorable range as it appears in JSON output.
-pub(crate) fn restorable_range_json(span: &RestorableRange) -> serde_json::Value {
-    serde_json::json!({
-        "history": span.history.to_string(),
-        "from": format_time(span.from.stamp),
-        "to": format_time(span.to.stamp),
-        "from_revision": span.from.revision.0,
-        "to_revision": span.to.revision.0,
-    })
-}
-
 fn open(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
     // Make the path absolute, because a relative path depends on the working directory of the
     // server.
-    let absolute = location
-        .directory()
-        .and_then(|dir| std::path::absolute(dir).ok())
-        .map(|dir| ArchiveLocation::from(&*dir));
-    let location = absolute.as_ref().unwrap_or(location);
+    if let Some(dir) = location.directory()
+        && let Ok(absolute_dir) = std::path::absolute(dir)
+    {
+        let archive = open_objects(&ArchiveLocation::from(absolute_dir.as_path()))?;
+        return Ok(archive.as_local_directory());
+    }
+    open_objects(location)
+}
 
+fn open_objects(location: &ArchiveLocation) -> Result<ArchiveHandle, FatalError> {
     let objects = kvstore_objects::open(location, &aws_settings())
         .map_err(|error| FatalError::new(Exit::Error, error.to_string()))?;
-    let archive = ArchiveHandle::new(objects, &location.to_string());
-    Ok(if absolute.is_some() { archive.as_local_directory() } else { archive })
-}
-
-/// Opens the configured archive, if any, without sending any request.
-pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<ArchiveHandle>> {
-    Ok(settings.archive_location()?.as_ref().map(open).transpose()?)
-}
-
-/// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
-/// directory, so it can block on a hung mount.
-pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
-    // An invalid setting is reported by `from_settings`, which the server calls earlier at startup.
-    let Ok(Some(location)) = settings.archive_location() else { return Ok(()) };
-    let Some(dir) = location.directory() else { return Ok(()) };
-    if !belongs_to_data_dir_or_backup(dir, &settings.data_dir) {
-        return Ok(());
-    }
-
-    let reason = format!(
-        "the archive location {location} is a data directory or a backup, or is inside one; \
-         specify a dedicated directory, preferably on another disk"
-    );
-    Err(FatalError::new(Exit::Error, reason))
-}
-
-fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
-    let is_in_data_dir = match (fs::canonicalize(dir), fs::canonicalize(data_dir)) {
-        (Ok(dir), Ok(data_dir)) => dir.starts_with(data_dir),
-        _ => false,
-    };
-
-    // `find_enclosing_dir` only examines the ancestors of a path, so pass it a path below `dir`.
-    let child = dir.join("files");
-    is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&child).is_some()
+    Ok(ArchiveHandle::new(objects, &location.to_string()))
 }
 
 /// Checks whether this node may bootstrap a new cluster, and returns the reason if it must not. If
 /// the location already contains an archive, a new cluster would serve an empty store in place of
-/// the archived store. The archive is only contacted on the first startup with a given location.
+/// the archived store.
 pub(crate) async fn bootstrap_blocker(
     archive: Option<&ArchiveHandle>,
     settings: &ServerSettings,
@@ -90,6 +55,8 @@ pub(crate) async fn bootstrap_blocker(
         return Ok(None);
     }
     let Some(archive) = archive else { return Ok(None) };
+
+    // Only the first startup with a given location contacts the archive.
     let recorded_location = kvstore_embedded::archive_location(&settings.data_dir);
     if recorded_location.as_deref() == Some(archive.location()) {
         return Ok(None);
@@ -136,4 +103,43 @@ pub(crate) async fn start(
         clock: Arc::new(SystemClock::default()),
     };
     Ok(Some(Archiver::start(archive, source, options).await?))
+}
+
+/// Rejects an archive directory that belongs to a data directory or a backup. This accesses the
+/// directory, so it can block on a hung mount.
+pub(crate) fn check_location(settings: &ServerSettings) -> Result<(), FatalError> {
+    // An invalid setting is reported by `from_settings`, which the server calls earlier at startup.
+    let Ok(Some(location)) = settings.archive_location() else { return Ok(()) };
+    let Some(dir) = location.directory() else { return Ok(()) };
+    if !belongs_to_data_dir_or_backup(dir, &settings.data_dir) {
+        return Ok(());
+    }
+
+    let reason = format!(
+        "the archive location {location} is a data directory or a backup, or is inside one; \
+         specify a dedicated directory, preferably on another disk"
+    );
+    Err(FatalError::new(Exit::Error, reason))
+}
+
+fn belongs_to_data_dir_or_backup(dir: &Path, data_dir: &Path) -> bool {
+    let is_in_data_dir = match (fs::canonicalize(dir), fs::canonicalize(data_dir)) {
+        (Ok(dir), Ok(data_dir)) => dir.starts_with(data_dir),
+        _ => false,
+    };
+
+    // `find_enclosing_dir` only examines the ancestors of a path, so pass it a path below `dir`.
+    let child = dir.join("files");
+    is_in_data_dir || BackupDir::is_backup(dir) || find_enclosing_dir(&child).is_some()
+}
+
+/// A restorable range as it appears in JSON output.
+pub(crate) fn restorable_range_json(span: &RestorableRange) -> serde_json::Value {
+    serde_json::json!({
+        "history": span.history.to_string(),
+        "from": format_time(span.from.stamp),
+        "to": format_time(span.to.stamp),
+        "from_revision": span.from.revision.0,
+        "to_revision": span.to.revision.0,
+    })
 }

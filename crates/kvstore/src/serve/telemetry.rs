@@ -1,14 +1,16 @@
 //! Sets up the output and format of logs and metrics. Individual events and metrics are emitted by
 //! the code that they describe.
 
-use std::{io::IsTerminal, sync::Arc, time::Duration};
+mod logs;
+
+use std::{sync::Arc, time::Duration};
 
 use anyhow::Context;
 use kvstore_storage::{Clock as _, SystemClock};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tracing_subscriber::EnvFilter;
 
-use crate::{resources, serve::log_writer::LogEventWriterFactory};
+pub(crate) use self::logs::start_logs;
+use crate::resources;
 
 /// Latency buckets that range from a cache hit to a write on a slow disk.
 const LATENCY_BUCKETS_SECONDS: &[f64] = &[
@@ -21,54 +23,6 @@ const GROUP_BUCKETS: &[f64] =
 /// Histograms buffer every sample until the periodic upkeep aggregates it, so this interval bounds
 /// their memory use.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Starts logging to stderr, as text on a terminal and as JSON otherwise.
-pub(crate) fn start_logs(level: &str) -> anyhow::Result<()> {
-    let aliases = cluster_aliases(level);
-    // These dependencies log verbosely, including stored values and paths from the build machine.
-    // The user's filter can still enable them.
-    let directives =
-        format!("refinery_core=warn,openraft=off,tokio_postgres=info,{aliases}{level}");
-    let filter = EnvFilter::try_new(directives).with_context(|| {
-        format!(
-            "invalid log level {level:?}; use error, warn, info, debug or trace, or target=level \
-             pairs"
-        )
-    })?;
-
-    let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(LogEventWriterFactory);
-    if std::io::stderr().is_terminal() {
-        logs.with_target(false).try_init().map_err(anyhow::Error::from_boxed)
-    } else {
-        logs.json().flatten_event(true).try_init().map_err(anyhow::Error::from_boxed)
-    }
-}
-
-/// Makes log filters that name `kvstore_embedded` also select the events of `kvstore_cluster`.
-/// Existing filters rely on this, because the cluster code used to be part of `kvstore_embedded`.
-///
-/// For each `kvstore_embedded` or `kvstore_embedded::cluster` directive in `filter`, the result
-/// contains a `kvstore_cluster` directive with the same level, followed by a comma.
-///
-/// If several directives have the same target, the last one wins. The directive derived from
-/// `kvstore_embedded::cluster` therefore comes after the one from `kvstore_embedded`, and the
-/// caller must put the result before `filter`.
-fn cluster_aliases(filter: &str) -> String {
-    let mut aliases = String::new();
-    for target in ["kvstore_embedded", "kvstore_embedded::cluster"] {
-        for level in filter.split(',').filter_map(|directive| level_suffix(directive, target)) {
-            aliases += &format!("kvstore_cluster{level},");
-        }
-    }
-    aliases
-}
-
-/// If a directive applies to exactly `target`, returns its level, such as `=debug`. The result is
-/// empty for a directive without a level.
-fn level_suffix<'a>(directive: &'a str, target: &str) -> Option<&'a str> {
-    let suffix = directive.strip_prefix(target)?;
-    (suffix.is_empty() || suffix.starts_with('=')).then_some(suffix)
-}
 
 /// Installs the metrics recorder and returns the handle that renders `/metrics`.
 pub(crate) fn start_metrics() -> anyhow::Result<PrometheusHandle> {
@@ -129,24 +83,4 @@ pub(crate) fn renderer(handle: PrometheusHandle) -> Arc<dyn Fn() -> String + Sen
         }
         handle.render()
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn former_cluster_targets_still_select_the_cluster() {
-        for (filter, aliases) in [
-            ("info", ""),
-            ("warn,kvstore_embedded", "kvstore_cluster,"),
-            ("warn,kvstore_embedded::rocksdb=debug", ""),
-            (
-                "kvstore_embedded::cluster=debug,kvstore_embedded=off",
-                "kvstore_cluster=off,kvstore_cluster=debug,",
-            ),
-        ] {
-            assert_eq!(cluster_aliases(filter), aliases, "for {filter:?}");
-        }
-    }
 }

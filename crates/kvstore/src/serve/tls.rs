@@ -1,42 +1,65 @@
 //! Loads the server's TLS certificate, reloads it when its files change, and warns before it
 //! expires.
 
+mod certificate;
 mod chain;
+mod files;
 mod identity;
+mod loaded;
+mod monitor;
+mod pem;
+mod replacement;
 mod self_signed;
+mod verdict;
 
 use std::{
     fs,
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use anyhow::{Context, anyhow};
 use kvstore_api::TlsConfig;
 use kvstore_cluster::ListenerProblem;
-use kvstore_storage::job_health;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval},
-};
+use tokio::task::JoinSet;
 
-pub(crate) use self::identity::{CertificateValidity, TlsIdentity};
-use self::self_signed::{CERTIFICATE, SelfSigned};
-use crate::{serve::reload::ReloadWatcher, settings::ServerSettings};
+pub(crate) use self::{
+    files::CertificateFiles,
+    identity::{CertificateValidity, TlsIdentity},
+};
+use self::{
+    monitor::{check_usable, watch_certificate},
+    self_signed::{CERTIFICATE, SelfSigned},
+};
+use super::reload::ReloadWatcher;
+use crate::settings::ServerSettings;
 
 /// The subdirectory of the data directory that contains the self-signed certificate.
 const TLS_DIR: &str = "tls";
-const DAY: Duration = Duration::from_secs(86_400);
-/// How often the certificate's validity is checked, and a rejected renewal is retried.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The server's active certificate. Dropping this value stops watching the certificate files.
 pub(crate) struct ServerTls {
     identity: Arc<TlsIdentity>,
-    is_self_signed: bool,
-    _upkeep: JoinSet<()>,
+    origin: CertificateOrigin,
+    _monitor_task: JoinSet<()>,
+}
+
+#[derive(Clone, Copy)]
+enum CertificateOrigin {
+    /// The operator provides the files.
+    Configured,
+    /// The server generates the files at startup.
+    SelfSigned,
+}
+
+impl CertificateOrigin {
+    const fn renewal_advice(self) -> &'static str {
+        match self {
+            Self::Configured => "replace the certificate file",
+            Self::SelfSigned => "restart the server to renew it",
+        }
+    }
 }
 
 impl ServerTls {
@@ -46,8 +69,9 @@ impl ServerTls {
     /// Returns an error that names the invalid file and the reason.
     pub(crate) fn from_settings(settings: &ServerSettings) -> anyhow::Result<Option<Self>> {
         let Some((certificate, key)) = settings.certificate() else { return Ok(None) };
-        let is_self_signed = false;
-        Self::start(certificate, key, settings.ca_file.as_deref(), is_self_signed).map(Some)
+        let files =
+            CertificateFiles::new(certificate, key).with_ca_file(settings.ca_file.as_deref());
+        Self::start(files, CertificateOrigin::Configured).map(Some)
     }
 
     /// Loads or generates the self-signed certificate, if `--tls-self-signed` is set. The data
@@ -63,40 +87,35 @@ impl ServerTls {
             return Ok(None);
         }
 
-        let files = SelfSigned::load_or_generate(
+        let self_signed = SelfSigned::load_or_generate(
             &settings.data_dir.join(TLS_DIR),
             &required_names(address),
             host_name(),
         )
         .map_err(|error| anyhow!(error))?;
 
-        if files.is_new {
-            let certificate = files.certificate.display();
+        if self_signed.is_new {
+            let certificate = self_signed.certificate.display();
             tracing::info!(%certificate, "generated a self-signed certificate");
         }
 
-        let ca_file = None;
-        let is_self_signed = true;
-        Self::start(&files.certificate, &files.key, ca_file, is_self_signed).map(Some)
+        let files = CertificateFiles::new(&self_signed.certificate, &self_signed.key);
+        Self::start(files, CertificateOrigin::SelfSigned).map(Some)
     }
 
-    fn start(
-        certificate: &Path,
-        key: &Path,
-        ca_file: Option<&Path>,
-        is_self_signed: bool,
-    ) -> anyhow::Result<Self> {
-        let files = [certificate, key].into_iter().chain(ca_file).map(Path::to_owned);
+    /// Loads the certificate and starts watching its files.
+    fn start(files: CertificateFiles, origin: CertificateOrigin) -> anyhow::Result<Self> {
         let reloads =
-            ReloadWatcher::new(files.collect()).context("failed to register signal handlers")?;
+            ReloadWatcher::new(files.paths()).context("failed to register signal handlers")?;
+        let identity = Arc::new(TlsIdentity::read(files).map_err(|error| anyhow!(error))?);
 
-        let identity =
-            Arc::new(TlsIdentity::read(certificate, key, ca_file).map_err(|error| anyhow!(error))?);
-
-        let mut upkeep = JoinSet::new();
-        let advice = renewal_advice(is_self_signed);
-        upkeep.spawn(watch_certificate(Arc::clone(&identity), reloads, advice));
-        Ok(Self { identity, is_self_signed, _upkeep: upkeep })
+        let mut monitor_task = JoinSet::new();
+        monitor_task.spawn(watch_certificate(
+            Arc::clone(&identity),
+            reloads,
+            origin.renewal_advice(),
+        ));
+        Ok(Self { identity, origin, _monitor_task: monitor_task })
     }
 
     /// Returns a function that provides the current TLS configuration for each new connection.
@@ -108,22 +127,26 @@ impl ServerTls {
     /// Returns a health check that reports a problem while clients reject the certificate.
     pub(crate) fn health_check(&self) -> ListenerProblem {
         let identity = Arc::clone(&self.identity);
-        let renewal = renewal_advice(self.is_self_signed);
-        Arc::new(move || check_usable(&identity, renewal).err())
+        let renewal_advice = self.origin.renewal_advice();
+        Arc::new(move || check_usable(&identity, renewal_advice).err())
     }
 
     /// Returns the certificate file that clients must trust explicitly, if the certificate is
     /// self-signed.
     pub(crate) fn self_signed_path(&self) -> Option<&Path> {
-        self.is_self_signed.then(|| self.identity.file())
+        match self.origin {
+            CertificateOrigin::SelfSigned => Some(self.identity.file()),
+            CertificateOrigin::Configured => None,
+        }
     }
 }
 
 /// Returns the path of the certificate that a server with these settings uses, if any.
 pub(crate) fn certificate_file(settings: &ServerSettings) -> Option<PathBuf> {
-    let self_signed =
-        settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE));
-    settings.tls_cert.clone().or(self_signed)
+    if let Some(configured) = &settings.tls_cert {
+        return Some(configured.clone());
+    }
+    settings.tls_self_signed.then(|| settings.data_dir.join(TLS_DIR).join(CERTIFICATE))
 }
 
 /// Returns the names that a self-signed certificate must cover. The host name is not required,
@@ -147,128 +170,4 @@ fn host_name() -> Option<String> {
     let is_name = !host.is_empty()
         && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     (is_name && host != "localhost").then(|| host.to_ascii_lowercase())
-}
-
-/// Returns the advice for a certificate that is about to expire.
-const fn renewal_advice(is_self_signed: bool) -> &'static str {
-    if is_self_signed { "restart the server to renew it" } else { "replace the certificate file" }
-}
-
-/// Reloads the certificate when its files change, and warns once a day when it is about to expire.
-async fn watch_certificate(
-    identity: Arc<TlsIdentity>,
-    mut reloads: ReloadWatcher,
-    renewal: &'static str,
-) {
-    metrics::describe_gauge!(
-        "kvstore_tls_certificate_expiry_timestamp_seconds",
-        metrics::Unit::Seconds,
-        "Unix time at which the server certificate, or a certificate that it depends on, expires. \
-         Requires TLS."
-    );
-    let expiry_gauge = metrics::gauge!("kvstore_tls_certificate_expiry_timestamp_seconds");
-    let mut monitor = CertificateMonitor {
-        identity,
-        renewal,
-        expiry_gauge,
-        last_reload: Ok(()),
-        warned_at: None,
-    };
-
-    let mut ticks = interval(CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => monitor.check_periodically(),
-            () = reloads.next() => monitor.reload_on_request(),
-        }
-        monitor.warn_once_a_day();
-    }
-}
-
-/// The state of the task that watches the certificate.
-struct CertificateMonitor {
-    identity: Arc<TlsIdentity>,
-    /// The advice on how to renew the certificate.
-    renewal: &'static str,
-    expiry_gauge: metrics::Gauge,
-    /// The result of the latest reload. The health report shows an error until a reload works.
-    last_reload: Result<(), String>,
-    /// When the last expiry warning for the active certificate was logged.
-    warned_at: Option<Instant>,
-}
-
-impl CertificateMonitor {
-    /// Reloads the certificate after SIGHUP or a change of its files.
-    fn reload_on_request(&mut self) {
-        self.reload();
-        if let Err(reason) = &self.last_reload {
-            tracing::error!(
-                reason,
-                "rejected the new TLS certificate; continuing to use the previous one"
-            );
-        }
-    }
-
-    /// Refreshes the status, and retries a rejected certificate, which may have become valid. A
-    /// failed retry is not logged, because the rejection already was.
-    fn check_periodically(&mut self) {
-        // A pipe can be read only once, so a retry would block or find it empty.
-        let should_retry = self.last_reload.is_err() && self.identity.has_regular_files();
-        if should_retry {
-            self.reload();
-        } else {
-            self.publish_status();
-        }
-    }
-
-    fn reload(&mut self) {
-        self.last_reload = self.identity.reload();
-        self.publish_status();
-
-        if self.last_reload.is_ok() {
-            tracing::info!("reloaded the TLS certificate, which new connections will use");
-            self.warned_at = None;
-        }
-    }
-
-    /// Updates the expiry metric and the health report.
-    fn publish_status(&self) {
-        self.expiry_gauge.set(self.identity.not_after() as f64);
-        job_health::record_without_retry("reload the TLS certificate", &self.last_reload);
-        job_health::record_without_retry("serve TLS", &check_usable(&self.identity, self.renewal));
-    }
-
-    fn warn_once_a_day(&mut self) {
-        if self.warned_at.is_some_and(|warned_at| warned_at.elapsed() < DAY) {
-            return;
-        }
-
-        let has_warned = warn_about_expiry(&self.identity, self.renewal);
-        if has_warned {
-            self.warned_at = Some(Instant::now());
-        }
-    }
-}
-
-fn check_usable(identity: &TlsIdentity, renewal: &str) -> Result<(), String> {
-    let CertificateValidity::Unusable { reason } = identity.remaining() else { return Ok(()) };
-    Err(format!("its TLS certificate {reason}, so clients reject it; {renewal}"))
-}
-
-/// Logs a warning if the certificate is unusable or expires soon. Returns whether it logged one.
-fn warn_about_expiry(identity: &TlsIdentity, renewal: &str) -> bool {
-    let certificate = identity.file().display();
-    match identity.remaining() {
-        CertificateValidity::Valid { .. } => return false,
-        CertificateValidity::ExpiringSoon { days } => {
-            tracing::warn!(%certificate, days, "the TLS certificate expires soon; {renewal}")
-        }
-        CertificateValidity::Unusable { reason } => {
-            tracing::warn!(%certificate, "the TLS certificate {reason}, so clients reject it; \
-                {renewal}")
-        }
-    }
-    true
 }

@@ -1,7 +1,7 @@
 //! Records which settings came from flags and environment variables, and merges them with the
 //! settings file and the defaults.
 
-use std::{collections::HashMap, fmt, path::Path, sync::LazyLock};
+use std::{collections::HashMap, fmt, path::Path};
 
 use anyhow::{Context, ensure};
 use clap::{ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
@@ -13,27 +13,11 @@ use figment::{
 
 use super::{
     ServerSettings,
-    environment::{NEVER_EMPTY, is_set_to_empty, without_ignored_variable},
+    environment::{NEVER_EMPTY, is_set_to_empty},
     file, log_filter,
-    paths::{with_lenient_path_expansion, with_path_expansion},
+    paths::with_path_expansion,
 };
-use crate::{memory_limit, serve::banner::local_client_address};
-
-/// The variables that show that the environment configures a server, and their settings.
-const SERVER_VARIABLES: [(&str, &str); 5] = [
-    ("KVSTORE_LISTEN", "listen"),
-    ("KVSTORE_PORT", "port"),
-    ("KVSTORE_TLS_CERT", "tls_cert"),
-    ("KVSTORE_TOKEN_FILE", "token_file"),
-    ("KVSTORE_CONFIG", "config"),
-];
-
-/// The server that is configured in the environment in which a command runs.
-pub(crate) struct LocalServer {
-    pub(crate) url: String,
-    /// The server's settings, which have not been validated.
-    pub(crate) settings: ServerSettings,
-}
+use crate::memory_limit;
 
 /// The arguments of a subcommand that accepts the server settings.
 pub(crate) struct SettingsArgs {
@@ -52,7 +36,7 @@ impl SettingsArgs {
     /// Returns an error that names the invalid setting and suggests a fix.
     pub(crate) fn resolve(&self) -> anyhow::Result<ServerSettings> {
         for (name, variable) in NEVER_EMPTY {
-            let is_empty = self.source(name).is_none() && is_set_to_empty(variable);
+            let is_empty = self.explicit_source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");
         }
 
@@ -63,18 +47,14 @@ impl SettingsArgs {
         Ok(settings)
     }
 
-    fn validate(settings: &mut ServerSettings) -> anyhow::Result<()> {
-        settings.check_shell_syntax()?;
-        settings.log = log_filter::parse(&settings.log)?;
-        settings.read_token_file()?;
-        settings.check()
-    }
-
     /// Merges the defaults, the settings file, and the flags and variables. `expand_paths` decides
     /// how shell syntax in the file's paths is handled.
-    fn merged(&self, expand_paths: fn(Command) -> Command) -> anyhow::Result<ServerSettings> {
+    pub(super) fn merged(
+        &self,
+        expand_paths: fn(Command) -> Command,
+    ) -> anyhow::Result<ServerSettings> {
         let mut settings = self.parsed.clone();
-        if self.source("memory_mb").is_none() {
+        if self.explicit_source("memory_mb").is_none() {
             settings.memory_mb = memory_limit::default_budget_mb();
         }
 
@@ -97,36 +77,11 @@ impl SettingsArgs {
         Ok(settings.normalized())
     }
 
-    /// Returns the server that the environment configures, if any. For example, a command that runs
-    /// inside the server's container shares its environment.
-    pub(crate) fn server_in_environment() -> Option<&'static LocalServer> {
-        static SERVER: LazyLock<Option<LocalServer>> =
-            LazyLock::new(SettingsArgs::read_environment);
-        SERVER.as_ref()
-    }
-
-    fn read_environment() -> Option<LocalServer> {
-        if SERVER_VARIABLES.iter().all(|(variable, _)| std::env::var_os(variable).is_none()) {
-            return None;
-        }
-
-        let command =
-            with_lenient_path_expansion(ServerSettings::augment_args(Command::new("settings")))
-                .mut_args(without_ignored_variable);
-        let matches = command.try_get_matches_from(["settings"]).ok()?;
-        let args = Self::from_arg_matches(&matches).ok()?;
-
-        // A variable that is set may still have been ignored, for example because it is empty.
-        let is_given = SERVER_VARIABLES.iter().any(|(_, name)| args.source(name).is_some());
-        let settings = args.merged(with_lenient_path_expansion).ok()?;
-        // With port 0, the OS chooses the port, so the settings do not reveal the server's URL.
-        let is_port_known = settings.listen.port() != 0;
-        if !is_given || !is_port_known {
-            return None;
-        }
-
-        let url = format!("{}://{}", settings.scheme(), local_client_address(settings.listen));
-        Some(LocalServer { url, settings })
+    fn validate(settings: &mut ServerSettings) -> anyhow::Result<()> {
+        settings.check_shell_syntax()?;
+        settings.log = log_filter::parse(&settings.log)?;
+        settings.read_token_file()?;
+        settings.check()
     }
 
     pub(super) fn file(&self) -> Option<&Path> {
@@ -135,14 +90,14 @@ impl SettingsArgs {
 
     /// Returns the source of a setting if it came from the command line or the environment, and
     /// `None` otherwise.
-    pub(super) fn source(&self, name: &str) -> Option<ValueSource> {
+    pub(super) fn explicit_source(&self, name: &str) -> Option<ValueSource> {
         self.sources.get(name).copied().filter(|source| *source != ValueSource::DefaultValue)
     }
 
     /// Returns the settings that came from flags or environment variables.
     fn explicit_settings(&self) -> anyhow::Result<Dict> {
         let parsed = Value::serialize(&self.parsed)?.into_dict().unwrap_or_default();
-        Ok(parsed.into_iter().filter(|(name, _)| self.source(name).is_some()).collect())
+        Ok(parsed.into_iter().filter(|(name, _)| self.explicit_source(name).is_some()).collect())
     }
 }
 

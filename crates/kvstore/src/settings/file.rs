@@ -3,18 +3,15 @@
 use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
-use clap::{
-    Arg, Args, Command, FromArgMatches,
-    error::{ContextKind, ContextValue},
-};
+use clap::{Args, Command};
 use figment::{
     providers::{Format, Toml},
-    value::{Dict, Value},
+    value::Dict,
 };
 use kvstore_text::StrayText;
 use serde_json::Value as RawSetting;
 
-use super::{ServerSettings, unexpanded::shell_syntax_tip};
+use super::{ServerSettings, file_value::parse_value};
 
 /// Reads the settings from a file. The values are parsed with a clap command, and `expand_paths`
 /// configures how that command handles shell syntax in paths.
@@ -34,13 +31,12 @@ pub(super) fn read(path: &Path, expand_paths: fn(Command) -> Command) -> anyhow:
 
     let mut settings = Dict::new();
     for (key, value) in &given {
-        let location =
-            || format!("{file_name}, line {}: invalid setting {key}", line_of(&text, key));
+        let location = format!("{file_name}, line {}: invalid setting {key}", line_of(&text, key));
         let name = key.replace('-', "_");
-        let value = parse(&command, &name, value).with_context(location)?;
+        let value = parse_value(&command, &name, value).context(location.clone())?;
 
         let previous = settings.insert(name, value);
-        ensure!(previous.is_none(), "{}: the setting occurs twice", location());
+        ensure!(previous.is_none(), "{location}: the setting occurs twice");
     }
     Ok(settings)
 }
@@ -61,78 +57,6 @@ fn stray_text_error(text: &str, offset: usize) -> Option<anyhow::Error> {
 
     let stray = StrayText::at(before, after)?;
     Some(anyhow!(stray.message(&format!("line {line}, column {column}"))))
-}
-
-/// Parses a value with the parser of the corresponding flag.
-fn parse(command: &Command, name: &str, given: &RawSetting) -> anyhow::Result<Value> {
-    let flag = format!("--{}", name.replace('_', "-"));
-    let argument = command.get_arguments().find(|argument| argument.get_id() == name);
-    // A settings file cannot refer to another settings file.
-    let Some(argument) = argument.filter(|argument| argument.get_id() != "config") else {
-        return Err(unknown_setting_error(command, &flag, given));
-    };
-
-    let text = to_flag_value(argument, given)?;
-    let is_switch = !argument.get_action().takes_values();
-    if is_switch {
-        return Ok(text.parse::<bool>().context("expected true or false")?.into());
-    }
-    let is_list = argument.get_value_delimiter().is_some();
-    if is_list && text.is_empty() {
-        return Ok(Vec::<String>::new().into());
-    }
-
-    // Parse a command line that has only this flag, and take the one setting from the result.
-    let matches = command
-        .clone()
-        .try_get_matches_from(["settings".to_owned(), format!("{flag}={text}")])
-        .map_err(|error| to_single_line(&error))?;
-    let parsed = ServerSettings::from_arg_matches(&matches)?;
-    let settings = Value::serialize(parsed)?.into_dict().unwrap_or_default();
-    settings.get(name).cloned().context("the setting has no value")
-}
-
-/// Converts a TOML value to the string that would be passed to the flag.
-fn to_flag_value(argument: &Arg, given: &RawSetting) -> anyhow::Result<String> {
-    match given {
-        RawSetting::String(text) => Ok(text.clone()),
-        RawSetting::Array(items) if argument.get_value_delimiter().is_some() => {
-            let items: Vec<_> =
-                items.iter().map(|item| to_flag_value(argument, item)).collect::<Result<_, _>>()?;
-            Ok(items.join(","))
-        }
-        RawSetting::Array(_) => Err(anyhow!("expected a single value, not a list")),
-        RawSetting::Object(_) => Err(anyhow!("expected a plain value, not a table or a date")),
-        other => Ok(other.to_string()),
-    }
-}
-
-fn unknown_setting_error(command: &Command, flag: &str, given: &RawSetting) -> anyhow::Error {
-    if given.is_object() {
-        return anyhow!("the settings file does not support sections; remove the line in brackets");
-    }
-
-    // Pass the unknown flag to clap, whose error suggests the most similar flag.
-    let parse_error = command.clone().try_get_matches_from(["settings", flag]).err();
-    let nearest =
-        parse_error.as_ref().and_then(|error| match error.get(ContextKind::SuggestedArg)? {
-            ContextValue::String(flag) => Some(flag.trim_start_matches('-').replace('-', "_")),
-            _ => None,
-        });
-
-    match nearest {
-        Some(nearest) => anyhow!("unknown setting; did you mean {nearest}?"),
-        None => anyhow!("unknown setting; `kvstore serve --help` lists the valid settings"),
-    }
-}
-
-/// Converts a clap error to a single-line error.
-fn to_single_line(error: &clap::Error) -> anyhow::Error {
-    let text = error.to_string();
-    let first_paragraph = text.split("\n\n").next().unwrap_or_default();
-    let words: Vec<_> = first_paragraph.trim_start_matches("error: ").split_whitespace().collect();
-    let tip = shell_syntax_tip(error).map(|tip| format!("; {tip}")).unwrap_or_default();
-    anyhow!("{}{tip}", words.join(" "))
 }
 
 /// Returns the number of the line that defines a key, or 1 if no such line is found.

@@ -5,7 +5,6 @@ use kvstore_client::{Client, ClientError, ClientOptions};
 use serde::Deserialize;
 
 use super::{ServerSettings, StorageBackend};
-
 use crate::limits::OTHER_NODES_MAX;
 
 const VARIABLE: &str = "REPLICA_NODES";
@@ -36,7 +35,11 @@ impl ServerSettings {
         }
 
         let this_node = self.own_client();
-        let nodes = self.configured_nodes(this_node.as_ref())?;
+        let mut nodes = self.configured_nodes()?;
+        if let Some(this_node) = this_node {
+            nodes.retain(|node| node.url() != this_node.url());
+        }
+
         ensure!(
             nodes.len() <= OTHER_NODES_MAX,
             "{VARIABLE} lists {} other nodes; it must list at most {OTHER_NODES_MAX}",
@@ -56,13 +59,13 @@ impl ServerSettings {
             StorageBackend::Postgres => return Ok(None),
         }
 
-        let excluded = None;
         let mut nodes: Vec<_> =
-            self.configured_nodes(excluded)?.iter().map(|node| node.url().to_owned()).collect();
+            self.configured_nodes()?.iter().map(|node| node.url().to_owned()).collect();
         if nodes.is_empty() {
             return Ok(None);
         }
 
+        // The list may omit this node if `--node-url` names it.
         if let Some(this_node) = self.own_client()
             && !nodes.iter().any(|url| url == this_node.url())
         {
@@ -70,6 +73,11 @@ impl ServerSettings {
         }
         nodes.sort();
 
+        self.check_cluster(&nodes)?;
+        Ok(Some(nodes))
+    }
+
+    fn check_cluster(&self, nodes: &[String]) -> anyhow::Result<()> {
         ensure!(
             CLUSTER_SIZES.contains(&nodes.len()),
             "{VARIABLE} lists {}; a cluster must have three or five nodes, and every node must \
@@ -81,7 +89,7 @@ impl ServerSettings {
             "the listen address is reachable from other machines; set the same \
              KVSTORE_CLUSTER_SECRET on all cluster nodes"
         );
-        Ok(Some(nodes))
+        Ok(())
     }
 
     /// Returns a message if the cluster secret is too short and this node listens on a non-loopback
@@ -115,20 +123,18 @@ impl ServerSettings {
         Client::with_options(&url, &self.client_options())
     }
 
-    /// Returns a client for each configured node except `excluded`, in order and without
-    /// duplicates.
-    fn configured_nodes(&self, excluded: Option<&Client>) -> anyhow::Result<Vec<Client>> {
+    /// Returns a client for each configured node, in order and without duplicates.
+    fn configured_nodes(&self) -> anyhow::Result<Vec<Client>> {
         let text = self.replica_nodes.as_deref().unwrap_or_default().trim();
         if text.is_empty() {
             return Ok(Vec::new());
         }
 
         let mut nodes: Vec<Client> = Vec::new();
-        for url in urls(text)? {
+        for url in parse_node_list(text)? {
             let node = self.client(&url).with_context(|| format!("{VARIABLE} is invalid"))?;
-            let is_excluded = excluded.is_some_and(|excluded| excluded.url() == node.url());
-            let is_duplicate = nodes.iter().any(|known| known.url() == node.url());
-            if !is_excluded && !is_duplicate {
+            let is_duplicate = nodes.iter().any(|earlier| earlier.url() == node.url());
+            if !is_duplicate {
                 nodes.push(node);
             }
         }
@@ -136,7 +142,7 @@ impl ServerSettings {
     }
 }
 
-fn urls(text: &str) -> anyhow::Result<Vec<String>> {
+fn parse_node_list(text: &str) -> anyhow::Result<Vec<String>> {
     if text.starts_with('[') && text.ends_with(']') {
         let elements: Vec<NodeEntry> = serde_json::from_str(text).with_context(|| {
             format!(

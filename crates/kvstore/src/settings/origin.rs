@@ -98,7 +98,7 @@ fn effective_value(
 
 fn origin_of(argument: &Arg, args: &SettingsArgs, file_settings: &Dict) -> SettingOrigin {
     let name = argument.get_id().as_str();
-    match args.source(name) {
+    match args.explicit_source(name) {
         Some(ValueSource::CommandLine) => {
             SettingOrigin::Flag(format!("--{}", argument.get_long().unwrap_or(name)))
         }

@@ -113,6 +113,11 @@ pub(crate) fn print_message(message: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{}", escape_for_terminal(message))
 }
 
+/// Prints a warning to stderr. The message is escaped, because it may contain keys.
+pub(crate) fn warn(message: &str) -> io::Result<()> {
+    writeln!(io::stderr(), "warning: {}", escape_for_terminal(message))
+}
+
 /// Prints a pretty-printed JSON document to stdout.
 pub(crate) fn print_document(document: &impl Serialize) -> anyhow::Result<()> {
     print_json(serde_json::to_string_pretty(document)?)

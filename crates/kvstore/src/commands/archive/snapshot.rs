@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    client_args::server::{ServerArgs, explain},
+    client_args::{hints::explain, server::ServerArgs},
     exit::Exit,
     terminal::output::{self, OutputArgs},
 };

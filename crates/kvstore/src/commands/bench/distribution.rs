@@ -1,21 +1,17 @@
-//! The uniform, zipfian and latest key distributions.
+//! Chooses the record that an operation accesses, with a uniform, zipfian or latest distribution.
 //!
-//! Zipfian samples are drawn in constant time with the method from Gray et al., "Quickly Generating
-//! Billion-Record Synthetic Databases" (SIGMOD 1994). As in YCSB, ranks are drawn from ten billion
-//! items and then hashed onto the records. This spreads the popular records across the key space
-//! and gives the most popular record the same share of requests for any number of records.
+//! As in YCSB, zipfian ranks are drawn from ten billion items and then hashed onto the records.
+//! This spreads the popular records across the key space, and gives the most popular record the
+//! same share of requests for any number of records.
 
 use clap::ValueEnum;
 use rand::Rng;
 use serde::Serialize;
 
-/// The zipfian skew used by YCSB. A larger value concentrates the load on fewer records.
-const THETA: f64 = 0.99;
+use super::zipfian::Zipfian;
+
 /// The number of items from which the scrambled zipfian distribution draws its ranks.
 const SCRAMBLED_ITEMS: u64 = 10_000_000_000;
-/// The number of zeta function terms that are summed exactly. The rest are approximated by an
-/// integral.
-const EXACT_TERMS: u64 = 10_000;
 
 /// How the benchmark chooses which record to access.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
@@ -79,60 +75,6 @@ impl KeyChooser {
     }
 }
 
-/// A distribution of zero-based ranks in which the probability of the n-th rank is proportional to
-/// 1/n^THETA.
-#[derive(Debug, Clone)]
-struct Zipfian {
-    items: u64,
-    /// The sum of the weights of all ranks, which turns a weight into a probability.
-    zeta: f64,
-    /// The constant of the same name in Gray's formula for the ranks after the first two.
-    eta: f64,
-}
-
-impl Zipfian {
-    fn new(items: u64) -> Self {
-        let zeta = zeta(items);
-        let eta = (1.0 - (2.0 / items as f64).powf(1.0 - THETA)) / (1.0 - zeta_of_two() / zeta);
-        Self { items, zeta, eta }
-    }
-
-    fn draw(&self, random: &mut impl Rng) -> u64 {
-        let uniform: f64 = random.random();
-
-        // The first two ranks are drawn exactly. Their cumulative weights are 1 and `zeta_of_two`.
-        let scaled = uniform * self.zeta;
-        if scaled < 1.0 || self.items == 1 {
-            return 0;
-        }
-        if scaled < zeta_of_two() || self.items == 2 {
-            return 1;
-        }
-
-        // The other ranks use Gray's approximation of the inverse cumulative distribution.
-        let rank =
-            self.items as f64 * (self.eta * uniform - self.eta + 1.0).powf(1.0 / (1.0 - THETA));
-        (rank as u64).min(self.items - 1)
-    }
-}
-
-/// Returns the sum of the weights of the first two ranks.
-fn zeta_of_two() -> f64 {
-    1.0 + 0.5_f64.powf(THETA)
-}
-
-/// Returns the sum of 1/i^THETA for i up to `items`. Terms after `EXACT_TERMS` are approximated
-/// with the Euler-Maclaurin formula, with an error below 1e-9.
-fn zeta(items: u64) -> f64 {
-    let exact = items.min(EXACT_TERMS);
-    let sum: f64 = (1..=exact).map(|item| (item as f64).powf(-THETA)).sum();
-
-    let from = exact as f64;
-    let to = items as f64;
-    let integral = (to.powf(1.0 - THETA) - from.powf(1.0 - THETA)) / (1.0 - THETA);
-    sum + integral + (to.powf(-THETA) - from.powf(-THETA)) / 2.0
-}
-
 /// Permutes the integers with the bijective SplitMix64 mixing function (Steele, Lea, Flood, OOPSLA
 /// 2014).
 pub(super) const fn scramble(number: u64) -> u64 {
@@ -149,6 +91,7 @@ mod tests {
     use rand::{SeedableRng, rngs::StdRng};
 
     use super::*;
+    use crate::commands::bench::zipfian::{THETA, zeta};
 
     const RECORDS: u64 = 1_000;
     const DRAWS: usize = 200_000;

@@ -1,48 +1,51 @@
 //! `kvstore bench`: runs the YCSB core workloads against a running server, using only the client
-//! API.
-//!
-//! `records.rs` loads and deletes the data set. `run.rs` issues operations on the schedule from
-//! `pacer.rs`. For each operation, `workload.rs` chooses its type and `distribution.rs` chooses its
-//! record. `stats.rs` collects the results and `report.rs` prints them. The benchmark only writes
-//! and deletes its own records under the prefix.
+//! API. It loads a data set, measures a workload, deletes the data set and prints a report. The
+//! benchmark only writes and deletes its own records under the prefix.
 
+mod backlog;
 mod distribution;
+mod kind_report;
+mod load;
 mod operation;
 mod pacer;
+mod prefix;
 mod records;
 mod report;
+mod retry;
 mod run;
+mod session;
+mod signals;
 mod stats;
 mod workload;
+mod zipfian;
 
 use std::{
     io::{self, Write},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
 use clap::Args;
 use kvstore_client::{Client, Retries};
 use kvstore_types::limits::VALUE_BYTES_MAX_DEFAULT;
-use tokio_util::sync::CancellationToken;
 
 use self::{
     distribution::{KeyChooser, RecordDistribution},
     pacer::RunLimit,
-    records::{BenchRecords, PrefixContents},
+    prefix::{PrefixContents, check_loaded, inspect_prefix},
+    records::BenchRecords,
     report::{LoadReport, Pacing, ReportHeader, WorkloadReport},
     run::BenchPlan,
+    session::BenchSession,
+    signals::BenchSignals,
     stats::BenchOutcome,
     workload::Workload,
 };
 use crate::{
     client_args::server::{ServerArgs, check_connection},
-    error::FatalError,
     exit::Exit,
-    serve::shutdown::ShutdownSignals,
     terminal::{
-        bar,
         escapes::escape_for_terminal,
         output::{self, OutputArgs},
     },
@@ -136,35 +139,6 @@ pub(super) struct BenchCommand {
     server: ServerArgs,
 }
 
-fn parse_prefix(text: &str) -> Result<String, String> {
-    let chars = text.chars().count();
-    if chars == 0 {
-        return Err(
-            "the prefix must not be empty, because it would match every key in the store".into()
-        );
-    }
-    if chars > PREFIX_CHARS_MAX {
-        return Err(format!("the prefix has {chars} characters; the limit is {PREFIX_CHARS_MAX}"));
-    }
-    if text.contains('\0') {
-        return Err("the prefix contains U+0000, which is not allowed in keys".into());
-    }
-    Ok(text.to_owned())
-}
-
-struct BenchSession {
-    signals: ShutdownSignals,
-    /// Canceled by the first signal.
-    stop: CancellationToken,
-    /// Set by the second signal, which skips all remaining work, including the cleanup.
-    aborted: bool,
-    /// The client for the checks and the cleanup.
-    client: Client,
-    /// One client for each connection of the load phase and the workload.
-    clients: Vec<Client>,
-    records: Arc<BenchRecords>,
-}
-
 struct Measurement {
     /// The results of the load phase, unless it was skipped.
     load: Option<LoadReport>,
@@ -214,39 +188,17 @@ impl BenchCommand {
             clients.push(self.server.client()?.with_retries(Retries::AtMost(0)));
         }
 
-        let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
-        Ok(BenchSession {
-            signals,
-            stop: CancellationToken::new(),
-            aborted: false,
-            client,
-            clients,
-            records,
-        })
-    }
-
-    /// Deletes the records, unless the options ask to keep them.
-    async fn clean_up(&self, session: &mut BenchSession) -> anyhow::Result<()> {
-        if self.keep || self.no_load {
-            return Ok(());
-        }
-
-        session.delete().await.with_context(|| {
-            format!(
-                "benchmark records remain under {:?}; to delete them, run a short benchmark with \
-                 --replace",
-                self.prefix
-            )
-        })
+        let signals = BenchSignals::register()?;
+        Ok(BenchSession { signals, client, clients, records })
     }
 
     /// Checks that the benchmark will not overwrite any of the user's data.
     async fn check_prefix(&self, client: &Client, records: &BenchRecords) -> anyhow::Result<()> {
         if self.no_load {
-            return records.check_loaded(client).await;
+            return check_loaded(records, client).await;
         }
 
-        match records.inspect_prefix(client).await? {
+        match inspect_prefix(records, client).await? {
             PrefixContents::Nothing => Ok(()),
             PrefixContents::Records if self.replace => Ok(()),
             PrefixContents::Records => bail!(
@@ -269,8 +221,8 @@ impl BenchCommand {
     /// Loads the records and runs the workload. Returns `None` if a signal arrived before the
     /// workload started.
     async fn measure(&self, session: &mut BenchSession) -> anyhow::Result<Option<Measurement>> {
-        let load = if self.no_load { None } else { Some(session.load(self.records).await?) };
-        if session.stop.is_cancelled() {
+        let load = if self.no_load { None } else { Some(session.load().await?) };
+        if session.signals.is_interrupted() {
             return Ok(None);
         }
 
@@ -291,12 +243,27 @@ impl BenchCommand {
         Ok(Some(Measurement { load, outcome }))
     }
 
+    /// Deletes the records, unless the options ask to keep them.
+    async fn clean_up(&self, session: &mut BenchSession) -> anyhow::Result<()> {
+        if self.keep || self.no_load {
+            return Ok(());
+        }
+
+        session.delete().await.with_context(|| {
+            format!(
+                "benchmark records remain under {:?}; to delete them, run a short benchmark with \
+                 --replace",
+                self.prefix
+            )
+        })
+    }
+
     fn print_report(
         &self,
         session: &BenchSession,
         measured: Option<Measurement>,
     ) -> anyhow::Result<Exit> {
-        let interrupted = session.stop.is_cancelled();
+        let interrupted = session.signals.is_interrupted();
         let Some(Measurement { load, outcome }) = measured else {
             writeln!(io::stderr(), "interrupted while loading; nothing was measured")?;
             return Ok(Exit::Interrupted);
@@ -330,73 +297,18 @@ impl BenchCommand {
     }
 }
 
-impl BenchSession {
-    async fn load(&mut self, records: u64) -> anyhow::Result<LoadReport> {
-        let bar = bar::counted(records, "loading");
-        let started = Instant::now();
-        let stop = self.stop.clone();
-        let dataset = Arc::clone(&self.records);
-        let clients = self.clients.clone();
-
-        let loaded = self.await_with_signals(dataset.load(&clients, &bar, &stop)).await;
-        bar.finish_and_clear();
-        Ok(LoadReport::new(loaded?, started.elapsed()))
+fn parse_prefix(text: &str) -> Result<String, String> {
+    let chars = text.chars().count();
+    if chars == 0 {
+        return Err(
+            "the prefix must not be empty, because it would match every key in the store".into()
+        );
     }
-
-    async fn run(&mut self, plan: &BenchPlan) -> anyhow::Result<BenchOutcome> {
-        let bar = bar::with_status_message();
-        let stop = self.stop.clone();
-        let clients = self.clients.clone();
-
-        let outcome = self.await_with_signals(plan.run(&clients, &bar, &stop)).await;
-        bar.finish_and_clear();
-        outcome
+    if chars > PREFIX_CHARS_MAX {
+        return Err(format!("the prefix has {chars} characters; the limit is {PREFIX_CHARS_MAX}"));
     }
-
-    /// Deletes the loaded and inserted records. A signal interrupts the cleanup and leaves some
-    /// records behind.
-    async fn delete(&mut self) -> anyhow::Result<()> {
-        if self.aborted {
-            bail!("the cleanup was skipped");
-        }
-
-        let bar = bar::counted(self.records.count(), "deleting");
-        let deleted = tokio::select! {
-            deleted = self.records.delete(&self.client, &bar) => deleted,
-            _ = self.signals.next() => {
-                self.stop.cancel();
-                Err(FatalError::new(Exit::Interrupted, "interrupted while deleting").into())
-            }
-        };
-        bar.finish_and_clear();
-        deleted
+    if text.contains('\0') {
+        return Err("the prefix contains U+0000, which is not allowed in keys".into());
     }
-
-    /// Awaits `work` while handling signals. The first signal requests a graceful stop, and the
-    /// second one aborts the work.
-    async fn await_with_signals<T>(
-        &mut self,
-        work: impl Future<Output = anyhow::Result<T>>,
-    ) -> anyhow::Result<T> {
-        tokio::pin!(work);
-        loop {
-            tokio::select! {
-                biased;
-                _ = self.signals.next() => self.handle_signal()?,
-                done = &mut work => return done,
-            }
-        }
-    }
-
-    /// Stops the work gracefully after the first signal, and fails after the second signal.
-    fn handle_signal(&mut self) -> anyhow::Result<()> {
-        if self.stop.is_cancelled() {
-            self.aborted = true;
-            return Err(FatalError::new(Exit::Interrupted, "aborted by a second signal").into());
-        }
-
-        self.stop.cancel();
-        super::restore::warn("stopping; send a second signal to skip the cleanup")?;
-        Ok(())
-    }
+    Ok(text.to_owned())
 }

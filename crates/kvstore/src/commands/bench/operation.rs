@@ -53,19 +53,26 @@ pub(super) async fn perform(
             client.put(&key, records.value(random), &PutOptions::default()).await?;
             Ok(OperationCounts::default())
         }
-        OperationKind::Scan => {
-            let query = PageQuery {
-                start: Some(key),
-                prefix: Some(records.prefix().to_owned()),
-                page_entries_max: Some(random.random_range(1..=SCAN_ENTRIES_MAX)),
-                ..PageQuery::default()
-            };
-            let entries =
-                client.pages(&query).next_page().await?.map_or(0, |entries| entries.len());
-            Ok(OperationCounts { entries: entries as u64, retries: 0 })
-        }
+        OperationKind::Scan => scan(client, key, records, random).await,
         OperationKind::ReadModifyWrite => read_modify_write(client, &key, records, random).await,
     }
+}
+
+/// Reads one page with a random number of records, starting at `start`.
+async fn scan(
+    client: &Client,
+    start: Key,
+    records: &BenchRecords,
+    random: &mut impl Rng,
+) -> Result<OperationCounts, OperationFailure> {
+    let query = PageQuery {
+        start: Some(start),
+        prefix: Some(records.prefix().to_owned()),
+        page_entries_max: Some(random.random_range(1..=SCAN_ENTRIES_MAX)),
+        ..PageQuery::default()
+    };
+    let entries = client.pages(&query).next_page().await?.unwrap_or_default();
+    Ok(OperationCounts { entries: entries.len() as u64, retries: 0 })
 }
 
 /// Reads a record and writes it conditionally, retrying after a conflicting write.
@@ -78,7 +85,7 @@ async fn read_modify_write(
     let mut retries = RetryCounter::default();
     loop {
         let attempt = attempt(client, key, records.value(random)).await;
-        if let Some(result) = retries.record_attempt(attempt) {
+        if let NextStep::Finish(result) = retries.record_attempt(attempt) {
             return result;
         }
     }
@@ -113,28 +120,31 @@ struct RetryCounter {
     retries: u64,
 }
 
+enum NextStep {
+    Retry,
+    Finish(Result<OperationCounts, OperationFailure>),
+}
+
 impl RetryCounter {
-    /// Returns the result of the operation after an attempt, or `None` if it should be retried.
     fn record_attempt(
         &mut self,
         attempt: Result<ReadModifyWriteOutcome, OperationFailure>,
-    ) -> Option<Result<OperationCounts, OperationFailure>> {
+    ) -> NextStep {
         let retries = self.retries;
-        let attempts = retries + 1;
+        let is_last_attempt = retries + 1 >= ATTEMPTS_MAX;
 
-        match attempt {
-            Ok(ReadModifyWriteOutcome::Succeeded) => {
-                Some(Ok(OperationCounts { retries, entries: 0 }))
+        let result = match attempt {
+            Ok(ReadModifyWriteOutcome::Succeeded) => Ok(OperationCounts { retries, entries: 0 }),
+            Ok(ReadModifyWriteOutcome::Conflict) if is_last_attempt => {
+                Err(OperationFailure::too_many_conflicts(retries))
             }
             Ok(ReadModifyWriteOutcome::Conflict) => {
-                if attempts >= ATTEMPTS_MAX {
-                    return Some(Err(OperationFailure::too_many_conflicts(retries)));
-                }
                 self.retries += 1;
-                None
+                return NextStep::Retry;
             }
-            Err(failure) => Some(Err(OperationFailure { retries, ..failure })),
-        }
+            Err(failure) => Err(OperationFailure { retries, ..failure }),
+        };
+        NextStep::Finish(result)
     }
 }
 
@@ -180,7 +190,10 @@ mod tests {
     ) -> Result<OperationCounts, OperationFailure> {
         let mut retries = RetryCounter::default();
         (1..)
-            .find_map(|attempt| retries.record_attempt(outcomes(attempt)))
+            .find_map(|attempt| match retries.record_attempt(outcomes(attempt)) {
+                NextStep::Retry => None,
+                NextStep::Finish(result) => Some(result),
+            })
             .expect("the retries terminate")
     }
 

@@ -6,10 +6,7 @@
 //! from the scheduled time, so it includes the wait for a free connection. This avoids coordinated
 //! omission (Gil Tene, "How NOT to Measure Latency").
 //!
-//! Each connection has one worker task, which calls `next` before every operation. In an open loop,
-//! a pacing thread releases operation `n` at `n / rate` seconds by adding a permit to a semaphore.
-//! A worker takes any permit and then the next operation number, from which it computes the
-//! scheduled time. Permits accumulate while all workers are busy.
+//! Each connection has one worker task, which calls `next` before every operation.
 
 use std::{
     sync::{
@@ -21,10 +18,11 @@ use std::{
 };
 
 use anyhow::Context;
-use tokio::sync::Semaphore;
+
+use super::backlog::Backlog;
 
 /// How long after the time limit overdue operations may still be sent.
-const GRACE: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// The longest time that the pacing thread sleeps at once.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 
@@ -43,17 +41,13 @@ pub(super) struct Pacer {
     rate: Option<f64>,
     /// The number of the next operation, counting from 0.
     next_number: AtomicU64,
-    /// In an open loop, has one permit for each operation that is due but has not started. In both
-    /// kinds of loop, a closed semaphore means that the run has been stopped.
-    due: Semaphore,
-    /// The number of operations that have become due.
-    released: AtomicU64,
-    /// The number of due operations that have started.
-    started: AtomicU64,
+    /// The operations of an open loop whose scheduled time has come. In both kinds of loop, closing
+    /// the backlog stops the run.
+    backlog: Backlog,
 }
 
 impl Pacer {
-    /// Starts the schedule. In an open loop, a dedicated thread releases the operations, because
+    /// Starts the schedule. In an open loop, a dedicated thread keeps the schedule, because
     /// Tokio's timer has only millisecond resolution.
     pub(super) fn start(
         limit: RunLimit,
@@ -65,16 +59,14 @@ impl Pacer {
             limit,
             rate,
             next_number: AtomicU64::new(0),
-            due: Semaphore::new(0),
-            released: AtomicU64::new(0),
-            started: AtomicU64::new(0),
+            backlog: Backlog::new(),
         });
 
         if let Some(rate) = rate {
             let pacer = Arc::clone(&pacer);
             thread::Builder::new()
                 .name("pace".into())
-                .spawn(move || pacer.release(rate, workers))
+                .spawn(move || pacer.run_schedule(rate, workers))
                 .context("failed to start the pacing thread")?;
         }
         Ok(pacer)
@@ -96,28 +88,26 @@ impl Pacer {
     }
 
     async fn next_in_open_loop(&self, rate: f64) -> Option<Instant> {
-        // A permit stands for one operation, so it must not return to the semaphore.
-        let permit = self.due.acquire().await.ok()?;
-        permit.forget();
+        self.backlog.wait_for_operation().await.ok()?;
 
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
-        let due_after = due_time(number, rate);
-        if self.is_over(number, due_after) || self.is_past_grace_period() {
+        let scheduled = scheduled_offset(number, rate);
+        if self.is_over(number, scheduled) || self.is_past_grace_period() {
             return None;
         }
 
-        self.started.fetch_add(1, Ordering::Relaxed);
-        Some(self.start + due_after)
+        self.backlog.count_as_sent();
+        Some(self.start + scheduled)
     }
 
     /// Prevents any further operations from starting.
     pub(super) fn stop(&self) {
-        self.due.close();
+        self.backlog.close();
     }
 
     /// Returns the number of operations that were due but never sent.
     pub(super) fn unsent(&self) -> u64 {
-        self.released.load(Ordering::Relaxed).saturating_sub(self.started.load(Ordering::Relaxed))
+        self.backlog.unsent()
     }
 
     pub(super) fn elapsed(&self) -> Duration {
@@ -127,7 +117,7 @@ impl Pacer {
     /// Returns whether the run ends before the operation with this number, which would start
     /// `offset` after the start of the run.
     fn is_over(&self, number: u64, offset: Duration) -> bool {
-        let is_stopped = self.due.is_closed();
+        let is_stopped = self.backlog.is_closed();
         let has_reached_limit = match self.limit {
             RunLimit::Operations(operations) => number >= operations,
             RunLimit::Time(time) => offset >= time,
@@ -136,41 +126,35 @@ impl Pacer {
     }
 
     fn is_past_grace_period(&self) -> bool {
-        matches!(self.limit, RunLimit::Time(time) if self.start.elapsed() > time + GRACE)
+        matches!(self.limit, RunLimit::Time(time) if self.start.elapsed() > time + GRACE_PERIOD)
     }
 
-    /// Releases each operation when it is due. At the end, adds one extra permit for each worker,
-    /// so that every worker wakes up, draws a number beyond the limit and exits.
-    fn release(&self, rate: f64, workers: usize) {
+    /// The pacing thread, which adds each operation to the backlog at its scheduled time.
+    fn run_schedule(&self, rate: f64, workers: usize) {
         let mut number = 0;
-        while self.wait_until_due(number, rate) {
-            self.released.fetch_add(1, Ordering::Relaxed);
-            self.due.add_permits(1);
-            number += 1;
-        }
-
-        self.due.add_permits(workers);
-    }
-
-    /// Sleeps until the operation with this number is due. Returns `false` if the run ends first.
-    fn wait_until_due(&self, number: u64, rate: f64) -> bool {
-        let due_after = due_time(number, rate);
-        while !self.is_over(number, due_after) {
-            let remaining = due_after.saturating_sub(self.start.elapsed());
-            if remaining.is_zero() {
-                return true;
+        loop {
+            let scheduled = scheduled_offset(number, rate);
+            if self.is_over(number, scheduled) {
+                break;
             }
 
-            // The loop handles spurious wakeups. The cap on the sleep ensures that a stop is
-            // noticed promptly.
-            thread::park_timeout(remaining.min(SLEEP_MAX));
+            let remaining = scheduled.saturating_sub(self.start.elapsed());
+            if remaining.is_zero() {
+                self.backlog.add_operation();
+                number += 1;
+            } else {
+                // The cap on the sleep ensures that a stop is noticed promptly.
+                thread::park_timeout(remaining.min(SLEEP_MAX));
+            }
         }
-        false
+
+        // Each worker then draws a number beyond the limit and exits.
+        self.backlog.wake_workers(workers);
     }
 }
 
-/// Returns how long after the start of the run the operation with this number is due.
-fn due_time(number: u64, rate: f64) -> Duration {
+/// Returns how long after the start of the run the operation with this number is scheduled.
+fn scheduled_offset(number: u64, rate: f64) -> Duration {
     Duration::from_secs_f64(number as f64 / rate)
 }
 
@@ -202,9 +186,12 @@ mod tests {
         let pacer = Pacer::start(RunLimit::Operations(100), Some(1_000.0), 1).expect("a thread");
         let started = collect_start_times(&pacer);
         for (number, from) in (0..).zip(&started) {
-            assert_eq!(*from, pacer.start + due_time(number, 1_000.0), "{number}");
+            assert_eq!(*from, pacer.start + scheduled_offset(number, 1_000.0), "{number}");
         }
-        assert!(pacer.elapsed() >= due_time(99, 1_000.0), "the last operation started early");
+        assert!(
+            pacer.elapsed() >= scheduled_offset(99, 1_000.0),
+            "the last operation started early"
+        );
     }
 
     #[test]

@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     distribution::KeyChooser,
+    kind_report::format_micros,
     operation::perform,
     pacer::{Pacer, RunLimit},
     records::BenchRecords,
-    report::format_micros,
     stats::{BenchOutcome, BenchStats},
     workload::Workload,
 };

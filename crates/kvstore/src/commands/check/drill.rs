@@ -18,7 +18,7 @@ use serde_json::json;
 
 use super::report::{FindingPrinter, exit_for, print_summary};
 use crate::{
-    commands::{restore::download, temporary_dir::TemporaryDir},
+    commands::{archive_download::ArchiveDownload, temporary_dir::TemporaryDir},
     error::FatalError,
     exit::Exit,
     terminal::output,
@@ -31,12 +31,13 @@ pub(super) async fn run(
     started: Instant,
 ) -> anyhow::Result<Exit> {
     let temporary = TemporaryDir::create("kvstore-drill-", temp_dir)?;
-    let latest = RestoreRequest::default();
-    let omitted_deletions = [];
-    let downloaded =
-        download(location, latest, &omitted_deletions, temporary.path(), &mut observer.progress)
-            .await?;
-    let restored = downloaded.map_err(FatalError::from)?;
+    let download = ArchiveDownload {
+        location,
+        request: RestoreRequest::default(),
+        omitted_deletions: &[],
+        data_dir: temporary.path(),
+    };
+    let restored = download.run(&mut observer.progress).await.map_err(FatalError::from)?;
     let finished = restored.sink.finish(&restored.point, TokenPolicy::Drop);
     let position = finished.map_err(FatalError::from)?.position;
 

@@ -9,7 +9,10 @@ use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 use kvstore_text::escape;
 use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
 
-use crate::{exit::Exit, terminal::progress::TerminalProgress};
+use crate::{
+    exit::Exit,
+    terminal::{output::OutputArgs, progress::TerminalProgress},
+};
 
 /// Prints each finding as soon as it is reported.
 pub(super) struct FindingPrinter {
@@ -18,10 +21,20 @@ pub(super) struct FindingPrinter {
     pub(super) findings: u64,
     pub(super) processed: ProgressAmount,
     /// The first error that occurred while writing to stdout.
-    pub(super) output_error: Option<io::Error>,
+    output_error: Option<io::Error>,
 }
 
 impl FindingPrinter {
+    pub(super) fn new(progress: TerminalProgress, output_args: &OutputArgs) -> Self {
+        Self {
+            progress,
+            is_json: output_args.is_json(),
+            findings: 0,
+            processed: ProgressAmount::default(),
+            output_error: None,
+        }
+    }
+
     /// Restarts the progress display for the phase that checks records.
     pub(super) fn begin_record_phase(&mut self) {
         // `CheckObserver::progress` sets the real total.

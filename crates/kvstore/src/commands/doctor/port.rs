@@ -1,6 +1,10 @@
-//! Checks whether the listen addresses are free, in use by kvstore, or in use by another program.
+//! Checks whether the HTTP address is free, in use by kvstore, or in use by another program.
 
-use std::{io::ErrorKind, net::TcpListener, time::Duration};
+use std::{
+    io::{self, ErrorKind},
+    net::{SocketAddr, TcpListener},
+    time::Duration,
+};
 
 use kvstore_client::{Client, ClientError, ClientOptions, Health};
 
@@ -11,74 +15,48 @@ use crate::{
 };
 
 const CHECK: &str = "port";
-const REDIS_CHECK: &str = "redis-port";
 /// Limits the wait for a health response, because the process that owns the port may never respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the diagnosis and, if a kvstore server is running at the address, its health.
-pub(super) async fn diagnose(settings: &ServerSettings) -> (Diagnosis, Option<Health>) {
+pub(super) struct PortCheck {
+    pub(super) diagnosis: Diagnosis,
+    /// The health of the kvstore server that is running at the address, if there is one.
+    pub(super) server_health: Option<Health>,
+}
+
+pub(super) async fn diagnose(settings: &ServerSettings) -> PortCheck {
     let listen = settings.listen;
     // `bind` sets `SO_REUSEADDR`, as the server does, so lingering connections of a stopped server
     // do not cause an error.
-    let error = match TcpListener::bind(listen) {
-        Ok(_) => return (Diagnosis::ok(CHECK, format!("{listen} is free")), None),
-        Err(error) => error,
+    let diagnosis = match TcpListener::bind(listen) {
+        Ok(_) => Diagnosis::ok(CHECK, format!("{listen} is free")),
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            return diagnose_in_use(settings).await;
+        }
+        Err(error) => diagnose_bind_error(listen, &error),
     };
+    PortCheck { diagnosis, server_health: None }
+}
 
-    if error.kind() == ErrorKind::AddrInUse {
-        return diagnose_in_use(settings).await;
-    }
-
-    let diagnosis = match error.kind() {
-        ErrorKind::AddrNotAvailable => Diagnosis::problem(
-            CHECK,
-            format!("no network interface of this machine has the address {}", listen.ip()),
-            "choose another address with --listen",
-        ),
+fn diagnose_bind_error(listen: SocketAddr, error: &io::Error) -> Diagnosis {
+    match error.kind() {
+        ErrorKind::AddrNotAvailable => {
+            let detail =
+                format!("no network interface of this machine has the address {}", listen.ip());
+            Diagnosis::problem(CHECK, detail, "choose another address with --listen")
+        }
         ErrorKind::PermissionDenied => {
             let detail = format!("this user may not listen on {listen}");
             Diagnosis::problem(CHECK, detail, "choose a port from 1024 up with --listen")
         }
-        _ => Diagnosis::problem(
-            CHECK,
-            format!("cannot listen on {listen}: {error}"),
-            "choose another address with --listen",
-        ),
-    };
-    (diagnosis, None)
-}
-
-/// Checks the address of the Redis listener, if there is one. `is_serving` is whether a kvstore
-/// server is running at the HTTP address.
-pub(super) fn diagnose_redis(settings: &ServerSettings, is_serving: bool) -> Option<Diagnosis> {
-    let address = settings.redis_address()?;
-    let error = match TcpListener::bind(address) {
-        Ok(_) => return Some(Diagnosis::ok(REDIS_CHECK, format!("{address} is free"))),
-        Err(error) => error,
-    };
-
-    let advice = "choose another address with --redis-listen";
-    if error.kind() != ErrorKind::AddrInUse {
-        let detail = format!("cannot listen on {address}: {error}");
-        return Some(Diagnosis::problem(REDIS_CHECK, detail, advice));
+        _ => {
+            let detail = format!("cannot listen on {listen}: {error}");
+            Diagnosis::problem(CHECK, detail, "choose another address with --listen")
+        }
     }
-
-    let holder = proc::holder_of_port(address.port());
-    let by = holder.as_ref().map_or(String::new(), |process| format!(" by {process}"));
-    let detail = format!("{address} is in use{by}");
-
-    // The port is fine if the process that listens on it is the running kvstore server. Another
-    // user's process cannot be identified, so both lookups return `None` for that user's server.
-    // This also counts as a match.
-    let is_held_by_server = is_serving && holder == proc::holder_of_port(settings.listen.port());
-    Some(if is_held_by_server {
-        Diagnosis::ok(REDIS_CHECK, detail)
-    } else {
-        Diagnosis::problem(REDIS_CHECK, detail, format!("stop that process, or {advice}"))
-    })
 }
 
-async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, Option<Health>) {
+async fn diagnose_in_use(settings: &ServerSettings) -> PortCheck {
     let listen = settings.listen;
     let holder_note =
         proc::holder_of_port(listen.port()).map_or(String::new(), |process| format!(", {process}"));
@@ -87,11 +65,14 @@ async fn diagnose_in_use(settings: &ServerSettings) -> (Diagnosis, Option<Health
     let Ok(Ok(health)) = response else {
         let detail = format!("{listen} is in use by another program{holder_note}");
         let advice = "stop that process, or choose another address with --listen";
-        return (Diagnosis::problem(CHECK, detail, advice), None);
+        return PortCheck {
+            diagnosis: Diagnosis::problem(CHECK, detail, advice),
+            server_health: None,
+        };
     };
 
     let diagnosis = evaluate_health(&health, &format!("{listen}{holder_note}"));
-    (diagnosis, Some(health))
+    PortCheck { diagnosis, server_health: Some(health) }
 }
 
 /// `location` names the address of the running server and, if it is known, its process.

@@ -2,7 +2,7 @@
 
 use super::diagnosis::Diagnosis;
 use crate::{
-    serve::tls::{CertificateValidity, TlsIdentity},
+    serve::tls::{CertificateFiles, CertificateValidity, TlsIdentity},
     settings::ServerSettings,
 };
 
@@ -12,7 +12,8 @@ const CHECK: &str = "tls";
 pub(super) fn diagnose(settings: &ServerSettings) -> Option<Diagnosis> {
     let (certificate, key) = settings.certificate()?;
     let path = certificate.display();
-    let identity = match TlsIdentity::read(certificate, key, settings.ca_file.as_deref()) {
+    let files = CertificateFiles::new(certificate, key).with_ca_file(settings.ca_file.as_deref());
+    let identity = match TlsIdentity::read(files) {
         Ok(identity) => identity,
         Err(reason) => {
             let advice = "specify a certificate with --tls-cert, and its key with --tls-key";

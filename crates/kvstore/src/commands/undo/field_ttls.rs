@@ -1,26 +1,20 @@
-//! Copies a hash with field TTLs, which only appends can store.
+//! Copies a hash with field TTLs, which only append requests can store.
 //!
-//! A small hash keeps its fields in its entry, which is called the head. A paged hash stores them
-//! outside the head. In both cases, the fields are appended to a hidden copy on the server, and a
-//! final commit request moves that copy to the key. The random ID `stage` names the hidden copy.
+//! The fields are appended to a hidden copy on the server, and a final commit request moves that
+//! copy to the key. The random ID `stage` names the hidden copy.
 //!
-//! Fields keep expiring in the hidden copy. The copy disappears with its last field, and a small
-//! copy becomes a JSON object when its last TTL is gone. The next request would then fail. There
-//! are therefore two methods:
-//!
-//! - `copy_small` appends all fields at once and commits. It gives up if expiry interferes.
-//! - `copy_paged` handles paged hashes and the hashes that `copy_small` gave up on. It first
-//!   appends a placeholder field, which keeps the copy alive and paged until the commit removes
-//!   that field.
+//! Fields keep expiring in the hidden copy, and a request fails if the copy has lost its last TTL.
+//! A placeholder field prevents that, but it makes the server store the hash in pages. A small hash
+//! is therefore first copied without a placeholder.
+
+use std::sync::atomic::AtomicBool;
 
 use anyhow::ensure;
-use bytes::Bytes;
 use kvstore_client::{AppendOptions, Client, ClientError, CollectionSummary};
-use kvstore_service::{ElementsOutcome, ElementsQuery, FieldDeadline, Session, has_field_ttls};
+use kvstore_service::{ElementsOutcome, ElementsQuery, Session};
 use kvstore_storage::{Clock as _, SystemClock};
 use kvstore_transfer::{AppendTarget, IMPORT_BATCH_ITEMS_MAX, NamedKey};
-use kvstore_types::{CollectionKind, Entry, MediaType, Timestamp};
-use serde::Deserialize;
+use kvstore_types::{CollectionKind, Entry, MediaType};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::collections::{
@@ -30,67 +24,30 @@ use super::collections::{
 
 /// The longest pause between two requests. The hidden copy expires after an hour.
 const PAUSE_MICROS_MAX: i64 = 30 * 60 * 1_000_000;
-
-/// The head of a small hash. Each element is a field, its value and an optional deadline.
-#[derive(Deserialize)]
-struct InlineHead<'a> {
-    #[serde(borrow)]
-    elements: Vec<Vec<&'a RawValue>>,
-}
-
-pub(super) fn uses_field_ttls(entry: &Entry) -> bool {
-    entry.value.as_ref().is_some_and(|head| has_field_ttls(entry.media_type.as_ref(), head))
-}
-
-/// Converts a small hash to a JSON object if all of its fields with TTLs have expired. Returns
-/// `None` if no other field remains. Any other entry is returned as it is.
-pub(super) fn without_expired_ttls(entry: Entry, now: Timestamp) -> Option<Entry> {
-    let Some(members) = lasting_members(&entry, now) else { return Some(entry) };
-    if members.is_empty() {
-        return None;
-    }
-
-    let object = Bytes::from(format!("{{{}}}", members.join(",")));
-    Some(Entry { value: Some(object), media_type: Some(MediaType::json()), ..entry })
-}
-
-/// Returns the fields without a TTL as members of a JSON object, if the entry is a small hash in
-/// which all other fields have expired. `None` means that the entry must be copied unchanged.
-fn lasting_members(entry: &Entry, now: Timestamp) -> Option<Vec<String>> {
-    if !uses_field_ttls(entry) {
-        return None;
-    }
-    // The head of a paged hash has no `elements`, so parsing fails for such a hash.
-    let head: InlineHead<'_> = serde_json::from_slice(entry.value.as_ref()?).ok()?;
-
-    let mut members = Vec::new();
-    for element in &head.elements {
-        match element.as_slice() {
-            [field, value] => members.push(format!("{field}:{value}")),
-            [_, _, deadline] if parse_deadline(deadline)?.has_passed(now) => {}
-            _ => return None,
-        }
-    }
-    Some(members)
-}
-
-fn parse_deadline(json: &RawValue) -> Option<FieldDeadline> {
-    let digits: &str = serde_json::from_str(json.get()).ok()?;
-    FieldDeadline::from_millis(digits.parse().ok()?)
-}
-
-/// Returns the time of a clock that keeps running while the machine is suspended.
-fn wall_micros() -> i64 {
-    SystemClock::default().wall().as_micros()
-}
+const PAST_DEADLINE: &str = "0";
+const BAD_REQUEST: u16 = 400;
+const CONFLICT: u16 = 409;
 
 /// The copy of one hash to a server.
 pub(super) struct HashCopy<'a> {
     pub(super) source: &'a Session<'a>,
+    /// The entry of the hash in `source`.
     pub(super) head: &'a Entry,
     pub(super) client: &'a Client,
     pub(super) to: &'a NamedKey,
     pub(super) overwrites: bool,
+}
+
+enum SmallCopyOutcome {
+    Finished(CollectionCopyOutcome),
+    /// The hidden copy lost its last TTL between two requests.
+    NeedsPlaceholder,
+}
+
+struct FieldsPage {
+    /// A JSON array of fields.
+    fields: Box<RawValue>,
+    next_cursor: Option<String>,
 }
 
 impl HashCopy<'_> {
@@ -103,78 +60,91 @@ impl HashCopy<'_> {
         let head = self.head.value.as_deref().unwrap_or_default();
         let is_small = CollectionSummary::of(content_type, head).is_some_and(|it| !it.is_paged);
 
-        if is_small && let Some(outcome) = self.copy_small().await? {
-            return Ok(outcome);
+        if !is_small {
+            return self.copy_with_placeholder().await;
         }
-        self.copy_paged().await
+
+        match self.copy_small().await? {
+            SmallCopyOutcome::Finished(outcome) => Ok(outcome),
+            SmallCopyOutcome::NeedsPlaceholder => self.copy_with_placeholder().await,
+        }
     }
 
-    /// Copies the hash without a placeholder, so that it stays small. Returns `None` if its last
-    /// field with a TTL has expired on the way.
-    async fn copy_small(&self) -> anyhow::Result<Option<CollectionCopyOutcome>> {
-        let Some((fields, _)) = self.read_page(None).await? else { return Ok(Some(Expired)) };
+    /// Appends all fields at once and commits them.
+    async fn copy_small(&self) -> anyhow::Result<SmallCopyOutcome> {
+        let Some(page) = self.read_page(None).await? else {
+            return Ok(SmallCopyOutcome::Finished(Expired));
+        };
         let stage = new_idempotency_key()?;
 
-        let length = match self.append(&fields, &staged_options(&stage)?).await {
-            // The request had to be divided, and its first half has become a JSON object.
-            Err(error) if error.status() == Some(409) => return Ok(None),
-            result => result?,
-        };
-        if length == 0 {
-            return Ok(Some(Expired));
+        match self.append(&page.fields, &staged_options(&stage)?).await {
+            Ok(0) => return Ok(SmallCopyOutcome::Finished(Expired)),
+            Ok(_) => {}
+            // The client split a large append, and the last TTL ended between the parts.
+            Err(error) if error.status() == Some(CONFLICT) => {
+                return Ok(SmallCopyOutcome::NeedsPlaceholder);
+            }
+            Err(error) => return Err(error.into()),
         }
 
+        let no_fields = serde_json::from_str("[]")?;
         let options = commit_options(&stage, self.head, self.to, self.overwrites)?;
-        match self.append(serde_json::from_str("[]")?, &options).await {
-            Ok(_) => Ok(Some(Copied)),
-            // The hidden copy has disappeared or become a JSON object since the append.
-            Err(error) if matches!(error.status(), Some(400 | 409)) => Ok(None),
+        match self.append(no_fields, &options).await {
+            Ok(_) => Ok(SmallCopyOutcome::Finished(Copied)),
+            // The last TTL has ended since the append.
+            Err(error) if matches!(error.status(), Some(BAD_REQUEST | CONFLICT)) => {
+                Ok(SmallCopyOutcome::NeedsPlaceholder)
+            }
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn copy_paged(&self) -> anyhow::Result<CollectionCopyOutcome> {
+    /// Appends a placeholder field and then the pages, and commits them without the placeholder.
+    async fn copy_with_placeholder(&self) -> anyhow::Result<CollectionCopyOutcome> {
         let stage = new_idempotency_key()?;
+        // The ID is random, so no real field has this name.
         let placeholder = stage.as_str();
-        let mut previous_request = wall_micros();
+
+        let mut previous_request_start = wall_micros();
         self.append(&to_raw_value(&[[placeholder, ""]])?, &staged_options(&stage)?).await?;
 
         let mut cursor = None;
-        loop {
-            let Some((fields, next)) = self.read_page(cursor).await? else { return Ok(Expired) };
-            let request = wall_micros();
-            let length = self.append(&fields, &staged_options(&stage)?).await?;
+        let staged_fields = loop {
+            let Some(page) = self.read_page(cursor).await? else { return Ok(Expired) };
 
-            // Expiring fields shorten the copy, so its length cannot show that it is complete.
-            // Check instead that the copy had no time to expire. `pause` runs from the start of the
-            // previous request to the end of this request, so it is at least as long as the gap
-            // that the server saw.
-            let pause = wall_micros() - previous_request;
-            ensure!(pause < PAUSE_MICROS_MAX, expired_copy(&self.to.key));
-            previous_request = request;
+            let request_start = wall_micros();
+            let staged_fields = self.append(&page.fields, &staged_options(&stage)?).await?;
+            self.ensure_copy_survived_since(previous_request_start)?;
+            previous_request_start = request_start;
 
-            cursor = next;
+            cursor = page.next_cursor;
             if cursor.is_none() {
-                let has_only_placeholder = length == 1;
-                if has_only_placeholder {
-                    return Ok(Expired);
-                }
-                break;
+                break staged_fields;
             }
+        };
+
+        let has_only_placeholder = staged_fields == 1;
+        if has_only_placeholder {
+            return Ok(Expired);
         }
 
-        // A deadline in the past removes the placeholder in the same write.
-        let removal = to_raw_value(&[[placeholder, "", "0"]])?;
+        // A deadline in the past removes the placeholder in the same write as the commit.
+        let removal = to_raw_value(&[[placeholder, "", PAST_DEADLINE]])?;
         let options = commit_options(&stage, self.head, self.to, self.overwrites)?;
-        let length = self.append(&removal, &options).await?;
-        Ok(if length > 0 { Copied } else { Expired })
+        let committed_fields = self.append(&removal, &options).await?;
+        Ok(if committed_fields > 0 { Copied } else { Expired })
     }
 
-    /// Returns a JSON array of fields and the next cursor, or `None` if the hash has expired.
-    async fn read_page(
-        &self,
-        cursor: Option<String>,
-    ) -> anyhow::Result<Option<(Box<RawValue>, Option<String>)>> {
+    /// Fails if the hidden copy may have expired as a whole since an earlier request started. Its
+    /// length cannot reveal that, because expiring fields shorten the copy too.
+    fn ensure_copy_survived_since(&self, request_start: i64) -> anyhow::Result<()> {
+        let pause = wall_micros() - request_start;
+        ensure!(pause < PAUSE_MICROS_MAX, expired_copy(&self.to.key));
+        Ok(())
+    }
+
+    /// Returns `None` if the hash has expired.
+    async fn read_page(&self, cursor: Option<String>) -> anyhow::Result<Option<FieldsPage>> {
         let mut query = ElementsQuery::new(IMPORT_BATCH_ITEMS_MAX);
         query.cursor = cursor;
         query.with_field_ttls = true;
@@ -182,7 +152,7 @@ impl HashCopy<'_> {
         let outcome = self.source.read_elements(&self.head.key, query).await?;
         let ElementsOutcome::Page(page) = outcome else { return Ok(None) };
         let fields = serde_json::from_slice(&Vec::from_iter(page.json_chunks()).concat())?;
-        Ok(Some((fields, page.next)))
+        Ok(Some(FieldsPage { fields, next_cursor: page.next }))
     }
 
     /// Returns the number of fields after the append.
@@ -191,8 +161,13 @@ impl HashCopy<'_> {
             client: self.client,
             key: &self.to.key,
             kind: CollectionKind::Hash,
-            has_written: &false.into(),
+            has_written: &AtomicBool::new(false),
         };
         Ok(target.append(fields, options).await?.length)
     }
+}
+
+/// Returns the time of a clock that keeps running while the machine is suspended.
+fn wall_micros() -> i64 {
+    SystemClock::default().wall().as_micros()
 }

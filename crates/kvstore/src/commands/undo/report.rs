@@ -11,9 +11,8 @@ use kvstore_types::{CollectionKind, Entry, Key};
 use serde_json::json;
 
 use crate::{
-    commands::restore::warn,
     limits::{UNDO_KEPT_KEYS_MAX, UNDO_KEPT_KEYS_SHOWN_MAX},
-    terminal::output::{self, counted},
+    terminal::output::{self, counted, warn},
 };
 
 #[derive(Default)]
@@ -48,6 +47,12 @@ impl UndoReport {
             self.kept_keys.push_back(key.clone());
         }
         self.kept_keys.truncate(UNDO_KEPT_KEYS_MAX);
+    }
+
+    /// Records that `key` cannot be copied, and warns about it.
+    pub(super) fn fail(&mut self, key: &Key, reason: &str) -> io::Result<()> {
+        self.failed += 1;
+        warn(&format!("cannot copy {key:?}: {reason}"))
     }
 
     pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {

@@ -15,7 +15,7 @@ use kvstore_types::{
     redis_names::{database_prefix, is_shortened, split_database},
 };
 
-use crate::commands::restore::warn;
+use crate::terminal::output::warn;
 
 pub(super) struct UndoSelection {
     /// The prefix of the stored keys, including that of the database.

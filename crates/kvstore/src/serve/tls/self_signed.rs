@@ -15,7 +15,7 @@ use rustls::{
     server::ParsedCertificate,
 };
 
-use super::identity::{TlsIdentity, seconds_now};
+use super::{files::CertificateFiles, identity::TlsIdentity, loaded::seconds_now};
 
 /// The validity period. Browsers reject certificates that are valid for longer.
 const VALIDITY: Duration = Duration::from_secs(397 * 86_400);
@@ -56,7 +56,9 @@ impl SelfSigned {
             return Ok(Self { certificate, key, is_new: false });
         }
 
-        let pem = generate(&[names, host.as_slice()].concat())
+        let mut all_names = names.to_vec();
+        all_names.extend(host);
+        let pem = generate(&all_names)
             .map_err(|error| format!("cannot generate a self-signed certificate: {error}"))?;
 
         let files = Self { certificate, key, is_new: true };
@@ -81,8 +83,9 @@ struct GeneratedPem {
 }
 
 fn is_usable(certificate: &Path, key: &Path, names: &[String]) -> bool {
-    let ca_file = None;
-    let Ok(identity) = TlsIdentity::read(certificate, key, ca_file) else { return false };
+    let Ok(identity) = TlsIdentity::read(CertificateFiles::new(certificate, key)) else {
+        return false;
+    };
     let expires_soon = identity.not_after() <= seconds_now() + REMAINING_VALIDITY_MIN.as_secs();
     if expires_soon {
         return false;

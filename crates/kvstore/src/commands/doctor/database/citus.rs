@@ -1,0 +1,69 @@
+//! Checks the workers of a database that is distributed with Citus.
+
+use kvstore_postgres::{CitusWorker, DatabaseFacts, WorkerFacts};
+
+use super::{
+    clock::CLOCK_SKEW_MAX,
+    transactions::{diagnose_commits, diagnose_snapshots},
+};
+use crate::commands::doctor::diagnosis::{Diagnosis, DiagnosisLevel};
+
+const WORKER: &str = "worker";
+
+pub(super) fn diagnose_workers(coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
+    match &coordinator.workers {
+        Ok(workers) => {
+            workers.iter().flat_map(|worker| diagnose_worker(worker, coordinator)).collect()
+        }
+        Err(error) => {
+            let detail = format!("cannot examine the Citus workers: {error}");
+            vec![Diagnosis::problem(WORKER, detail, "check that every worker responds")]
+        }
+    }
+}
+
+/// Returns one diagnosis for each fault of a worker, or a single "ok" if it has no faults.
+fn diagnose_worker(worker: &CitusWorker, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
+    let mut faults = Vec::new();
+    if let Some(detail) = worker.problem() {
+        let advice = "repair the worker or promote its standby, because requests for its keys fail";
+        faults.push(Diagnosis::problem(WORKER, detail, advice));
+    }
+
+    let Ok(facts) = &worker.facts else { return faults };
+    for diagnosis in worker_checks(facts, coordinator) {
+        if diagnosis.level != DiagnosisLevel::Ok {
+            let detail = format!("on {}, {}", worker.address, diagnosis.detail);
+            faults.push(Diagnosis { check: WORKER, detail, ..diagnosis });
+        }
+    }
+
+    if faults.is_empty() {
+        let detail = format!("the worker {} responds, and its commits are durable", worker.address);
+        return vec![Diagnosis::ok(WORKER, detail)];
+    }
+    faults
+}
+
+fn worker_checks(facts: &WorkerFacts, coordinator: &DatabaseFacts) -> Vec<Diagnosis> {
+    let mut checks = vec![
+        diagnose_commits(&facts.fsync, &facts.full_page_writes, &facts.synchronous_commit),
+        diagnose_snapshots(facts.snapshot_transactions, facts.snapshot_seconds),
+    ];
+
+    // `diagnose_commits` already reports the value `off`, so that value gets no second warning.
+    let differs = facts.synchronous_commit != coordinator.synchronous_commit;
+    if differs && facts.synchronous_commit != "off" {
+        let detail =
+            "synchronous_commit differs from the coordinator's setting, which kvstore uses";
+        checks.push(Diagnosis::warning(WORKER, detail, "use the same setting on all servers"));
+    }
+
+    if facts.clock_skew > CLOCK_SKEW_MAX {
+        let detail =
+            format!("the clock differs from the coordinator's by {:.1?}", facts.clock_skew);
+        let advice = "synchronize both clocks, or keys expire early or late";
+        checks.push(Diagnosis::warning(WORKER, detail, advice));
+    }
+    checks
+}

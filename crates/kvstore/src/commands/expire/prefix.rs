@@ -1,0 +1,109 @@
+//! Changes the TTL of all keys with a prefix, for `kvstore expire --prefix`.
+
+use futures_util::{StreamExt as _, stream};
+use kvstore_client::{Client, ClientError, Entry, PageQuery, Pages, PatchOptions};
+use kvstore_transfer::{ProgressAmount, ProgressTotal, ProgressUnit};
+use kvstore_types::{Condition, Edit, Expiry};
+
+use crate::{
+    client_args::hints::explain,
+    limits::EXPIRE_REQUESTS_MAX,
+    terminal::progress::{ProgressMode, TerminalProgress},
+};
+
+const NOT_FOUND: u16 = 404;
+const PRECONDITION_FAILED: u16 = 412;
+
+pub(super) struct PrefixExpiry<'a> {
+    pub(super) client: &'a Client,
+    pub(super) prefix: &'a str,
+    pub(super) ttl: Expiry,
+    /// Whether keys that already have a TTL are left unchanged.
+    pub(super) if_no_ttl: bool,
+}
+
+/// The numbers of keys that a change to a prefix has affected.
+#[derive(Default)]
+pub(super) struct ExpireTotals {
+    pub(super) changed: u64,
+    /// The keys that another client wrote after they were listed.
+    pub(super) skipped: u64,
+}
+
+impl PrefixExpiry<'_> {
+    pub(super) async fn count_selected(&self) -> anyhow::Result<u64> {
+        let mut total = 0;
+        let mut pages = self.list_keys();
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            total += page.iter().filter(|entry| self.selects(entry)).count() as u64;
+        }
+        Ok(total)
+    }
+
+    /// Changes the TTL of the selected keys. Each key gets its own request, because a batch would
+    /// fail as a whole whenever one of its keys is deleted.
+    pub(super) async fn change_all(&self, total: u64) -> anyhow::Result<ExpireTotals> {
+        let mut pages = self.list_keys();
+        let mut totals = ExpireTotals::default();
+        let mut progress = TerminalProgress::start(
+            ProgressMode::Auto,
+            ProgressUnit::Entries,
+            ProgressTotal::Items(total),
+        );
+
+        while let Some(page) = pages.next_page().await.map_err(explain)? {
+            let selected = page.iter().filter(|entry| self.selects(entry));
+            let requests = selected.map(|entry| self.change_one(entry));
+
+            let mut results = stream::iter(requests).buffer_unordered(EXPIRE_REQUESTS_MAX);
+            while let Some(result) = results.next().await {
+                totals.count(result)?;
+                progress.update(totals.progress());
+            }
+        }
+
+        progress.end(totals.progress());
+        Ok(totals)
+    }
+
+    async fn change_one(&self, entry: &Entry) -> Result<(), ClientError> {
+        // Another client may have set a TTL since the key was listed, and `--if-no-ttl` must not
+        // replace that TTL.
+        let condition = self.if_no_ttl.then_some(Condition::Revision(entry.revision));
+        let options = PatchOptions { condition, idempotency: None };
+
+        self.client.patch(&entry.key, &Edit::Keep, self.ttl, &options).await?;
+        Ok(())
+    }
+
+    fn list_keys(&self) -> Pages {
+        let prefix = Some(self.prefix.to_owned());
+        self.client.pages(&PageQuery { prefix, keys_only: true, ..PageQuery::default() })
+    }
+
+    const fn selects(&self, entry: &Entry) -> bool {
+        if self.if_no_ttl { entry.expires_at.is_none() } else { true }
+    }
+}
+
+impl ExpireTotals {
+    /// Counts the outcome of one request. Fails for an error that concerns more than that key.
+    fn count(&mut self, result: Result<(), ClientError>) -> anyhow::Result<()> {
+        let Err(error) = result else {
+            self.changed += 1;
+            return Ok(());
+        };
+
+        match error.status() {
+            // The key was deleted or expired after it was listed.
+            Some(NOT_FOUND) => {}
+            Some(PRECONDITION_FAILED) => self.skipped += 1,
+            _ => return Err(explain(error)),
+        }
+        Ok(())
+    }
+
+    fn progress(&self) -> ProgressAmount {
+        ProgressAmount { entries: self.changed, bytes: 0 }
+    }
+}

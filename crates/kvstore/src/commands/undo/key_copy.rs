@@ -1,0 +1,70 @@
+//! The planned copy of one key, and how its outcome is counted in the report.
+
+use kvstore_client::{ClientError, CollectionSummary};
+use kvstore_transfer::NamedKey;
+use kvstore_types::{Entry, MediaType};
+
+use super::report::UndoReport;
+use crate::client_args::hints::explain;
+
+/// An entry of the source and its destination.
+pub(super) struct KeyCopy {
+    pub(super) entry: Entry,
+    pub(super) to: NamedKey,
+    /// Whether the server had the destination when the page was compared.
+    pub(super) destination_exists: bool,
+}
+
+impl KeyCopy {
+    /// Returns the value, which is empty in a dry run because that reads only the headers.
+    pub(super) fn value(&self) -> &[u8] {
+        self.entry.value.as_deref().unwrap_or_default()
+    }
+
+    pub(super) fn content_type(&self) -> Option<&str> {
+        self.entry.media_type.as_ref().map(MediaType::as_str)
+    }
+
+    /// Returns whether the entry is a collection whose elements are stored outside the entry.
+    pub(super) fn is_paged_collection(&self) -> bool {
+        CollectionSummary::of(self.content_type(), self.value())
+            .is_some_and(|summary| summary.is_paged)
+    }
+
+    pub(super) fn count_as_copied(&self, report: &mut UndoReport) {
+        report.copied += 1;
+        if self.destination_exists {
+            report.overwritten += 1;
+        }
+    }
+
+    /// Counts a key whose value on the server stays in place.
+    pub(super) fn count_as_kept(&self, report: &mut UndoReport) {
+        report.keep(&self.to.key, &self.entry);
+    }
+
+    /// Counts a key that the server rejected as kept or as failed.
+    ///
+    /// # Errors
+    /// Returns the error if it would affect the other keys too, which ends the undo.
+    pub(super) fn count_as_rejected(
+        &self,
+        error: ClientError,
+        report: &mut UndoReport,
+    ) -> anyhow::Result<()> {
+        if matches!(error, ClientError::ConditionFailed { .. }) {
+            self.count_as_kept(report);
+            return Ok(());
+        }
+        if concerns_some_keys(&error) {
+            return Ok(report.fail(&self.to.key, &error.to_string())?);
+        }
+        Err(explain(error).context(format!("cannot copy {:?}", self.to.key)))
+    }
+}
+
+/// Returns whether individual items can cause the error, so that the others may succeed without
+/// them. The statuses mean an invalid item, a failed precondition, and too much data.
+pub(super) const fn concerns_some_keys(error: &ClientError) -> bool {
+    matches!(error.status(), Some(400 | 412 | 413))
+}

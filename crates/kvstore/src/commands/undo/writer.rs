@@ -1,0 +1,103 @@
+//! Writes the planned copies of one page to the server. Each entry is written in one of three ways:
+//!
+//! - A paged collection, whose elements are stored outside its entry, takes several requests.
+//! - A small hash with field TTLs fits in its entry, but needs its own append requests.
+//! - All other entries are written in batches.
+//!
+//! Without `--overwrite`, every write is conditional, so even a key that an application creates
+//! during the copy is kept.
+
+use futures_util::future::join_all;
+use kvstore_client::{Client, ClientError};
+use kvstore_service::Session;
+
+use super::{
+    batch::BatchWriter,
+    collections::{CollectionCopyOutcome, copy_collection},
+    expired_fields::uses_field_ttls,
+    field_ttls::HashCopy,
+    key_copy::KeyCopy,
+    report::{UndoMode, UndoReport},
+};
+
+/// The number of hashes with field TTLs that are copied at once. Each one needs its own requests.
+const CONCURRENT_HASHES_MAX: usize = 16;
+
+pub(super) struct PageWriter<'a> {
+    pub(super) source: &'a Session<'a>,
+    pub(super) target: &'a Client,
+    pub(super) mode: UndoMode,
+    pub(super) report: &'a mut UndoReport,
+}
+
+impl PageWriter<'_> {
+    pub(super) async fn write(&mut self, copies: &[KeyCopy]) -> anyhow::Result<()> {
+        let mut batch = BatchWriter::new(self.target, self.mode);
+        let mut small_hashes = Vec::new();
+        for copy in copies {
+            if copy.destination_exists && !self.mode.overwrites {
+                copy.count_as_kept(self.report);
+            } else if self.mode.is_dry_run {
+                copy.count_as_copied(self.report);
+            } else if copy.is_paged_collection() {
+                self.copy_paged_collection(copy).await?;
+            } else if uses_field_ttls(&copy.entry) {
+                small_hashes.push(copy);
+            } else {
+                batch.add(copy, self.report).await?;
+            }
+        }
+
+        batch.flush(self.report).await?;
+        self.copy_small_hashes(&small_hashes).await
+    }
+
+    async fn copy_paged_collection(&mut self, copy: &KeyCopy) -> anyhow::Result<()> {
+        let result = if uses_field_ttls(&copy.entry) {
+            self.hash_copy(copy).run().await
+        } else {
+            let overwrites = self.mode.overwrites;
+            copy_collection(self.source, &copy.entry, self.target, &copy.to, overwrites).await
+        };
+        self.record_collection(copy, result)
+    }
+
+    /// Copies small hashes with field TTLs, which a batch cannot store.
+    async fn copy_small_hashes(&mut self, hashes: &[&KeyCopy]) -> anyhow::Result<()> {
+        for chunk in hashes.chunks(CONCURRENT_HASHES_MAX) {
+            let results = join_all(chunk.iter().map(|copy| self.hash_copy(copy).run())).await;
+            for (copy, result) in chunk.iter().zip(results) {
+                self.record_collection(copy, result)?;
+            }
+        }
+        Ok(())
+    }
+
+    const fn hash_copy<'c>(&'c self, copy: &'c KeyCopy) -> HashCopy<'c> {
+        HashCopy {
+            source: self.source,
+            head: &copy.entry,
+            client: self.target,
+            to: &copy.to,
+            overwrites: self.mode.overwrites,
+        }
+    }
+
+    fn record_collection(
+        &mut self,
+        copy: &KeyCopy,
+        result: anyhow::Result<CollectionCopyOutcome>,
+    ) -> anyhow::Result<()> {
+        match result {
+            Ok(CollectionCopyOutcome::Copied) => copy.count_as_copied(self.report),
+            Ok(CollectionCopyOutcome::Expired) => {}
+            Err(error) => {
+                // Only an error from the server can be specific to this key. Any other error ends
+                // the undo.
+                let client_error = error.downcast::<ClientError>()?;
+                copy.count_as_rejected(client_error, self.report)?;
+            }
+        }
+        Ok(())
+    }
+}
