@@ -230,15 +230,19 @@ impl WriteBatch {
     /// # Errors
     /// Fails like [`Self::last_of_each`].
     pub fn deleting(page: Page) -> Result<Self, BatchError> {
-        let deletes = page.entries.into_iter().map(|entry| {
-            (Item { key: entry.key, mutation: Mutation::Delete, condition: None }, entry.header)
-        });
-        let (items, headers): (_, Vec<_>) = deletes.unzip();
-        let batch = Self::last_of_each(items)?;
+        let mut items = Vec::with_capacity(page.entries.len());
+        let mut headers = Vec::with_capacity(page.entries.len());
+        for entry in page.entries {
+            items.push(Item { key: entry.key, mutation: Mutation::Delete, condition: None });
+            headers.push(entry.header);
+        }
+        let mut batch = Self::last_of_each(items)?;
 
         // If a duplicate key was dropped, the headers do not line up with the items.
-        let listed = (batch.items.len() == headers.len()).then(|| (page.applied, headers).into());
-        Ok(Self { listed, ..batch })
+        if batch.items.len() == headers.len() {
+            batch.listed = Some(Box::new((page.applied, headers)));
+        }
+        Ok(batch)
     }
 
     /// For a batch from [`Self::deleting`], returns the page's revision and the header of each item.
@@ -322,12 +326,7 @@ impl WriteBatch {
     /// even when the disk is full.
     #[must_use]
     pub fn only_deletes(&self) -> bool {
-        !self.items.iter().any(|item| {
-            matches!(
-                item.mutation,
-                Mutation::Put { .. } | Mutation::Update { .. } | Mutation::Patch(_)
-            )
-        })
+        self.items.iter().all(|item| matches!(item.mutation, Mutation::Delete | Mutation::Check))
     }
 
     /// Marks the batch as one that helps to remove data although it stores values, such as a pop

@@ -6,14 +6,35 @@
 //! increments. Those results form the *memo*. A record uses the long format only if it has a memo
 //! or a kept expiry time.
 
+mod memo;
+
 use bytes::Bytes;
 
+use self::memo::{decode_increment_results, encode_increment_results};
 use crate::{
-    Applied, DecodeError, Expiry, Header, Item, ItemOutcome, Kind, MediaType, Mutation, Patch,
-    RequestHash, Revision, Timestamp, Value, WriteBatch,
-    encoding::{Reader, Writer},
+    Applied, DecodeError, Expiry, Header, Item, ItemOutcome, Kind, Mutation, Patch, RequestHash,
+    Revision, Timestamp, Value, WriteBatch,
+    encoding::{Reader as _, Writer as _},
     limits::IDEMPOTENCY_KEPT_SECONDS,
 };
+
+/// The layout of a stored record. The discriminant is the record's first byte.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Short = 1,
+    /// Adds an expiry after each item, and the memo at the end.
+    Long = 2,
+}
+
+impl Format {
+    const fn from_byte(byte: u8) -> Result<Self, DecodeError> {
+        match byte {
+            1 => Ok(Self::Short),
+            2 => Ok(Self::Long),
+            other => Err(DecodeError::UnknownFormat(other)),
+        }
+    }
+}
 
 /// The recorded outcome of one batch item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,13 +62,15 @@ impl RecordedItem {
     }
 
     /// Reads one item of a record. Only the long format has an expiry, in which zero means none.
-    fn decode(bytes: &mut &[u8], is_long: bool) -> Result<Self, DecodeError> {
+    fn decode(bytes: &mut &[u8], format: Format) -> Result<Self, DecodeError> {
         let kind = Kind::from_byte(bytes.take_u8()?).ok_or(DecodeError::OutOfRange)?;
         let version = bytes.take_varint()?;
         let created_at = bytes.take_time()?;
 
-        let expiry = if is_long { bytes.take_time()? } else { Timestamp::ZERO };
-        let kept_expiry = (expiry != Timestamp::ZERO).then_some(expiry);
+        let kept_expiry = match format {
+            Format::Short => None,
+            Format::Long => Some(bytes.take_time()?).filter(|time| *time != Timestamp::ZERO),
+        };
         Ok(Self { kind, version, created_at, kept_expiry })
     }
 }
@@ -65,21 +88,10 @@ pub struct IdempotencyRecord {
     pub items: Vec<RecordedItem>,
     /// The results of the batch's increments, which cannot be derived from the request, separated
     /// by commas.
-    ///
-    /// If a counter is stored as text instead of JSON, its result is enclosed in quotes. Older
-    /// versions of kvstore read every result as JSON, so the quotes make them return it as a string
-    /// too.
-    ///
-    /// If any quoted result has a media type, the results are followed by a comma and one line per
-    /// quoted result. Each line contains that result's media type, or is empty if it has none.
     pub memo: Bytes,
 }
 
 impl IdempotencyRecord {
-    const FORMAT: u8 = 1;
-    /// Extends `FORMAT` with an expiry after each item and with `memo` at the end.
-    const LONG_FORMAT: u8 = 2;
-
     /// Creates the record for a batch that has just been applied.
     #[must_use]
     pub fn of(hash: RequestHash, batch: &WriteBatch, applied: &Applied) -> Self {
@@ -123,11 +135,12 @@ impl IdempotencyRecord {
     /// Encodes the record for storage.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let is_long =
-            !self.memo.is_empty() || self.items.iter().any(|item| item.kept_expiry.is_some());
+        let has_kept_expiry = self.items.iter().any(|item| item.kept_expiry.is_some());
+        let format =
+            if has_kept_expiry || !self.memo.is_empty() { Format::Long } else { Format::Short };
 
         let mut out = Vec::with_capacity(64 + self.items.len() * 12);
-        out.push(if is_long { Self::LONG_FORMAT } else { Self::FORMAT });
+        out.push(format as u8);
         out.extend_from_slice(&self.hash.0);
         out.put_varint(self.revision.0);
         out.put_time(self.stamp);
@@ -137,12 +150,12 @@ impl IdempotencyRecord {
             out.push(item.kind.as_byte());
             out.put_varint(item.version);
             out.put_time(item.created_at);
-            if is_long {
+            if format == Format::Long {
                 out.put_time(item.kept_expiry.unwrap_or(Timestamp::ZERO));
             }
         }
 
-        if is_long {
+        if format == Format::Long {
             out.extend_from_slice(&self.memo);
         }
         out
@@ -154,26 +167,20 @@ impl IdempotencyRecord {
     /// Fails if the bytes are not a valid record in a supported format.
     pub fn decode(mut bytes: &[u8]) -> Result<Self, DecodeError> {
         let bytes = &mut bytes;
-        let is_long = match bytes.take_u8()? {
-            Self::FORMAT => false,
-            Self::LONG_FORMAT => true,
-            other => return Err(DecodeError::UnknownFormat(other)),
-        };
+        let format = Format::from_byte(bytes.take_u8()?)?;
 
         let hash = RequestHash(bytes.take_array()?);
         let revision = Revision(bytes.take_varint()?);
         let stamp = bytes.take_time()?;
         let count = bytes.take_varint()?;
         let items =
-            (0..count).map(|_| RecordedItem::decode(bytes, is_long)).collect::<Result<_, _>>()?;
+            (0..count).map(|_| RecordedItem::decode(bytes, format)).collect::<Result<_, _>>()?;
 
         // The memo is the rest of the record.
-        let memo = if is_long {
-            Bytes::copy_from_slice(bytes)
-        } else if bytes.is_empty() {
-            Bytes::new()
-        } else {
-            return Err(DecodeError::TrailingBytes);
+        let memo = match format {
+            Format::Long => Bytes::copy_from_slice(bytes),
+            Format::Short if bytes.is_empty() => Bytes::new(),
+            Format::Short => return Err(DecodeError::TrailingBytes),
         };
         Ok(Self { hash, revision, stamp, items, memo })
     }
@@ -216,70 +223,4 @@ impl IdempotencyRecord {
             value_len: value_len as u64,
         }
     }
-}
-
-/// Builds [`IdempotencyRecord::memo`]. For example, the JSON result 5 and the `text/plain` result 7
-/// become `5,"7",text/plain\n`.
-fn encode_increment_results<'a>(numbers: impl Iterator<Item = &'a Value>) -> Vec<u8> {
-    let mut memo = Vec::new();
-    let mut types = MediaTypeLines::default();
-
-    for (index, number) in numbers.enumerate() {
-        if index > 0 {
-            memo.push(b',');
-        }
-        if number.media_type.as_ref().is_some_and(MediaType::is_json) {
-            memo.extend_from_slice(&number.bytes);
-        } else {
-            memo.extend([&b"\""[..], &number.bytes, b"\""].concat());
-            types.add(number.media_type.as_ref());
-        }
-    }
-
-    if types.has_any_type {
-        memo.push(b',');
-        memo.extend(types.lines);
-    }
-    memo
-}
-
-/// The end of a memo, which has one line for each quoted result.
-#[derive(Default)]
-struct MediaTypeLines {
-    lines: Vec<u8>,
-    has_any_type: bool,
-}
-
-impl MediaTypeLines {
-    fn add(&mut self, media_type: Option<&MediaType>) {
-        if let Some(media_type) = media_type {
-            self.lines.extend_from_slice(media_type.as_str().as_bytes());
-            self.has_any_type = true;
-        }
-        self.lines.push(b'\n');
-    }
-}
-
-/// Decodes the results of `increments` increments from `memo`.
-fn decode_increment_results(memo: &Bytes, increments: usize) -> Vec<Value> {
-    // One more part follows the results. It lists the media types, which may contain commas.
-    let mut parts = memo.splitn(increments + 1, |byte| *byte == b',');
-    let numbers: Vec<_> = parts.by_ref().take(increments).collect();
-
-    // The list of media types is omitted if no quoted result has one.
-    let mut types = parts.next().unwrap_or_default().split(|byte| *byte == b'\n');
-
-    let values = numbers.into_iter().map(|number| match number {
-        [b'"', text @ .., b'"'] => {
-            let media_type = types.next().and_then(parse_media_type);
-            Value::from_stored(memo.slice_ref(text), media_type)
-        }
-        _ => Value::from_stored(memo.slice_ref(number), Some(MediaType::json())),
-    });
-    values.collect()
-}
-
-/// Parses a line of the memo, which is empty for a result without a media type.
-fn parse_media_type(line: &[u8]) -> Option<MediaType> {
-    MediaType::new(std::str::from_utf8(line).ok()?).ok()
 }

@@ -1,6 +1,8 @@
 //! Validation of JSON values. Values are stored verbatim and embedded in responses, so validation
 //! is strict enough that no value can prevent a client from parsing a page of results.
 
+mod shortcuts;
+
 use std::{borrow::Cow, cell::Cell, fmt};
 
 use foldhash::{HashSet, HashSetExt as _};
@@ -9,63 +11,18 @@ use serde::{
     de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor},
 };
 
-use crate::limits::{INLINE_VALUE_BYTES_MAX, JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
+use self::shortcuts::{SHORT_FIELD_BYTES, is_plain_object, is_short_integer};
+use crate::limits::{JSON_DEPTH_MAX, JSON_NUMBER_CHARS_MAX};
 
-/// The size of a short field such as `"a":"1",`, for estimating how many fields an object has.
-const SHORT_FIELD_BYTES: usize = 8;
-/// Limits that estimate, because a large document may have only a few long fields.
+/// Limits the estimated number of fields, because a large document may have only a few long ones.
 const FIELDS_HINT_MAX: usize = 100;
 
 /// Validates a JSON document. The error describes the construct that some clients could not parse.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
-    // Counters and Redis hashes are rewritten constantly, and have forms that need no parser.
-    if is_short_integer(text.as_bytes()) || check_plain_object(text.as_bytes()).is_some() {
+    if is_short_integer(text.as_bytes()) || is_plain_object(text.as_bytes()) {
         return Ok(());
     }
     parse_strictly(text)
-}
-
-/// Accepts a positive integer that is short enough to fit in a `u64`.
-fn is_short_integer(text: &[u8]) -> bool {
-    text.len() < 20
-        && matches!(text, [b'1'..=b'9', rest @ ..] if rest.iter().all(u8::is_ascii_digit))
-}
-
-/// Accepts an object that has only strings without escape sequences, and no whitespace around them,
-/// such as `{"a":"1","b":"2"}`. `None` does not mean that the text is invalid, only that the full
-/// parser must decide.
-fn check_plain_object(text: &[u8]) -> Option<()> {
-    if text.len() > INLINE_VALUE_BYTES_MAX || !text.ends_with(b"\"}") || has_special_byte(text) {
-        return None;
-    }
-
-    let mut names = HashSet::with_capacity(text.len() / SHORT_FIELD_BYTES);
-    let mut rest = text;
-    while rest != b"}" {
-        let opening = if names.is_empty() { b"{\"" } else { b",\"" };
-        let name = take_string(&mut rest, opening)?;
-        let is_new = names.insert(name);
-        if !is_new {
-            return None;
-        }
-        take_string(&mut rest, b":\"")?;
-    }
-    Some(())
-}
-
-/// Returns whether the text contains a control character or a backslash.
-fn has_special_byte(text: &[u8]) -> bool {
-    // `fold` with `|` has no early exit, so the compiler can vectorize the scan.
-    text.iter().fold(false, |found, byte| found | (*byte < b' ') | (*byte == b'\\'))
-}
-
-/// Removes `opening`, the string after it and its closing quote.
-fn take_string<'a>(rest: &mut &'a [u8], opening: &[u8; 2]) -> Option<&'a [u8]> {
-    let text = rest.strip_prefix(opening)?;
-    let (string, from_quote) = text.split_at(text.iter().position(|byte| *byte == b'"')?);
-    let (_quote, after_quote) = from_quote.split_first()?;
-    *rest = after_quote;
-    Some(string)
 }
 
 fn parse_strictly(text: &str) -> Result<(), String> {
@@ -162,16 +119,6 @@ impl<'de> DeserializeSeed<'de> for StrictJsonVisitor<'_> {
     }
 }
 
-/// Defines visitor methods that accept any value of their type, and record whether it is a number.
-macro_rules! accept_scalars {
-    (is_number = $is_number:literal: $($visit:ident($type:ty)),+) => {
-        $(fn $visit<E>(self, _: $type) -> Result<(), E> {
-            self.has_number.set(self.has_number.get() | $is_number);
-            Ok(())
-        })+
-    };
-}
-
 impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
     type Value = ();
 
@@ -179,8 +126,28 @@ impl<'de> Visitor<'de> for StrictJsonVisitor<'_> {
         f.write_str("JSON")
     }
 
-    accept_scalars!(is_number = true: visit_i64(i64), visit_u64(u64), visit_f64(f64));
-    accept_scalars!(is_number = false: visit_bool(bool), visit_str(&str));
+    fn visit_i64<E>(self, _: i64) -> Result<(), E> {
+        self.has_number.set(true);
+        Ok(())
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<(), E> {
+        self.has_number.set(true);
+        Ok(())
+    }
+
+    fn visit_f64<E>(self, _: f64) -> Result<(), E> {
+        self.has_number.set(true);
+        Ok(())
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<(), E> {
+        Ok(())
+    }
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())

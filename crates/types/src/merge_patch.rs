@@ -4,15 +4,18 @@
 //! Each document is scanned only once, regardless of its depth, because writes are evaluated one at
 //! a time and a slow patch would delay all other writes.
 
-use std::{borrow::Cow, collections::HashMap, str::Bytes};
+mod scanner;
 
-use crate::json::skip_string;
+use std::{borrow::Cow, collections::HashMap};
+
+use self::scanner::JsonScanner;
 
 /// Applies `patch` to `target` and returns the new document. Both inputs must be valid JSON.
 pub(crate) fn merge(target: Option<&str>, patch: &str) -> String {
     let mut out = String::with_capacity(target.map_or(0, str::len) + patch.len());
-    let change = MergeChange::read(&mut JsonScanner { rest: patch });
-    write_merged(target.map(|rest| JsonScanner { rest }).as_mut(), &change, &mut out);
+    let change = MergeChange::read(&mut JsonScanner::new(patch));
+    let mut target = target.map(JsonScanner::new);
+    write_merged(target.as_mut(), &change, &mut out);
     out
 }
 
@@ -64,13 +67,10 @@ fn write_merged_object(
     out: &mut String,
 ) {
     // If a field name occurs twice, the last occurrence wins.
-    let mut by_name: HashMap<&str, FieldChange<'_>> = changes
-        .iter()
-        .enumerate()
-        .map(|(index, (name, change))| {
-            (&**name, FieldChange { index, change, is_in_target: false })
-        })
-        .collect();
+    let mut by_name = HashMap::with_capacity(changes.len());
+    for (index, (name, change)) in changes.iter().enumerate() {
+        by_name.insert(&**name, FieldChange { index, change, is_in_target: false });
+    }
 
     out.push('{');
     let mut object = ObjectWriter { out, is_first: true };
@@ -79,21 +79,6 @@ fn write_merged_object(
     }
     write_new_fields(changes, &by_name, &mut object);
     out.push('}');
-}
-
-/// Writes the fields that only the patch has, in the order of the patch.
-fn write_new_fields(
-    changes: &[(Cow<'_, str>, MergeChange<'_>)],
-    by_name: &HashMap<&str, FieldChange<'_>>,
-    object: &mut ObjectWriter<'_>,
-) {
-    for (index, (name, change)) in changes.iter().enumerate() {
-        let Some(field) = by_name.get(&**name) else { continue };
-        let is_last_occurrence = field.index == index;
-        if is_last_occurrence && !field.is_in_target && !change.removes() {
-            write_merged(None, change, object.begin_field(name));
-        }
-    }
 }
 
 /// Copies, changes or removes each field of the target. A target that is not an object is skipped.
@@ -119,6 +104,21 @@ fn write_existing_fields(
             target.skip_value();
         } else {
             write_merged(Some(target), field.change, object.begin_field(&name));
+        }
+    }
+}
+
+/// Writes the fields that only the patch has, in the order of the patch.
+fn write_new_fields(
+    changes: &[(Cow<'_, str>, MergeChange<'_>)],
+    by_name: &HashMap<&str, FieldChange<'_>>,
+    object: &mut ObjectWriter<'_>,
+) {
+    for (index, (name, change)) in changes.iter().enumerate() {
+        let Some(field) = by_name.get(&**name) else { continue };
+        let is_last_occurrence = field.index == index;
+        if is_last_occurrence && !field.is_in_target && !change.removes() {
+            write_merged(None, change, object.begin_field(name));
         }
     }
 }
@@ -150,100 +150,6 @@ impl ObjectWriter<'_> {
         self.out.push(':');
         self.out
     }
-}
-
-/// A scanner over valid JSON text. On invalid JSON, its results are unspecified, but it always
-/// terminates.
-struct JsonScanner<'a> {
-    rest: &'a str,
-}
-
-impl<'a> JsonScanner<'a> {
-    /// Consumes `bytes` bytes, or the rest of the input if it is shorter.
-    fn take(&mut self, bytes: usize) -> &'a str {
-        let (taken, rest) = self.rest.split_at_checked(bytes).unwrap_or((self.rest, ""));
-        self.rest = rest;
-        taken
-    }
-
-    /// Skips whitespace and the given separators.
-    fn skip(&mut self, separators: &[char]) {
-        self.rest = self.rest.trim_start_matches(|next: char| {
-            next.is_ascii_whitespace() || separators.contains(&next)
-        });
-    }
-
-    fn skip_whitespace(&mut self) {
-        self.skip(&[]);
-    }
-
-    fn skip_value(&mut self) {
-        self.value();
-    }
-
-    /// Consumes the opening brace if the next value is an object, and returns whether it is.
-    fn enter_object(&mut self) -> bool {
-        self.skip_whitespace();
-        let is_object = self.rest.starts_with('{');
-        if is_object {
-            self.take(1);
-        }
-        is_object
-    }
-
-    /// Returns the next field name and advances to its value. At the end of the object, consumes
-    /// the closing brace and returns `None`.
-    fn next_name(&mut self) -> Option<Cow<'a, str>> {
-        self.skip(&[',']);
-        if !self.rest.starts_with('"') {
-            self.take(1);
-            return None;
-        }
-
-        let name = self.value();
-        self.skip(&[':']);
-
-        let unquoted = name.strip_prefix('"').and_then(|name| name.strip_suffix('"'));
-        Some(match unquoted {
-            Some(plain) if !plain.contains('\\') => Cow::Borrowed(plain),
-            // Only invalid JSON has a name that cannot be unescaped.
-            _ => Cow::Owned(serde_json::from_str(name).unwrap_or_default()),
-        })
-    }
-
-    /// Consumes the next value and returns its source text.
-    fn value(&mut self) -> &'a str {
-        self.skip_whitespace();
-
-        let mut unread = self.rest.bytes();
-        match unread.next() {
-            Some(b'"') => skip_string(&mut unread),
-            Some(b'{' | b'[') => skip_container(&mut unread),
-            _ => return self.take(scalar_len(self.rest)),
-        }
-        self.take(self.rest.len() - unread.len())
-    }
-}
-
-/// Consumes the rest of an object or array whose opening bracket has already been consumed.
-fn skip_container(bytes: &mut Bytes<'_>) {
-    let mut depth = 1_usize;
-    while depth > 0 {
-        match bytes.next() {
-            Some(b'"') => skip_string(bytes),
-            Some(b'{' | b'[') => depth += 1,
-            Some(b'}' | b']') => depth -= 1,
-            Some(_) => {}
-            None => return,
-        }
-    }
-}
-
-/// Returns the length of a leading number or literal, which ends at the first delimiter.
-fn scalar_len(text: &str) -> usize {
-    text.bytes()
-        .position(|byte| matches!(byte, b'}' | b']' | b',' | b' ' | b'\t' | b'\n' | b'\r'))
-        .unwrap_or(text.len())
 }
 
 #[cfg(test)]

@@ -52,25 +52,38 @@ impl KeyRange {
     /// Returns the range of keys that start with `text`.
     #[must_use]
     pub fn prefix(text: &str) -> Self {
-        Self {
-            prefix: Some(text).filter(|text| !text.is_empty()).map(Into::into),
-            ..Self::default()
-        }
+        let prefix = if text.is_empty() { None } else { Some(text.into()) };
+        Self { prefix, ..Self::default() }
     }
 
     /// Returns the part of the range that is not greater than `last`, if there is one.
     #[must_use]
     pub fn up_to(&self, last: &Key) -> Option<Self> {
-        let end = Some(self.end.as_ref().map_or(last, |end| end.min(last)).clone());
-        (self.lower() <= last.as_bytes()).then(|| Self { end, ..self.clone() })
+        if last.as_bytes() < self.lower() {
+            return None;
+        }
+
+        let end = match &self.end {
+            Some(end) => end.min(last),
+            None => last,
+        };
+        Some(Self { end: Some(end.clone()), ..self.clone() })
     }
 
     /// Returns the part of the range that is not less than `first`, if there is one.
     #[must_use]
     pub fn starting_at(&self, first: &Key) -> Option<Self> {
-        let start = Some(self.start.as_ref().map_or(first, |start| start.max(first)).clone());
-        let reaches_first = self.upper().is_none_or(|upper| first.as_bytes() < &*upper);
-        reaches_first.then(|| Self { start, ..self.clone() })
+        if let Some(upper) = self.upper()
+            && first.as_bytes() >= &*upper
+        {
+            return None;
+        }
+
+        let start = match &self.start {
+            Some(start) => start.max(first),
+            None => first,
+        };
+        Some(Self { start: Some(start.clone()), ..self.clone() })
     }
 
     /// Returns whether the range contains `key`. No range contains the key of the access document,
@@ -102,7 +115,8 @@ impl KeyRange {
     #[must_use]
     pub fn lower_text(&self) -> &str {
         let start = self.start.as_ref().map_or("", Key::as_str);
-        start.max(self.prefix.as_deref().unwrap_or_default()).max(MIN_KEY)
+        let prefix = self.prefix.as_deref().unwrap_or("");
+        start.max(prefix).max(MIN_KEY)
     }
 
     /// Returns the inclusive end key, if there is one.

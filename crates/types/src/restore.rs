@@ -185,21 +185,24 @@ pub fn evaluate_restore<'a>(
     proposed: Timestamp,
 ) -> RestoreEvaluation<'a> {
     assert_eq!(batch.items().len(), current.len(), "there must be one header for each item");
-    let without_changes =
-        |outcome| RestoreEvaluation { outcome, entries: Vec::new(), revision, stamp };
+    let unchanged = RestoreEvaluation {
+        outcome: RestoreOutcome::Restored { applied: revision },
+        entries: Vec::new(),
+        revision,
+        stamp,
+    };
 
     if batch.expected != revision {
-        let now = stamp.max(proposed);
-        return without_changes(if is_retry(batch, current, now) {
-            RestoreOutcome::Restored { applied: revision }
-        } else {
-            RestoreOutcome::RevisionMismatch { applied: revision }
-        });
+        if is_retry(batch, current, stamp.max(proposed)) {
+            return unchanged;
+        }
+        let outcome = RestoreOutcome::RevisionMismatch { applied: revision };
+        return RestoreEvaluation { outcome, ..unchanged };
     }
 
     let occupied = occupied_keys(batch, current);
     if !occupied.is_empty() {
-        return without_changes(RestoreOutcome::Occupied(occupied));
+        return RestoreEvaluation { outcome: RestoreOutcome::Occupied(occupied), ..unchanged };
     }
 
     // An entry from the far future would advance the store clock permanently, because that clock
@@ -207,7 +210,7 @@ pub fn evaluate_restore<'a>(
     let latest_allowed = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
     let ahead = written_after(batch, latest_allowed);
     if !ahead.is_empty() {
-        return without_changes(RestoreOutcome::Ahead(ahead));
+        return RestoreEvaluation { outcome: RestoreOutcome::Ahead(ahead), ..unchanged };
     }
 
     let missing = batch.items.iter().zip(current).filter(|(_, stored)| stored.is_none());
