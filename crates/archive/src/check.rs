@@ -11,27 +11,21 @@
 //! - A *note* describes something that is not damage, such as a *gap*, which is a range of records
 //!   that the server marked as never archived.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    pin::pin,
-};
+mod objects;
+
+use std::collections::HashSet;
 
 use kvstore_storage::{CheckFinding, CheckObserver, CheckProgress};
 
+use self::objects::{FILE_REMEDY, ObjectError, VerifiedObjects, verify_objects};
 use crate::{
     archive::ArchiveHandle,
-    download::{next_download, receive_and_verify_file},
     error::ArchiveError,
     history::{ArchivedHistory, histories},
-    manifest::ManifestFile,
     object::ArchiveObject,
     restorable_range::{RestorableRange, restorable_ranges},
 };
 
-/// The advice for a corrupt file. The operator must delete the file, because a server never uploads
-/// a file again while the archive has one with the right name and size.
-const FILE_REMEDY: &str = "Later snapshots would reuse the corrupt file. Delete it and restart \
-    the server, or delete it and run `kvstore archive snapshot`";
 const EARLIER_POINTS_ONLY_ADVICE: &str =
     "This only affects earlier points in time, and the problem disappears when they expire";
 const SNAPSHOT_REMEDY: &str = "Run `kvstore archive snapshot`, so that restores of the latest \
@@ -45,26 +39,6 @@ pub struct CheckedArchive {
     /// The ranges that can be restored without the corrupt or missing objects. They are ordered by
     /// history, newest first, and then by time.
     pub ranges: Vec<RestorableRange>,
-}
-
-/// An error in one object, and the paths of the log objects or manifests that are unusable because
-/// of it.
-struct ObjectError {
-    error: ArchiveError,
-    affected: Vec<String>,
-}
-
-/// A file and the paths of the manifests that list it.
-struct ListedFile {
-    file: ManifestFile,
-    manifests: Vec<String>,
-}
-
-struct ArchiveChecker<'a> {
-    archive: &'a ArchiveHandle,
-    observer: &'a mut dyn CheckObserver,
-    read: CheckProgress,
-    errors: Vec<ObjectError>,
 }
 
 /// Reads and verifies an entire archive. Corruption is reported as a finding, not as an error. A
@@ -82,13 +56,7 @@ pub async fn check(
         return Err(ArchiveError::Empty(archive.location().to_owned()));
     }
 
-    let mut check =
-        ArchiveChecker { archive, observer, read: CheckProgress::default(), errors: Vec::new() };
-    let (log, others): (Vec<_>, Vec<_>) = objects.iter().cloned().partition(ArchiveObject::is_log);
-    check.read.items_expected = log.len() as u64;
-    check.check_snapshots(others.iter().filter(|object| object.is_snapshot())).await?;
-    check.check_log(log).await?;
-    let ArchiveChecker { observer, read, mut errors, .. } = check;
+    let VerifiedObjects { read, mut errors } = verify_objects(archive, &objects, observer).await?;
 
     // List the archive again, and only report the problems that the second listing confirms. A
     // running server can cause false alarms in two ways: retention may delete an object during the
@@ -96,8 +64,9 @@ pub async fn check(
     let later = archive.list().await?;
     let later_paths: HashSet<_> = later.iter().map(ArchiveObject::to_string).collect();
     let later_losses = losses(&histories(&later));
-    let histories = histories(&objects);
     errors.retain(|failure| failure.affected.iter().any(|path| later_paths.contains(path)));
+
+    let histories = histories(&objects);
     let confirmed_losses =
         losses(&histories).into_iter().filter(|loss| later_losses.contains(loss));
 
@@ -112,104 +81,6 @@ pub async fn check(
     }
 
     Ok(CheckedArchive { read, ranges })
-}
-
-impl ArchiveChecker<'_> {
-    async fn check_snapshots(
-        &mut self,
-        snapshots: impl Iterator<Item = &ArchiveObject>,
-    ) -> Result<(), ArchiveError> {
-        let files = self.read_manifests(snapshots).await?;
-
-        let stored = self.archive.list_files().await?;
-        let mut present = Vec::new();
-        for listed in files.into_values() {
-            let verified =
-                self.record_error(stored.verify(&listed.file), listed.manifests.clone())?;
-            if verified.is_some() {
-                present.push(listed);
-            }
-        }
-
-        self.read.items_expected += present.len() as u64;
-        self.check_files(present).await
-    }
-
-    /// Returns the files that the intact manifests list, by hash.
-    async fn read_manifests(
-        &mut self,
-        snapshots: impl Iterator<Item = &ArchiveObject>,
-    ) -> Result<BTreeMap<String, ListedFile>, ArchiveError> {
-        let mut files = BTreeMap::new();
-        for snapshot in snapshots {
-            let read = self.archive.read_manifest(snapshot).await;
-            let Some(manifest) = self.record_error(read, vec![snapshot.to_string()])? else {
-                continue;
-            };
-
-            for file in manifest.files {
-                let listed = files
-                    .entry(file.blake3.clone())
-                    .or_insert(ListedFile { file, manifests: Vec::new() });
-                listed.manifests.push(snapshot.to_string());
-            }
-        }
-        Ok(files)
-    }
-
-    async fn check_files(&mut self, files: Vec<ListedFile>) -> Result<(), ArchiveError> {
-        let requested = files.iter().map(|listed| listed.file.clone()).collect();
-        let mut downloads = pin!(self.archive.read_files(requested));
-
-        for ListedFile { file, manifests } in files {
-            // Only the hash is checked, so the content is discarded.
-            let received = receive_and_verify_file(&file, downloads.as_mut(), |_| Ok(())).await;
-            self.record_error(received.map_err(with_file_remedy), manifests)?;
-            self.advance(file.bytes);
-        }
-        Ok(())
-    }
-
-    async fn check_log(&mut self, objects: Vec<ArchiveObject>) -> Result<(), ArchiveError> {
-        let mut downloads = pin!(self.archive.read_logs(objects.clone()));
-        for object in objects {
-            let records = next_download(downloads.as_mut()).await;
-            self.record_error(records, vec![object.to_string()])?;
-            self.advance(object.bytes);
-        }
-        Ok(())
-    }
-
-    /// Records an error that affects only one object and returns `None`. Any other error is
-    /// propagated.
-    fn record_error<T>(
-        &mut self,
-        result: Result<T, ArchiveError>,
-        affected: Vec<String>,
-    ) -> Result<Option<T>, ArchiveError> {
-        match result {
-            Err(error) if error.affects_one_object() => {
-                self.errors.push(ObjectError { error, affected });
-                Ok(None)
-            }
-            other => other.map(Some),
-        }
-    }
-
-    fn advance(&mut self, bytes: u64) {
-        self.read.items += 1;
-        self.read.bytes += bytes;
-        self.observer.progress(self.read);
-    }
-}
-
-fn with_file_remedy(error: ArchiveError) -> ArchiveError {
-    match error {
-        ArchiveError::Corrupt { object, reason } => {
-            ArchiveError::Corrupt { object, reason: format!("{reason}. {FILE_REMEDY}") }
-        }
-        other => other,
-    }
 }
 
 /// Returns the ranges that can be restored from the objects that are in `existing_paths` and that

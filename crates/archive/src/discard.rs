@@ -9,17 +9,19 @@
 //! - The second object is `shared`. It is replaced by a copy with only the records 51 to 80.
 //! - The third object is `exclusive`, so it is deleted.
 
-use std::{cmp::Reverse, collections::HashSet, ptr};
+use std::cmp::Reverse;
 
 use kvstore_types::{Revision, Timestamp};
 
 use crate::{
     archive::ArchiveHandle,
+    deletion,
     divergence::Ancestry,
     error::ArchiveError,
     history::{ArchivedHistory, HistoryId, histories},
     log_object,
     object::ArchiveObject,
+    object_set::ObjectSet,
     scan::ArchiveScan,
 };
 
@@ -84,7 +86,7 @@ impl DiscardPlan {
         // A *claim* lists the files of a snapshot that has no manifest, such as an unfinished one.
         // No claim is older than time zero, so this deletion leaves all such files alone.
         let claimed_before = Timestamp::ZERO;
-        scan.delete(archive, &objects, claimed_before).await
+        deletion::delete(archive, &scan, &objects, claimed_before).await
     }
 
     async fn from_scan(
@@ -94,10 +96,9 @@ impl DiscardPlan {
     ) -> Result<Self, ArchiveError> {
         let location = archive.location();
         let histories = histories(&scan.objects);
-        let (target, others): (Vec<&ArchivedHistory<'_>>, Vec<_>) =
-            histories.iter().partition(|history| history.id() == id);
+        let others: Vec<_> = histories.iter().filter(|history| history.id() != id).collect();
 
-        let Some(target) = target.first() else {
+        let Some(target) = histories.iter().find(|history| history.id() == id) else {
             return Err(ArchiveError::Rejected(format!(
                 "{location} has no history {id}. Run `kvstore archive status` to list its \
                  histories"
@@ -111,16 +112,20 @@ impl DiscardPlan {
             )));
         }
 
-        // All histories borrow their objects from `scan`, so an address identifies an object.
-        let used_by_others: HashSet<_> =
-            others.iter().flat_map(|other| other.objects()).map(ptr::from_ref).collect();
-        let (in_other_histories, exclusive): (Vec<_>, Vec<_>) =
-            target.objects().partition(|object| used_by_others.contains(&ptr::from_ref(*object)));
-        // An object stays untouched if another history needs all of its records.
-        let partly_needed = in_other_histories
-            .into_iter()
-            .map(|object| (object, last_needed_record(object, &others)))
-            .filter(|(object, last_needed)| *last_needed < object.last.number);
+        let used_by_others: ObjectSet = others.iter().flat_map(|other| other.objects()).collect();
+        let mut exclusive = Vec::new();
+        let mut shared = Vec::new();
+        for object in target.objects() {
+            if !used_by_others.contains(object) {
+                exclusive.push(object.clone());
+                continue;
+            }
+
+            let last_needed = last_needed_record(object, &others);
+            if last_needed < object.last.number {
+                shared.push((object.clone(), last_needed));
+            }
+        }
 
         let first = first_exclusive_revision(archive, target, &others).await?;
         Ok(Self {
@@ -128,10 +133,8 @@ impl DiscardPlan {
             revisions: first.map(|first| (first, target.end.position.revision)),
             is_newest: histories.first().is_some_and(|newest| newest.id() == id),
             last_upload: target.written,
-            exclusive: exclusive.into_iter().cloned().collect(),
-            shared: partly_needed
-                .map(|(object, last_needed)| (object.clone(), last_needed))
-                .collect(),
+            exclusive,
+            shared,
         })
     }
 }

@@ -70,11 +70,10 @@ impl<'a> Ancestry<'a> {
 
         let shared = self.last_shared_revision(archive, other).await?;
         let last = other.end.position.revision;
-        Ok((last > shared).then(|| MissingWrites {
-            history: other.id(),
-            first: shared.next(),
-            last,
-        }))
+        if last <= shared {
+            return Ok(None);
+        }
+        Ok(Some(MissingWrites { history: other.id(), first: shared.next(), last }))
     }
 
     /// Returns whether `other` received an upload after the store's history branched off it.
@@ -119,17 +118,20 @@ impl<'a> Ancestry<'a> {
         other: &ArchivedHistory<'o>,
     ) -> Option<(u64, &'o ArchiveObject)> {
         let own_history = self.history?;
-        let shared = other.objects().filter_map(|object| {
-            // Each history contains the object's records up to some number, so both histories share
-            // the records up to the lower number. For example, if the object has the records 51 to
-            // 100 and the store branches off after 80, the last shared record is 80. For an object
-            // whose writer is not part of a history, `last_record_in` returns 0.
+
+        let mut candidates = Vec::new();
+        for object in other.objects() {
+            // Both histories share the object's records up to the lower of their limits. For
+            // example, if the object has the records 51 to 100 and the store branches off after
+            // 80, the last shared record is 80.
             let own_last = own_history.last_record_in(object).number.min(self.record);
             let shared_last = own_last.min(other.last_record_in(object).number);
-            (shared_last >= object.first()).then_some((shared_last, object))
-        });
+            if shared_last >= object.first() {
+                candidates.push((shared_last, object));
+            }
+        }
 
-        shared.max_by_key(|&(number, object)| {
+        candidates.into_iter().max_by_key(|&(number, object)| {
             let ends_with_record = number == object.last.number;
             (number, ends_with_record)
         })
@@ -166,13 +168,13 @@ pub async fn writes_after(
     // a history of the same store that starts after `record`.
     let successor = history_containing(&histories, record)
         .or_else(|| histories.iter().find(|history| starts_after(history, store, record)));
+    let Some(successor) = successor else { return Ok(None) };
 
-    let missing = successor.map(|history| MissingWrites {
-        history: history.id(),
-        first: revision.next(),
-        last: history.end.position.revision,
-    });
-    Ok(missing.filter(|missing| missing.last > revision))
+    let last = successor.end.position.revision;
+    if last <= revision {
+        return Ok(None);
+    }
+    Ok(Some(MissingWrites { history: successor.id(), first: revision.next(), last }))
 }
 
 /// Returns whether the oldest object of a history belongs to `store` and starts after `record`.

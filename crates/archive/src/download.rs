@@ -20,7 +20,7 @@ use crate::{
     error::ArchiveError,
     manifest::ManifestFile,
     object::ArchiveObject,
-    selection::RestorePlan,
+    restore_plan::RestorePlan,
 };
 
 /// The download progress of a restore. It restarts at 0 if the restore is planned again.

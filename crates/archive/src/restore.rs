@@ -7,23 +7,26 @@
 //! cloned, rolled back or restored to an earlier point. The *target* is the record at which the
 //! restore ends, and a *plan* is a snapshot with the log objects that lead from it to the target.
 
-use std::collections::HashSet;
+mod obstacles;
 
-use kvstore_storage::{RestorePoint, RestoreSink};
-use kvstore_types::{Revision, Timestamp};
+use kvstore_storage::{RecordId, RestorePoint, RestoreSink};
+use kvstore_types::Timestamp;
 
+use self::obstacles::Obstacles;
 use crate::{
     archive::ArchiveHandle,
     clock_doubt,
     divergence::{Ancestry, MissingWrites},
-    download::{DownloadFailure, RestoreProgress, download},
+    download::{RestoreProgress, download},
     error::ArchiveError,
     history::{ArchivedHistory, HistoryId, histories},
     limits::RESTORE_ATTEMPTS_MAX,
-    object::{ArchiveObject, ObjectKind},
+    object::ArchiveObject,
+    point_in_time::PointInTime,
+    restore_plan::{RestorePlan, plan_restore},
     restore_target::find_target,
     scan::ArchiveScan,
-    selection::{PointInTime, RestoreEndRecord, RestoreRequest, plan_restore},
+    selection::{RestoreEndRecord, RestoreRequest},
 };
 
 /// The result of a successful restore.
@@ -56,59 +59,91 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
     mut open: impl FnMut() -> Result<S, E>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<ArchiveRestoreOutcome<S>, E> {
-    let mut obstacles = Obstacles::default();
-    let mut reusable_sink = None;
-    let mut has_relisted = false;
-    let mut first_target = None;
+    let mut restore = Restore {
+        archive,
+        request,
+        now,
+        obstacles: Obstacles::default(),
+        sink: None,
+        has_retried_listing: false,
+        first_target: None,
+    };
 
     for _ in 0..RESTORE_ATTEMPTS_MAX {
+        match restore.attempt(&mut open, progress).await? {
+            Attempt::Restored(outcome) => return Ok(outcome),
+            Attempt::TryAgain => {}
+            Attempt::GiveUp => break,
+        }
+    }
+    Err(restore.obstacles.into_error(archive.location()).into())
+}
+
+/// A restore request, and the state that its attempts share.
+struct Restore<'a, S> {
+    archive: &'a ArchiveHandle,
+    request: RestoreRequest,
+    now: Timestamp,
+    obstacles: Obstacles,
+    /// The sink of a failed download, in which the next attempt starts over.
+    sink: Option<S>,
+    has_retried_listing: bool,
+    /// The target that was selected first. No later attempt may restore less.
+    first_target: Option<RecordId>,
+}
+
+enum Attempt<S> {
+    Restored(ArchiveRestoreOutcome<S>),
+    TryAgain,
+    /// The target cannot be reached with the remaining objects.
+    GiveUp,
+}
+
+impl<S: RestoreSink> Restore<'_, S> {
+    /// Lists the archive, selects the target, plans the restore and downloads the plan.
+    async fn attempt<E: From<ArchiveError>>(
+        &mut self,
+        open: &mut impl FnMut() -> Result<S, E>,
+        progress: &mut dyn FnMut(RestoreProgress),
+    ) -> Result<Attempt<S>, E> {
+        let archive = self.archive;
         let objects = archive.list().await?;
         let histories = histories(&objects);
-        let target = match find_target(archive, &histories, request, now).await {
-            // Retry once, because a listing is not atomic and a server may have added or deleted
-            // objects concurrently.
-            Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_)) if !has_relisted => {
-                has_relisted = true;
-                continue;
+
+        let target = match find_target(archive, &histories, self.request, self.now).await {
+            Ok(target) => target,
+            // A listing is not atomic, so a running server may have made it inconsistent.
+            Err(ArchiveError::Incomplete(_) | ArchiveError::Missing(_))
+                if !self.has_retried_listing =>
+            {
+                self.has_retried_listing = true;
+                return Ok(Attempt::TryAgain);
             }
-            found => found?,
+            Err(error) => return Err(error.into()),
         };
-
-        if let Some(first_replayed) = request.replays_from {
-            obstacles.avoid_snapshots_from(first_replayed, &target, archive.location())?;
-        }
-
-        // The archive is listed again for each attempt, so the selected history may have changed. A
-        // later attempt must not restore less than the first one would have.
-        let required_record = *first_target.get_or_insert(target.record);
-        if !target.history.contains(required_record) {
-            break;
-        }
-        // Without a plan, every way to the target needs an object that must be avoided.
-        let Some(plan) = plan_restore(&target, &obstacles.avoided) else { break };
+        let Some(plan) = self.plan(&target)? else { return Ok(Attempt::GiveUp) };
         let missing = missing_writes(archive, &objects, &histories, target.history).await?;
 
-        // Open the sink only once. After a failed download, the next attempt starts over in the
-        // same sink.
-        let mut sink = match reusable_sink.take() {
+        let mut sink = match self.sink.take() {
             Some(sink) => sink,
             None => open()?,
         };
-        let totals = match download(archive, &plan, &obstacles.errors, &mut sink, progress).await {
-            Ok(totals) => totals,
-            Err(failure) if failure.error.affects_one_object() => {
-                obstacles.record(*failure);
-                reusable_sink = Some(sink);
-                continue;
-            }
-            Err(failure) => return Err(failure.error.into()),
-        };
+        let totals =
+            match download(archive, &plan, &self.obstacles.errors, &mut sink, progress).await {
+                Ok(totals) => totals,
+                Err(failure) if failure.error.affects_one_object() => {
+                    self.obstacles.record(*failure);
+                    self.sink = Some(sink);
+                    return Ok(Attempt::TryAgain);
+                }
+                Err(failure) => return Err(failure.error.into()),
+            };
 
-        let clock_doubt = match request.at {
+        let clock_doubt = match self.request.at {
             Some(PointInTime::Time(at)) => clock_doubt::find(archive, &target, at).await,
             _ => None,
         };
-        return Ok(ArchiveRestoreOutcome {
+        Ok(Attempt::Restored(ArchiveRestoreOutcome {
             sink,
             history: target.history.id(),
             point: restore_point(&target, &objects),
@@ -116,79 +151,26 @@ pub async fn restore<S: RestoreSink, E: From<ArchiveError>>(
             files: totals.files,
             records: target.record.number - plan.snapshot.last.number,
             bytes: totals.bytes,
-            avoided_errors: obstacles.messages(),
+            avoided_errors: self.obstacles.messages(),
             clock_doubt,
-        });
+        }))
     }
 
-    Err(obstacles.into_error(archive.location()).into())
-}
-
-/// The objects that a restore must not use, and the errors of its failed attempts.
-#[derive(Default)]
-struct Obstacles {
-    /// The paths of the objects that a plan must avoid.
-    avoided: HashSet<String>,
-    errors: Vec<ArchiveError>,
-    /// The last revision before the log object that failed most recently.
-    revision_before_failure: Option<u64>,
-}
-
-impl Obstacles {
-    /// Avoids the snapshots that already contain the revision `first`, so that the sink receives
-    /// that revision as a log record. Fails if this alone leaves no plan.
-    fn avoid_snapshots_from(
+    /// Returns a plan that reaches the target and avoids the obstacles, if there is one.
+    fn plan<'h>(
         &mut self,
-        first: Revision,
-        target: &RestoreEndRecord<'_>,
-        location: &str,
-    ) -> Result<(), ArchiveError> {
-        let later =
-            target.history.snapshots().filter(|snapshot| snapshot.position.revision >= first);
-        self.avoided.extend(later.map(ToString::to_string));
-
-        // After a failed download, the caller reports that failure instead of this message.
-        let has_download_failed = !self.errors.is_empty();
-        if !has_download_failed && plan_restore(target, &self.avoided).is_none() {
-            return Err(ArchiveError::Rejected(format!(
-                "{location} lacks the state before revision {first} or part of the log after it"
-            )));
+        target: &RestoreEndRecord<'h>,
+    ) -> Result<Option<RestorePlan<'h>>, ArchiveError> {
+        if let Some(first_replayed) = self.request.replays_from {
+            self.obstacles.avoid_snapshots_from(first_replayed, target, self.archive.location())?;
         }
-        Ok(())
-    }
 
-    fn record(&mut self, DownloadFailure { error, object }: DownloadFailure) {
-        if let ObjectKind::Log { lowest, .. } = object.kind {
-            self.revision_before_failure = Some(lowest.revision.0.saturating_sub(1));
+        // Each attempt lists the archive again, so it may have selected a different history.
+        let first_target = *self.first_target.get_or_insert(target.record);
+        if !target.history.contains(first_target) {
+            return Ok(None);
         }
-        self.avoided.insert(object.to_string());
-        self.errors.push(error);
-    }
-
-    fn messages(&self) -> Vec<String> {
-        let mut messages: Vec<_> = self.errors.iter().map(ToString::to_string).collect();
-        messages.dedup();
-        messages
-    }
-
-    /// Returns the error of a restore that has given up.
-    fn into_error(self, location: &str) -> ArchiveError {
-        let errors = if self.errors.is_empty() {
-            "its objects are inconsistent".into()
-        } else {
-            self.messages().join("; ")
-        };
-        let advice = self
-            .revision_before_failure
-            .map(|revision| {
-                format!(" Use `--at {revision}` to restore the state before that object.")
-            })
-            .unwrap_or_default();
-
-        ArchiveError::Incomplete(format!(
-            "cannot restore {location}: {errors}.{advice} Run `kvstore check {location}` to find \
-             all corruption"
-        ))
+        Ok(plan_restore(target, &self.obstacles.avoided))
     }
 }
 

@@ -7,13 +7,13 @@ use kvstore_types::{Revision, Timestamp};
 use crate::{
     archive::ArchiveHandle,
     error::ArchiveError,
-    history::{ArchivedHistory, minus},
+    history::ArchivedHistory,
     limits::DAY,
     object::ArchiveObject,
+    point_in_time::PointInTime,
     restorable_range::{format_time, restorable_ranges},
-    selection::{
-        LogObjectPositions, PointInTime, RestoreEndRecord, RestoreRequest, SelectionError, select,
-    },
+    selection::{LogObjectPositions, RestoreEndRecord, RestoreRequest, SelectionError, select},
+    time::minus,
 };
 
 /// Returns the record that `request` refers to. `now` is the current time on this machine.

@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 use super::{expected::ExpectedObjects, status::ArchiverStatus};
 use crate::{
     archive::ArchiveHandle,
-    history::has_elapsed,
     limits::{CLOCK_TRUST_DELAY, STOP_TICK, TICK_MAX},
+    time::has_elapsed,
 };
 
 /// The minimum number of polls during one upload interval.

@@ -1,65 +1,38 @@
-//! Determines the record from which a new session resumes uploading. The data directory stores the
-//! last archived record, but that information can be wrong: objects may have been deleted, another
-//! node may have uploaded more log, or the data directory may have been rolled back. The content of
-//! the archive therefore takes precedence.
+//! Starts a session of the archiver: scans the archive, finds the *cursor* (the last archived
+//! record), and initializes the status.
 //!
-//! This module uses the following terms:
-//!
-//! - A *session* is one period of archiving, and its *cursor* is the last archived record.
-//! - A *position* is the revision and the timestamp that the store has reached after a record.
-//! - An *incarnation* is one run of the log writer. A *history* is one timeline of records, which
-//!   can span several incarnations.
-//! - The *origins* of a store are the stores that it was restored from.
-//! - The *resume points* of a store are the saved upload progress, the last record at startup, and
-//!   the record from which the store was restored.
-//!
-//! The candidates for the cursor are the resume points, and the last archived record of each
-//! incarnation of the store and its origins. `find_cursor` picks the highest candidate that the
-//! archive contains and that the local log continues from.
+//! The data directory also stores the last archived record, but that information can be wrong.
+//! Objects may have been deleted, another node may have uploaded more log, or the data directory
+//! may have been rolled back. The content of the archive therefore takes precedence.
 //!
 //! No log is uploaded until the location has been listed, which takes one request per 1,000 objects
-//! (about 70 requests for a busy week). After a startup or a leader change, the lag can therefore
-//! exceed `--archive-every`. The reported lag (`behind_seconds`) includes the time spent listing.
-//! On a new leader, the reported lag is an estimate until the listing completes.
+//! (about 70 requests for a busy week). The reported lag (`behind_seconds`) includes that time, so
+//! it can exceed `--archive-every`. On a new leader, it is an estimate until the listing completes.
 
 use std::{
-    cmp::Reverse,
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use kvstore_storage::{ArchiveSource, EngineError, Position, RecordId, job_health};
+use kvstore_storage::{EngineError, RecordId, job_health};
 use kvstore_types::Timestamp;
 
 use super::{
     assess::HistoryComparison,
     backoff::ArchiverBackoff,
-    context::{ArchiverContext, check_log_continues_from},
+    context::ArchiverContext,
+    cursor::{ArchiveCursor, find_cursor},
     jobs,
+    location::{reject_other_store, store_and_origin_names},
 };
 use crate::{
-    archive::{ArchiveHandle, MARKER},
+    archive::MARKER,
     error::ArchiveError,
     history::{histories, history_containing},
     object::ArchiveObject,
-    restorable_range::format_time,
     scan::ArchiveScan,
 };
-
-/// The last archived record and the store position after it.
-#[derive(Clone, Copy)]
-pub(super) struct ArchiveCursor {
-    pub(super) record: RecordId,
-    pub(super) position: Position,
-}
-
-impl ArchiveCursor {
-    pub(super) const fn after(object: &ArchiveObject) -> Self {
-        Self { record: object.last, position: object.position }
-    }
-}
 
 /// The amount of log to read when looking for the timestamp of the first unarchived write.
 const FIRST_WRITE_BYTES_MAX: u64 = 4 << 10;
@@ -119,16 +92,12 @@ async fn try_resume(
     // This lock holds the objects that the archive should contain, which are replaced below.
     let mut expected = context.expected.lock().await;
 
-    // Measure the lag from the first unarchived write. If it were measured from startup, a server
-    // that restarts often would never report enough lag to trigger an alert.
-    let unarchived_since = match first_write_after(context, cursor.record) {
-        Ok(first_write) => first_write,
-        // The log after the cursor is unreadable, so the last archived write is the best estimate.
-        Err(_) => Some(cursor.position.stamp),
-    };
+    let oldest_unarchived = oldest_unarchived_write(context, cursor);
     let mut status = context.status.lock();
-    status.caught_up_at =
-        Some(unarchived_since.map_or_else(Instant::now, |time| instant_of(context, time)));
+    status.caught_up_at = Some(match oldest_unarchived {
+        Some(time) => instant_of(context, time),
+        None => Instant::now(),
+    });
 
     job_health::clear(jobs::UPLOAD);
     status.archived = Some(cursor.record);
@@ -183,6 +152,16 @@ async fn list_own_location(
     Ok(objects)
 }
 
+/// Returns the time from which the lag is measured. If it were measured from startup, a server that
+/// restarts often would never report enough lag to trigger an alert.
+fn oldest_unarchived_write(context: &ArchiverContext, cursor: ArchiveCursor) -> Option<Timestamp> {
+    match first_write_after(context, cursor.record) {
+        Ok(first_write) => first_write,
+        // The log after the cursor is unreadable, so the last archived write is the best estimate.
+        Err(_) => Some(cursor.position.stamp),
+    }
+}
+
 /// Finds the history that contains `record`, and returns the latest time to which that history can
 /// be restored. If no part of the history can be restored, returns the time at which it starts.
 fn restorable_until(scan: &ArchiveScan, record: RecordId) -> Option<Timestamp> {
@@ -215,127 +194,4 @@ fn instant_of(context: &ArchiverContext, time: Timestamp) -> Instant {
         Duration::from_micros(micros.max(0).cast_unsigned())
     };
     Instant::now().checked_sub(age).unwrap_or_else(Instant::now)
-}
-
-/// Rejects a non-empty location that contains no objects of this store or of a store that it was
-/// restored from.
-pub(super) fn reject_other_store(
-    archive: &ArchiveHandle,
-    objects: &[ArchiveObject],
-    names: &[String],
-) -> Result<(), ArchiveError> {
-    let Some(last_upload) = objects.iter().map(|object| object.written).max() else {
-        return Ok(());
-    };
-    if objects.iter().any(|object| belongs_to(object, names)) {
-        return Ok(());
-    }
-
-    Err(ArchiveError::OtherStore {
-        location: archive.location().to_owned(),
-        written: format_time(last_upload),
-    })
-}
-
-/// Returns the name of this store and of the stores that it was restored from.
-pub(super) fn store_and_origin_names(store: &str, source: &dyn ArchiveSource) -> Vec<String> {
-    source.origins().into_iter().chain([store.to_owned()]).collect()
-}
-
-fn belongs_to(object: &ArchiveObject, names: &[String]) -> bool {
-    names.iter().any(|name| *object.store == **name)
-}
-
-/// Returns the record after which uploading resumes. This is the first of the following that
-/// exists:
-///
-/// 1. The last record that is in both the archive and the local log.
-/// 2. The last record that this store archived earlier. The local log no longer continues from that
-///    record, so the uploader will write a gap marker after it.
-/// 3. The end of the local log, if this store has not archived any record.
-fn find_cursor(
-    objects: &[ArchiveObject],
-    store: &str,
-    source: &dyn ArchiveSource,
-) -> Result<ArchiveCursor, ArchiveError> {
-    let (record, position) = source.last_applied();
-    let log_end = ArchiveCursor { record, position };
-    let incarnation_ends = incarnation_ends(objects, &store_and_origin_names(store, source));
-
-    let mut candidates: Vec<_> =
-        incarnation_ends.iter().copied().map(ArchiveCursor::after).collect();
-    candidates.extend(resume_point_cursors(objects, source));
-    candidates.sort_by_key(|cursor| Reverse(cursor.record.number));
-
-    for cursor in candidates {
-        match check_log_continues_from(source, cursor.record) {
-            Ok(()) => return Ok(cursor),
-            Err(EngineError::Purged | EngineError::Corrupt(_)) => {}
-            Err(error) => return Err(ArchiveError::local(error)),
-        }
-    }
-
-    // The local log continues from none of the candidates, so choose the record after which the gap
-    // starts.
-    let before_gap = last_object_before_gap(objects, &incarnation_ends, source, log_end.record);
-    Ok(before_gap.map_or(log_end, ArchiveCursor::after))
-}
-
-/// Returns the last object of each incarnation (one run of a log writer) of the stores in `names`.
-fn incarnation_ends<'a>(objects: &'a [ArchiveObject], names: &[String]) -> Vec<&'a ArchiveObject> {
-    let mut ends: BTreeMap<u64, &ArchiveObject> = BTreeMap::new();
-    for object in objects.iter().filter(|object| belongs_to(object, names)) {
-        let latest = ends.entry(object.last.incarnation).or_insert(object);
-        if object.last.number > latest.last.number {
-            *latest = object;
-        }
-    }
-
-    ends.into_values().collect()
-}
-
-/// Returns a cursor for each of the store's resume points that the archive contains. A resume point
-/// is only a record ID, but a cursor also needs a position. This uses the position in the name of
-/// the object that contains the resume point.
-///
-/// That position belongs to the object's last record, so it is approximate for a resume point in
-/// the middle of the object. In a cluster, such a record may have no position at all, but a
-/// cluster's resume point is always the last record of an object.
-fn resume_point_cursors(
-    objects: &[ArchiveObject],
-    source: &dyn ArchiveSource,
-) -> impl Iterator<Item = ArchiveCursor> {
-    source.resume_points().into_iter().filter_map(move |record| {
-        let covering = objects.iter().filter(|object| object.covers(record));
-        let object = covering.min_by_key(|object| object.last.number)?;
-        Some(ArchiveCursor { record, position: object.position })
-    })
-}
-
-/// Returns the most recently uploaded object that this store contains and that ends before
-/// `log_end`.
-///
-/// Objects of an origin store only qualify up to the restore point. For example, if this store was
-/// restored at record 100 and its origin wrote on until record 120, a gap marker after record 120
-/// would wrongly imply that this store contains records 101 to 120.
-fn last_object_before_gap<'a>(
-    objects: &'a [ArchiveObject],
-    incarnation_ends: &[&'a ArchiveObject],
-    source: &dyn ArchiveSource,
-    log_end: RecordId,
-) -> Option<&'a ArchiveObject> {
-    // `inherited_until` gives the restore point for an origin store, and `None` if none is known,
-    // as for this store's own name.
-    let own_ends = incarnation_ends
-        .iter()
-        .copied()
-        .filter(|object| source.inherited_until(&object.store).is_none());
-    let inherited = objects.iter().filter(|object| {
-        source.inherited_until(&object.store).is_some_and(|last| object.last.number <= last)
-    });
-
-    own_ends
-        .chain(inherited)
-        .filter(|object| object.last.number < log_end.number)
-        .max_by_key(|object| (object.written, object.last.number))
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream::FuturesUnordered};
 use kvstore_storage::background::IoThrottle;
 use kvstore_types::{backup::BackupFile, limits::BACKUP_PIECE_BYTES};
-use object_store::MultipartUpload;
+use object_store::{MultipartUpload, UploadPart};
 use tokio_util::sync::CancellationToken;
 
 use super::{backoff::ArchiverBackoff, context::ArchiverContext};
@@ -132,19 +132,7 @@ async fn upload_parts(
     for range in parts(bytes) {
         let part_bytes = range.end - range.start;
 
-        // Keep driving the earlier parts while this one waits for the rate limiter.
-        let mut throttled = std::pin::pin!(throttle.wait(part_bytes));
-        loop {
-            tokio::select! {
-                sent = in_flight.try_next(), if !in_flight.is_empty() => {
-                    sent?;
-                }
-                waited = &mut throttled, if in_flight.len() < PARTS_IN_FLIGHT => {
-                    waited.map_err(ArchiveError::local)?;
-                    break;
-                }
-            }
-        }
+        wait_for_turn(&mut in_flight, throttle, part_bytes).await?;
 
         count_request("put");
         let part = reader.read(part_bytes)?;
@@ -153,6 +141,26 @@ async fn upload_parts(
 
     in_flight.try_collect::<()>().await?;
     Ok(())
+}
+
+/// Waits until fewer than `PARTS_IN_FLIGHT` parts are being sent and the rate limit allows `bytes`
+/// more. The parts in flight keep making progress meanwhile.
+async fn wait_for_turn(
+    in_flight: &mut FuturesUnordered<UploadPart>,
+    throttle: &mut IoThrottle,
+    bytes: u64,
+) -> Result<(), ArchiveError> {
+    let mut throttled = std::pin::pin!(throttle.wait(bytes));
+    loop {
+        tokio::select! {
+            sent = in_flight.try_next(), if !in_flight.is_empty() => {
+                sent?;
+            }
+            waited = &mut throttled, if in_flight.len() < PARTS_IN_FLIGHT => {
+                return waited.map_err(ArchiveError::local);
+            }
+        }
+    }
 }
 
 /// Reads a file sequentially and hashes its content.

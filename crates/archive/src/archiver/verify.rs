@@ -1,17 +1,12 @@
-//! Periodically verifies that the archive still contains what the health status claims, and that no
-//! other server writes to it.
+//! The archiver task that periodically verifies that the archive still contains what the health
+//! status claims, and that no other server writes to it.
 //!
-//! A verification compares the archive with the last scan, using at most three single-page listings
-//! and a few HEAD requests. If anything differs, a full scan determines what happened. This task
-//! runs concurrently with snapshots, because a snapshot can take a long time.
-//!
-//! There are two schedules. A `Full` verification runs every `busy_interval` while the store
-//! receives writes, and every `VERIFY_INTERVAL_IDLE` otherwise. In between, an `OtherWriters`
-//! verification runs every `VERIFY_INTERVAL`, but only shortly after the session starts or while
-//! the archive has writes that this store lacks.
-//!
-//! The *marker* is an empty object that the first startup writes. Its absence means that the
-//! location was emptied or unmounted.
+//! A verification compares the archive with the last scan, which takes only a few requests
+//! (`changes.rs`). If anything differs, a full scan determines what happened. This task runs
+//! concurrently with snapshots, because a snapshot can take a long time.
+
+mod changes;
+mod timer;
 
 use std::{
     sync::Arc,
@@ -19,62 +14,36 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{ArchiveRole, RecordId, job_health};
+use kvstore_storage::{ArchiveRole, job_health};
 use kvstore_types::Timestamp;
 
+use self::{
+    changes::{ArchiveChange, VerificationScope, compare},
+    timer::{Observation, VerificationTimer},
+};
 use super::{
     assess::{RetentionMode, rescan},
     backoff::ArchiverBackoff,
     context::ArchiverContext,
-    expected::ExpectedObjects,
     jobs,
 };
 use crate::{
     archive::MARKER,
     error::ArchiveError,
-    history::has_elapsed,
-    limits::{
-        FINAL_VERIFICATION_TIMEOUT, OVERLAP_WINDOW, SCAN_INTERVAL_MAX, VERIFY_EVERY_UPLOADS,
-        VERIFY_INTERVAL, VERIFY_INTERVAL_IDLE,
-    },
+    limits::{FINAL_VERIFICATION_TIMEOUT, SCAN_INTERVAL_MAX},
+    time::has_elapsed,
 };
-
-/// How the archive differs from the last scan, in ascending order of urgency.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum ArchiveChange {
-    None,
-    /// Another server has uploaded something.
-    OtherWriter,
-    ObjectMissing,
-    MarkerMissing,
-}
-
-/// How much of the archive a verification examines.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum VerificationScope {
-    Full,
-    /// Only looks for other writers and for discarded histories.
-    OtherWriters,
-}
 
 struct PeriodicVerifier<'a> {
     context: &'a ArchiverContext,
     store: &'a Arc<str>,
-    started: Timestamp,
-    /// The time between full verifications while the store receives writes.
-    busy_interval: Duration,
-    /// The time of the last full verification.
-    verified_at: Timestamp,
-    /// The last archived record at that time.
-    verified_record: Option<RecordId>,
-    /// The time of the last verification of any scope.
-    writer_checked_at: Timestamp,
+    timer: VerificationTimer,
+    backoff: ArchiverBackoff,
     /// The time of the last scan that another writer caused.
     scanned_at: Timestamp,
     /// The minimum time between such scans. Another server that keeps writing to this archive must
     /// not cause a full scan at every verification, so this wait doubles.
     scan_wait: Duration,
-    backoff: ArchiverBackoff,
 }
 
 /// Verifies the archive periodically. Never returns.
@@ -114,79 +83,50 @@ pub(super) async fn verify_before_exit(context: &ArchiverContext, store: &Arc<st
 
 impl<'a> PeriodicVerifier<'a> {
     fn new(context: &'a ArchiverContext, store: &'a Arc<str>) -> Self {
-        let busy_interval =
-            context.options.every.saturating_mul(VERIFY_EVERY_UPLOADS).min(VERIFY_INTERVAL);
-        let started = context.options.clock.now();
-        let verified_record = context.status.lock().archived;
-
+        let start = Observation::now(context);
         Self {
             context,
             store,
-            started,
-            busy_interval,
-            verified_at: started,
-            verified_record,
-            writer_checked_at: started,
-            scanned_at: started,
-            scan_wait: Duration::ZERO,
+            timer: VerificationTimer::new(context.options.every, start),
             backoff: ArchiverBackoff::default(),
+            scanned_at: start.time,
+            scan_wait: Duration::ZERO,
         }
     }
 
     async fn run_if_due(&mut self) {
         let context = self.context;
-        let now = context.options.clock.now();
-        let (archived, has_missing_writes) = {
-            let status = context.status.lock();
-            (status.archived, status.missing_writes.is_some())
-        };
+        let now = Observation::now(context);
+        let Some(scope) = self.due_scope(now) else { return };
 
-        let may_run = self.backoff.has_elapsed(context)
-            && !context.finish.is_cancelled()
-            && context.source.role() == ArchiveRole::Leader;
-        if !may_run {
-            return;
-        }
-        let Some(scope) = self.due_scope(now, archived, has_missing_writes) else { return };
-
-        let verified = self.verify(scope, now).await;
+        let verified = self.verify(scope, now.time).await;
         job_health::record(jobs::VERIFICATION, &verified);
 
-        let problem = verified.err().map(|error| error.to_string());
-        if let Some(error) = &problem {
-            if let Some(next_try_in_seconds) = self.backoff.fail(context, Duration::ZERO) {
-                tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
+        match verified {
+            Ok(()) => {
+                self.timer.record_success(scope, now);
+                self.backoff = ArchiverBackoff::default();
+                context.status.lock().verification_problem = None;
             }
-        } else {
-            self.writer_checked_at = now;
-            self.backoff = ArchiverBackoff::default();
-            if scope == VerificationScope::Full {
-                self.verified_at = now;
-                self.verified_record = archived;
+            Err(error) => {
+                if let Some(next_try_in_seconds) = self.backoff.fail(context, Duration::ZERO) {
+                    tracing::error!(%error, next_try_in_seconds, "failed to verify the archive");
+                }
+                context.status.lock().verification_problem = Some(error.to_string());
             }
         }
-        context.status.lock().verification_problem = problem;
     }
 
-    /// Returns the scope of the verification that is due, if any.
-    fn due_scope(
-        &self,
-        now: Timestamp,
-        archived: Option<RecordId>,
-        has_missing_writes: bool,
-    ) -> Option<VerificationScope> {
-        let is_idle = archived == self.verified_record;
-        let interval = if is_idle { VERIFY_INTERVAL_IDLE } else { self.busy_interval };
-        if self.backoff.failures() > 0 || has_elapsed(interval, self.verified_at, now) {
-            return Some(VerificationScope::Full);
+    fn due_scope(&self, now: Observation) -> Option<VerificationScope> {
+        let may_run = self.backoff.has_elapsed(self.context)
+            && !self.context.finish.is_cancelled()
+            && self.context.source.role() == ArchiveRole::Leader;
+        if !may_run {
+            return None;
         }
 
-        // Shortly after startup, the server that this server replaced may still be running.
-        let has_just_started = !has_elapsed(OVERLAP_WINDOW, self.started, now);
-        let suspects_other_writer = has_missing_writes || has_just_started;
-        let is_due =
-            suspects_other_writer && has_elapsed(VERIFY_INTERVAL, self.writer_checked_at, now);
-        is_due.then_some(VerificationScope::OtherWriters)
+        let is_retry = self.backoff.failures() > 0;
+        if is_retry { Some(VerificationScope::Full) } else { self.timer.due_scope(now) }
     }
 
     /// Compares the archive with the last scan, and scans it again if it has changed.
@@ -202,7 +142,7 @@ impl<'a> PeriodicVerifier<'a> {
                     rescan(self.context, self.store, RetentionMode::Skip).await?;
                     self.scanned_at = now;
                     self.scan_wait =
-                        (self.scan_wait * 2).clamp(self.busy_interval, SCAN_INTERVAL_MAX);
+                        (self.scan_wait * 2).clamp(self.timer.busy_interval, SCAN_INTERVAL_MAX);
                 }
             }
             change @ (ArchiveChange::ObjectMissing | ArchiveChange::MarkerMissing) => {
@@ -230,93 +170,4 @@ async fn assess_loss(
         context.archive.put(MARKER.into(), Bytes::new()).await?;
     }
     Ok(())
-}
-
-/// Compares the archive with the last scan.
-async fn compare(
-    context: &ArchiverContext,
-    store: &Arc<str>,
-    scope: VerificationScope,
-) -> Result<ArchiveChange, ArchiveError> {
-    let archive = &context.archive;
-    let mut expected = context.expected.lock().await;
-
-    let mut has_other_writer = false;
-    if scope == VerificationScope::Full {
-        let top_level = archive.list_top_level().await?;
-        if !top_level.has_marker {
-            return Ok(ArchiveChange::MarkerMissing);
-        }
-        has_other_writer =
-            top_level.stores.iter().any(|store| !expected.stores.contains(store.as_str()));
-    }
-
-    // `required` holds the needed objects that a deletion by age would remove first. `diverged`
-    // holds the last object of each history with writes that this store lacks. If such an object
-    // is gone, an operator has probably discarded that history.
-    let required = match scope {
-        VerificationScope::Full => expected.required.as_slice(),
-        VerificationScope::OtherWriters => &[],
-    };
-    for path in required.iter().chain(&expected.diverged) {
-        if !archive.exists(path).await? {
-            return Ok(ArchiveChange::ObjectMissing);
-        }
-    }
-
-    // Of the other stores, only the one with the most recent upload is watched for new uploads.
-    if let Some((other, next_record)) = &expected.other_log {
-        let listed = archive.list_log_from(other, *next_record).await?;
-        has_other_writer |= listed.iter().any(|object| expected.is_new(object));
-    }
-
-    let change = compare_own_log(context, store, &mut expected).await?;
-    Ok(if has_other_writer { change.max(ArchiveChange::OtherWriter) } else { change })
-}
-
-/// Checks the log objects that were uploaded under this store's name since the last verification.
-///
-/// This follows the chain of objects backward, from the last archived record to the last verified
-/// object. If the chain is broken, an object is missing. If a new object is not part of the chain
-/// and this store lacks its last record, another server uploaded it.
-///
-/// For example, suppose that `log_from` is 11, record 30 is the last archived one, and the listing
-/// has objects with the records 11 to 20 and 21 to 30. `needed` then goes from 30 to 20 to 10,
-/// which is before `log_from`. If the first object were lost, `needed` would stay at 20.
-async fn compare_own_log(
-    context: &ArchiverContext,
-    store: &Arc<str>,
-    expected: &mut ExpectedObjects,
-) -> Result<ArchiveChange, ArchiveError> {
-    // `needed` is the record that the next older object of the chain must contain.
-    // Verifications start after `resume`, which sets `archived`.
-    let mut needed = context.status.lock().archived.unwrap_or_default();
-    let listed = context.archive.list_log_from(store, expected.log_from).await?;
-
-    let mut change = ArchiveChange::None;
-    let mut newest_start = None;
-    for object in listed.iter().rev() {
-        if object.covers(needed) {
-            // The listing contains only log objects, which always have a predecessor.
-            needed = object.before().unwrap_or_default();
-            newest_start.get_or_insert(object.first());
-        } else if expected.is_new(object) && !context.is_local(object.last) {
-            change = ArchiveChange::OtherWriter;
-        }
-    }
-
-    // An intact chain leads back to a record before the start of the listing.
-    let is_chain_broken = needed.number >= expected.log_from;
-    if is_chain_broken {
-        return Ok(ArchiveChange::ObjectMissing);
-    }
-
-    // If another server has uploaded objects, do not advance `log_from`, so that later
-    // verifications keep listing those objects until a scan has examined them.
-    if change == ArchiveChange::None
-        && let Some(newest_start) = newest_start
-    {
-        expected.log_from = newest_start;
-    }
-    Ok(change)
 }

@@ -12,10 +12,13 @@ use proptest::prelude::*;
 
 use self::simulation::{ArchiveSimulation, HOUR, SimulationStep, steps};
 use crate::{
-    history::{HistoryId, histories, minus},
+    history::{HistoryId, histories},
     object::ArchiveObject,
+    point_in_time::PointInTime,
+    restore_plan::plan_restore,
     retention::{RetentionContext, expired},
-    selection::{PointInTime, RestoreRequest, SelectionError, plan_restore, select},
+    selection::{RestoreRequest, SelectionError, select},
+    time::minus,
 };
 
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
