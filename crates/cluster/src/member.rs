@@ -69,7 +69,7 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) bootstrap_blocker: Mutex<Option<String>>,
     /// Held while this node changes the voters.
     pub(crate) changing_voters: tokio::sync::Mutex<()>,
-    /// The last leader whose log was checked for a fork (`divergence.rs`).
+    /// The last leader whose log was checked for a fork (`divergence/fork.rs`).
     pub(crate) checked_leader: Mutex<Option<RaftVote>>,
     /// Set while some voters are low on disk space and the other responding voters do not form a
     /// majority. New data is rejected then.

@@ -5,29 +5,24 @@
 //! The next start is the *bootstrap start* (`is_bootstrap`), which begins a new log after the
 //! engine's last record. On any other start of an existing node, a missing log is an error.
 
+mod log;
+
 use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_embedded::{
-    ChangeFeed, EmbeddedConfig, Engine as _,
-    replication::{
-        ACCEPT_LOSS_FILE, OpenLogParams, RAFT_DIR, Replica, RocksEngine, cluster_name, mutant,
-        new_id,
-    },
+    EmbeddedConfig, Engine as _,
+    replication::{ACCEPT_LOSS_FILE, Replica, RocksEngine, cluster_name, mutant, new_id},
 };
 use kvstore_storage::{Clock, OpenError, RecordId, Store};
-use kvstore_types::FeedCursor;
 
+use self::log::{MissingLog, OpenedLog, log_is_missing, open_log};
 use crate::{
     bootstrap::{
         catch_up, convert_to_single_node_cluster, is_half_recovered, node_id, open_error, own_url,
         single_node_meta,
     },
     raft::{
-        quorum_log::QuorumLog,
-        raft_log::{RaftLog, check},
-        raft_types::entry_id,
-        state_machine::StateMachine,
-        timing::RaftTiming,
+        raft_log::check, raft_types::entry_id, state_machine::StateMachine, timing::RaftTiming,
     },
     store::{ClusterStore, MembershipSettings, PeerAcceptor},
 };
@@ -97,36 +92,6 @@ pub fn open_cluster_with_timeout(
     Ok((store, accept))
 }
 
-/// Advice for a node whose Raft log is missing or corrupt.
-const LOST_LOG_ADVICE: &str = "If the other nodes are serving without this one, move its data \
-    directory away, start it with an empty one, and run `kvstore cluster replace`. Never restore \
-    a member's disk from an older image. If this is the last node or `kvstore cluster recover` \
-    failed, keep the directory, move any remains of raft/ out of it, and run `kvstore cluster \
-    recover`, which continues from the data in the storage engine";
-
-/// What to do if a cluster node's Raft log is missing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum MissingLog {
-    Fail,
-    UseStoredData,
-}
-
-/// The log state that is opened together with a cluster node's engine.
-struct OpenedLog {
-    log: Arc<QuorumLog>,
-    raft_log: RaftLog,
-    applied: RecordId,
-    /// Whether this is the first start after the data was converted into a new cluster.
-    is_bootstrap: bool,
-}
-
-fn log_is_missing(root: &Path) -> OpenError {
-    OpenError::Incomplete(format!(
-        "the Raft log in {} is missing. Nothing was changed. {LOST_LOG_ADVICE}",
-        root.join(RAFT_DIR).display()
-    ))
-}
-
 fn open_cluster_engine(
     config: &EmbeddedConfig,
     missing_log: MissingLog,
@@ -134,63 +99,14 @@ fn open_cluster_engine(
     // The engine opens its log through a callback, so the callback leaves the log's parts here.
     let mut opened = None;
     let engine = RocksEngine::open_cluster_node(config, &mut |params| {
-        check_log_exists(&params, missing_log)?;
-
-        let raft_log = open_raft_log(config, &params)?;
-        let OpenLogParams { applied, is_bootstrap, .. } = params;
-        let feed = open_change_feed(config, &raft_log, applied);
-        let log = Arc::new(QuorumLog::new(feed, raft_log.clone(), Arc::default()));
-
-        opened = Some(OpenedLog { log: Arc::clone(&log), raft_log, applied, is_bootstrap });
+        let parts = open_log(config, &params, missing_log)?;
+        let log = Arc::clone(&parts.log);
+        opened = Some(parts);
         Ok(log)
     })?;
 
     let opened = opened.ok_or_else(|| OpenError::Other("the Raft log was not opened".into()))?;
     Ok((engine, opened))
-}
-
-fn check_log_exists(params: &OpenLogParams<'_>, missing_log: MissingLog) -> Result<(), OpenError> {
-    let OpenLogParams { root, applied, is_bootstrap, .. } = *params;
-
-    // The first startup creates the log before it writes `CURRENT`, the file that names the
-    // database directory, so the log must exist. Even a node with an empty storage engine may have
-    // voted or acknowledged entries.
-    let is_missing =
-        !is_bootstrap && root.join("CURRENT").exists() && !root.join(RAFT_DIR).exists();
-    let can_use_stored_data = missing_log == MissingLog::UseStoredData && applied.number > 0;
-    if is_missing && !can_use_stored_data {
-        return Err(log_is_missing(root));
-    }
-    Ok(())
-}
-
-fn open_raft_log(
-    config: &EmbeddedConfig,
-    params: &OpenLogParams<'_>,
-) -> Result<RaftLog, OpenError> {
-    let dir = params.root.join(RAFT_DIR);
-    let applied = entry_id(params.applied);
-
-    let opened = RaftLog::open(&dir, params.identity, applied.as_ref(), config.memory);
-    opened.map_err(|error| match error.kind() {
-        std::io::ErrorKind::InvalidData => OpenError::Corrupt(format!(
-            "the Raft log in {}: {error}. Nothing was changed. {LOST_LOG_ADVICE}",
-            dir.display()
-        )),
-        _ => OpenError::Other(format!("the Raft log cannot be opened: {error}")),
-    })
-}
-
-/// Creates a change feed that reads `raft_log` and ends at the record `applied`.
-fn open_change_feed(
-    config: &EmbeddedConfig,
-    raft_log: &RaftLog,
-    applied: RecordId,
-) -> Arc<ChangeFeed> {
-    let end =
-        FeedCursor { record: applied.number, run: applied.incarnation, ..FeedCursor::default() };
-    let budget = config.budget.sub_budget(config.budget.limit() / 2);
-    Arc::new(ChangeFeed::new(Arc::new(raft_log.clone()), end, budget))
 }
 
 /// Converts the data of a stopped standalone node into the first node of a cluster. That node is

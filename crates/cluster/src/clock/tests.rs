@@ -1,5 +1,7 @@
 //! Tests how the cluster clock of three voters reacts to their system clocks.
 
+use std::time::Duration;
+
 use kvstore_storage::ManualClock;
 
 use super::*;

@@ -1,34 +1,20 @@
-//! Detects violations of an assumption that Raft cannot enforce, which is that no disk is ever
-//! restored to an earlier state. A node that detects one raises the alarm in `exclusion.rs`. The
+//! Detects that a node's disk was restored to an earlier state, which Raft assumes never happens.
+//! The request handler runs these checks, and the one in `fork.rs`, before it passes a message to
+//! Raft.
+//!
+//! `check_log_end` finds a rollback of this node, and raises the alarm in `exclusion.rs`. The
 //! cluster never chooses between two histories, because either one may contain acknowledged writes.
+//! `check_candidate` and `check_entries` find a rollback of the sender, and only reject its
+//! request.
 //!
-//! - *Rollback.* Vote and append requests include the last entry that the recipient is known to
-//!   have synced (`log_ends.rs`).
-//! - *Fork.* A node whose rollback went undetected can help to elect a leader that lacks committed
-//!   entries. Before a node accepts anything from a new leader, it therefore asks whether that
-//!   leader has the node's last committed entry.
-//!
-//! The request handler calls these checks before it passes a message to Raft:
-//!
-//! - For an append request, it calls `check_log_end`, `check_leader` and `check_entries`.
-//! - For a vote request, it calls `check_log_end` and `check_candidate`.
-//!
-//! `check_log_end` and `check_leader` can raise the alarm on this node. The other two checks only
-//! reject the sender's request.
-//!
-//! A *position* is the revision and the timestamp of a write. In a `LogId`, `leader_id` holds the
-//! term, and `next_index()` is the length of a log that ends at that ID. A *mutant* is a deliberate
-//! bug for testing the fault-injection tools, so `mutant::is_enabled` is false in a normal build.
+//! In a `LogId`, `leader_id` holds the term, and `next_index()` is the length of a log that ends at
+//! that ID. `mutant::is_enabled` switches on a deliberate bug for tests, and is otherwise false.
 
-use bytes::Bytes;
+mod fork;
+
 use kvstore_embedded::replication::{Replica, mutant};
-use kvstore_storage::Position;
-use kvstore_types::{
-    DecodeError,
-    encoding::{Reader as _, Writer as _},
-};
 use openraft::{
-    EntryPayload, LogIdOptionExt as _,
+    LogIdOptionExt as _,
     async_runtime::WatchReceiver as _,
     raft::{AppendEntriesRequest, VoteRequest},
 };
@@ -36,17 +22,8 @@ use openraft::{
 use crate::{
     health::node_status::NodeStatus,
     member::LocalMember,
-    raft::{
-        codec::{encoded, put_log_id, put_position, take_log_id, take_position},
-        raft_types::{LogId, RaftLogEntry, RaftVote, Types, entry_id},
-        term_starts,
-    },
-    transport::{messages::HAS_ENTRY, peers::ConnectionPurpose},
+    raft::raft_types::{LogId, Types, entry_id},
 };
-
-/// The maximum number of entries to search backwards for the last write. Elections add entries that
-/// contain no write.
-const LOOK_BACK_MAX: usize = 64;
 
 impl<E: Replica> LocalMember<E> {
     /// Raises the alarm if this node's log ends before `known`, an entry that it once had on disk.
@@ -57,8 +34,7 @@ impl<E: Replica> LocalMember<E> {
 
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
         let Some(known) = known else { return Ok(()) };
-        let has_reached_known = end.is_some_and(|end| end >= known);
-        if has_reached_known || mutant::is_enabled("takes-back-a-reverted-log") {
+        if end >= Some(known) || mutant::is_enabled("takes-back-a-reverted-log") {
             return Ok(());
         }
 
@@ -108,109 +84,6 @@ impl<E: Replica> LocalMember<E> {
         if conflicts { Err("the entries conflict with committed ones".into()) } else { Ok(()) }
     }
 
-    /// Raises the alarm if a leader lacks this node's last committed entry. Each leader is asked
-    /// once.
-    pub(crate) async fn check_leader(&self, leader: RaftVote) -> Result<(), String> {
-        if *self.checked_leader.lock() == Some(leader) {
-            return Ok(());
-        }
-
-        if let Some(entry) = self.committed() {
-            let reply = self.ask_for_entry(leader.leader_id.voted_for, entry).await?;
-            if self.shows_fork(&reply, entry) {
-                let revision = self.engine.position().revision;
-                return Err(self.exclusion.raise_alarm(&format!(
-                    "the leader lacks acknowledged writes that this node has, up to revision \
-                     {revision}"
-                )));
-            }
-        }
-
-        *self.checked_leader.lock() = Some(leader);
-        Ok(())
-    }
-
-    /// Asks the node `leader` whether it has `entry`, and returns its reply.
-    async fn ask_for_entry(&self, leader: u64, entry: LogId) -> Result<Bytes, String> {
-        let body = encoded(|out| {
-            put_log_id(out, Some(&entry));
-            out.put_varint(self.log.raft_log.term());
-        });
-
-        // This node does not know the URL of a leader that joined while this node was down. In
-        // that case, the call uses a connection that the leader has opened to this node.
-        let url =
-            self.membership().get_node(&leader).map(|node| node.addr.clone()).unwrap_or_default();
-        let reply = self.peers.call(leader, &url, ConnectionPurpose::Control, HAS_ENTRY, body);
-        reply.await.map_err(|error| error.to_string())
-    }
-
-    /// Returns whether the leader's reply proves that its history does not contain `entry`. The
-    /// reply is a byte that is 1 if the leader has the entry, optionally followed by the position
-    /// of the leader's last write at or before that entry.
-    fn shows_fork(&self, reply: &[u8], entry: LogId) -> bool {
-        // The reply is empty if the node could not confirm its leadership.
-        let Some((&has_entry, mut encoded_position)) = reply.split_first() else { return false };
-        if has_entry == 0 {
-            return true;
-        }
-
-        // The two histories may use the same terms, so compare their last writes too. Either node
-        // may no longer have that write in its log.
-        match (take_position(&mut encoded_position), self.last_write(entry)) {
-            (Ok(leader_position), Some(own_position)) => leader_position != own_position,
-            _ => false,
-        }
-    }
-
-    /// The leader's side of [`Self::check_leader`]. The reply is empty if this node cannot confirm
-    /// that it is still the leader. A former leader can lack an entry that its successor committed,
-    /// and reporting that would raise a false alarm.
-    pub(crate) async fn handle_entry_check(&self, mut body: &[u8]) -> Result<Bytes, DecodeError> {
-        let entry = take_log_id(&mut body)?.ok_or(DecodeError::OutOfRange)?;
-        // Nodes of message version 2 send no term. The maximum forces a confirmation by a majority.
-        let asker_term = body.take_varint().unwrap_or(u64::MAX);
-
-        // A leader of the asker's term or a later one must have every entry that the asker knows to
-        // be committed, even if that leader has been replaced since.
-        let is_current =
-            self.is_elected_since(asker_term) || self.confirm_leadership().await.is_some();
-        if !is_current {
-            return Ok(Bytes::new());
-        }
-        let Ok(ids) = self.raft.with_raft_state(|state| state.log_ids.clone()).await else {
-            return Ok(Bytes::new());
-        };
-
-        let has_entry = match ids.purged() {
-            Some(purged) if purged.index > entry.index => self.had_purged_entry(entry, purged),
-            _ => ids.get(entry.index) == Some(entry),
-        };
-        Ok(encoded(|out| {
-            out.push(has_entry.into());
-            if let Some(position) = self.last_write(entry) {
-                put_position(out, position);
-            }
-        }))
-    }
-
-    /// Returns whether this node's vote names it as the elected leader of `term` or a later term.
-    fn is_elected_since(&self, term: u64) -> bool {
-        let vote = *self.log.raft_log.watch_vote().borrow();
-        vote.is_some_and(|vote| {
-            vote.committed && vote.leader_id.voted_for == self.id && vote.leader_id.term >= term
-        })
-    }
-
-    /// Returns whether the log contained `entry` before it was purged up to `purged`.
-    fn had_purged_entry(&self, entry: LogId, purged: &LogId) -> bool {
-        match tokio::task::block_in_place(|| term_starts::term_of(&*self.engine, entry.index)) {
-            Some(term) => term == entry.leader_id.term,
-            // If the term of a purged entry is no longer known, assume that the entry matches.
-            None => purged.leader_id >= entry.leader_id,
-        }
-    }
-
     /// Returns the last committed entry that this node has on disk. Returns `None` while the last
     /// committed entry and the last flushed entry have different terms, because the disk may then
     /// still hold entries that a new leader has overwritten.
@@ -235,23 +108,5 @@ impl<E: Replica> LocalMember<E> {
             return None;
         }
         entry_id(self.engine.applied()).max(self.log_ends.get(self.id))
-    }
-
-    /// Returns the position of the last write at or before the entry `up_to`, if the log contains
-    /// both `up_to` and the entry of that write. Installing a snapshot may have removed them.
-    fn last_write(&self, up_to: LogId) -> Option<Position> {
-        let last = self.read_entry(up_to.index).filter(|last| last.log_id == up_to)?;
-        let earlier_indexes = (0..up_to.index).rev().take(LOOK_BACK_MAX);
-        let earlier = earlier_indexes.map_while(|index| self.read_entry(index));
-
-        std::iter::once(last).chain(earlier).find_map(|entry| match entry.payload {
-            EntryPayload::Normal(proposal) => Some(proposal.record.position),
-            EntryPayload::Blank | EntryPayload::Membership(_) => None,
-        })
-    }
-
-    fn read_entry(&self, index: u64) -> Option<RaftLogEntry> {
-        let chunk = tokio::task::block_in_place(|| self.log.raft_log.read_chunk(index..index + 1));
-        chunk.ok()?.pop()
     }
 }

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use kvstore_embedded::replication::Replica;
 use openraft::BasicNode;
 
+use super::changes::VoterChange;
 use crate::{health::node_status::NodeStatus, member::LocalMember, raft::timing::POLL_INTERVAL};
 
 impl<E: Replica> LocalMember<E> {
@@ -100,13 +101,17 @@ impl<E: Replica> LocalMember<E> {
         let mut all = self.discover_nodes().await?;
         all.remove(&self.id);
 
-        // Send one snapshot at a time. The second pass checks that the earlier learners are still
-        // caught up after the last learner has received its data.
-        for (id, node) in all.iter().chain(&all) {
+        // Add the learners one at a time, so that only one snapshot is being sent.
+        for (id, node) in &all {
+            self.add_learner(*id, &node.addr).await?;
+        }
+        // The earlier learners may have fallen behind meanwhile, so wait for each one again.
+        for (id, node) in &all {
             self.add_learner(*id, &node.addr).await?;
         }
 
-        self.change_voters(&all.into_keys().collect::<Vec<_>>(), None).await
+        let ids: Vec<_> = all.into_keys().collect();
+        self.change_voters(VoterChange { added: &ids, removed: None }).await
     }
 
     /// Runs [`Self::discover_nodes`] twice to confirm that all nodes were reachable and empty at

@@ -2,50 +2,33 @@
 //! cannot be reached. A slow disk does not trigger a transfer, because an election on slow disks is
 //! worse than slow writes. Raft's safety does not depend on this module.
 
+mod successor;
+
 use std::sync::Arc;
 
 use kvstore_embedded::replication::Replica;
-use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::sleep;
 
+use self::successor::{LAG_MAX, Successor};
 use super::timing::POLL_INTERVAL;
-use crate::{
-    health::node_status::{LeaderEligibility, NodeStatus},
-    member::LocalMember,
-};
-
-/// The maximum number of entries that a successor may lack. The leader accepts no writes until the
-/// successor has caught up.
-const LAG_MAX: u64 = 16;
-
-/// A voter that could become the next leader.
-#[derive(Clone, Copy)]
-struct Successor {
-    id: u64,
-    /// The number of entries that the voter lacks.
-    lag: u64,
-}
+use crate::member::LocalMember;
 
 impl<E: Replica> LocalMember<E> {
     /// Transfers leadership whenever two consecutive checks find a node that is healthier than this
     /// one and whose disk is fast enough.
     pub(crate) async fn transfer_when_impaired(self: Arc<Self>) {
-        // Whether the previous check also found a healthier node.
-        let mut had_successor = false;
         loop {
-            sleep(POLL_INTERVAL * 2).await;
-            let Some(successor) = self.healthier_successor() else {
-                had_successor = false;
-                continue;
-            };
-
-            if had_successor {
+            if self.check_after_pause().await.is_some()
+                && let Some(successor) = self.check_after_pause().await
+            {
                 self.transfer_to_healthier(successor.id).await;
-                had_successor = false;
-            } else {
-                had_successor = true;
             }
         }
+    }
+
+    async fn check_after_pause(&self) -> Option<Successor> {
+        sleep(POLL_INTERVAL * 2).await;
+        self.healthier_successor()
     }
 
     async fn transfer_to_healthier(&self, id: u64) {
@@ -53,19 +36,6 @@ impl<E: Replica> LocalMember<E> {
         let (_, problem) = self.health();
         tracing::warn!(to, problem, "transferring leadership to a healthier node");
         self.transfer(id).await;
-    }
-
-    /// Returns a node that is healthier than this one and can take over now, if this node leads.
-    fn healthier_successor(&self) -> Option<Successor> {
-        // A lower eligibility value is better.
-        let own_eligibility = self.eligibility();
-        let contacts = self.contacts.last_round();
-        let healthier = contacts.iter().map(|contact| &contact.node).filter(|node| {
-            node.eligibility < own_eligibility && self.timing.tolerates_sync_delay(node.sync_delay)
-        });
-
-        let best = self.best_successor(healthier)?;
-        (best.lag <= LAG_MAX && self.is_leader()).then_some(best)
     }
 
     /// Transfers leadership to the best other node, if this node is the leader.
@@ -122,34 +92,6 @@ impl<E: Replica> LocalMember<E> {
             ));
         }
         Ok(())
-    }
-
-    /// Returns the best successor among the voters in `nodes`. Returns `None` if there is none or
-    /// if this node is not the leader.
-    fn best_successor<'a>(&self, nodes: impl Iterator<Item = &'a NodeStatus>) -> Option<Successor> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        // Only a leader has this map, which holds the last entry that each node has replicated.
-        let matched = metrics.replication?;
-        let last_index = metrics.last_log_index?;
-        // During a membership change there are two sets of voters, and the last is the new one.
-        let voters = metrics.membership_config.membership().get_joint_config().last()?;
-
-        // Eligibility is ordered from best to worst, so this keeps the voters that can write.
-        let eligible = nodes.filter(|node| {
-            voters.contains(&node.id) && node.eligibility < LeaderEligibility::CannotWrite
-        });
-        let lags = eligible.filter_map(|node| {
-            let last_matched = matched.get(&node.id)?.as_ref()?;
-            Some((node, last_index.saturating_sub(last_matched.index)))
-        });
-
-        // The criteria are in order of importance, and `false` sorts before `true`.
-        let (node, lag) = lags.min_by_key(|(node, lag)| {
-            let is_far_behind = *lag > LAG_MAX;
-            let has_slow_disk = !self.timing.tolerates_sync_delay(node.sync_delay);
-            (is_far_behind, node.eligibility, has_slow_disk, *lag)
-        })?;
-        Some(Successor { id: node.id, lag })
     }
 
     /// Transfers leadership and returns the new leader, if one emerges in time. The leader sends no

@@ -3,20 +3,12 @@
 //!
 //! Only the leader commits through this log. It commits one record at a time, in the term that was
 //! passed to [`QuorumLog::set_leader_term`].
-//!
-//! A request that another node has forwarded carries a `ForwardId`, which consists of a term, a
-//! sender and a sequence number. The leader logs a *receipt* with that ID in the request's record,
-//! so the sender can learn the outcome from its own log. A sender that has lost a reply can ask the
-//! leader to *revoke* its requests up to a sequence number. Requests that are revoked or name
-//! another term are never committed afterwards, so the sender can safely repeat those that have no
-//! receipt.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
+mod revocations;
+
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -31,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use self::revocations::Revocations;
 use super::{
     proposals::{ProposalOutcome, ProposalTracker},
     raft_log::RaftLog,
@@ -56,8 +49,7 @@ pub(crate) struct QuorumLog {
     raft: OnceLock<(Raft, Handle)>,
     /// The term of this node's current or most recent writer, or 0 before the first one.
     term: AtomicU64,
-    /// The last revoked sequence number of each term and sender.
-    revoked: Mutex<HashMap<(u64, u64), u64>>,
+    revocations: Revocations,
     stop: CancellationToken,
 }
 
@@ -74,7 +66,7 @@ impl QuorumLog {
             replica_space: Mutex::default(),
             raft: OnceLock::new(),
             term: AtomicU64::new(0),
-            revoked: Mutex::default(),
+            revocations: Revocations::default(),
             stop: CancellationToken::new(),
         }
     }
@@ -97,18 +89,12 @@ impl QuorumLog {
 
     /// Rejects the sender's requests up to `last` in every group that is evaluated from now on.
     pub(crate) fn revoke(&self, last: ForwardId) {
-        let mut revoked = self.revoked.lock();
-        // Earlier terms can be forgotten, because `may_commit` rejects all of their requests.
-        revoked.retain(|(term, _), _| *term == last.term);
-
-        let sequence = revoked.entry((last.term, last.sender)).or_default();
-        *sequence = last.sequence.max(*sequence);
+        self.revocations.add(last);
     }
 
     /// Returns whether a forwarded request names the current term and has not been revoked.
     fn may_commit(&self, id: &ForwardId) -> bool {
-        let last_revoked = self.revoked.lock().get(&(id.term, id.sender)).copied();
-        id.term == self.leader_term() && last_revoked.is_none_or(|last| id.sequence > last)
+        !self.revocations.contains(id) && id.term == self.leader_term()
     }
 
     /// Cancels any wait for a quorum.
@@ -219,22 +205,21 @@ impl CommitLog for QuorumLog {
     /// Returns whether the storage engine should flush. `persisted` is the number of entries that
     /// the engine has flushed, and `shortfall_bytes` is the disk space that must be freed.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
-        // Nothing is deleted here, because `log_retention.rs` deletes the log files. A file is no
-        // longer retained if space is short or the newer files (`later_bytes`) already hold the
-        // amount of log to retain. Such a file can be deleted only after all of its entries have
-        // been flushed, so a flush helps if the newest such file ends after `persisted`.
-        self.raft_log
-            .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes)
-            .is_some_and(|file| file.end > persisted)
+        // Nothing is deleted here, because `log_retention.rs` deletes the log files.
+        let last_unwanted_file = self
+            .raft_log
+            .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes);
+
+        // A file can only be deleted after all of its entries have been flushed.
+        last_unwanted_file.is_some_and(|file| file.end > persisted)
     }
 
     fn replica_free_bytes(&self) -> u64 {
-        self.replica_space.lock().map_or(u64::MAX, |polled| {
-            // A follower stores each new byte twice: in its log, and again when it flushes.
-            let logged_since_poll =
-                self.stats().written_bytes().saturating_sub(polled.logged_bytes);
-            polled.free_bytes.saturating_sub(2 * logged_since_poll)
-        })
+        let Some(polled) = *self.replica_space.lock() else { return u64::MAX };
+
+        // A follower stores each new byte twice: in its log, and again when it flushes.
+        let logged_since_poll = self.stats().written_bytes().saturating_sub(polled.logged_bytes);
+        polled.free_bytes.saturating_sub(2 * logged_since_poll)
     }
 
     fn has_space(&self) -> bool {

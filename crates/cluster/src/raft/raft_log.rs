@@ -20,11 +20,13 @@ mod backlog;
 mod contents;
 mod files;
 mod log_state;
+mod reads;
 mod storage;
 mod sync_times;
 #[cfg(test)]
 mod tests;
 mod update;
+mod verify;
 mod writer;
 
 use std::{
@@ -35,19 +37,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_embedded::replication::{
-    AppliedPosition, HighWaterMark, LogReader, LogStats, StoredHighWaterMark, WalRecovery,
-    WriteAheadLog, mutant,
-};
+use kvstore_embedded::replication::{HighWaterMark, LogStats, WriteAheadLog, mutant};
 use kvstore_storage::MemoryPlan;
 use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-pub(crate) use self::{backlog::BacklogCause, contents::LogFile, storage::is_purged};
+pub(crate) use self::{backlog::BacklogCause, contents::LogFile, reads::is_purged, verify::check};
 use self::{
     contents::LogContents, files::LogFiles, log_state::LogState, update::LogUpdate,
-    writer::RaftLogWriter,
+    verify::verify_and_find_end, writer::RaftLogWriter,
 };
 use super::{
     followers::FollowerTracker,
@@ -77,62 +76,6 @@ impl Drop for RaftLogGuard {
         self.state.contents.lock().is_stopping = true;
         self.state.changed.notify_all();
     }
-}
-
-/// Checks that a log is intact and finds its end. A node that has lost an entry or its vote would
-/// violate Raft's safety guarantees, so it must not start. A standalone node can be told to accept
-/// such a loss, but a cluster node cannot.
-fn verify_and_find_end(dir: &Path, identity: &str) -> io::Result<(WalRecovery, AppliedPosition)> {
-    let recovery = WalRecovery::read_all(dir, identity)?;
-    // Corruption at the very end may be a write that a crash interrupted before it was synced.
-    if let Some(corruption) =
-        recovery.corruption().filter(|corruption| corruption.has_later_records)
-    {
-        return Err(corrupt(corruption.to_string()));
-    }
-
-    let (last, _) = recovery.last();
-    let reached = AppliedPosition { record: last.number, ..AppliedPosition::default() };
-
-    // The high-water mark is a separate file that records how far the log once reached.
-    let is_empty = last.number == 0;
-    match StoredHighWaterMark::read(dir, identity, dir) {
-        Ok(stored) if stored.lost_until(reached).is_some() => Err(corrupt(
-            "the log is missing entries that this node has acknowledged to other nodes".to_owned(),
-        )),
-        Ok(_) => Ok((recovery, reached)),
-        // A new log does not have that file yet.
-        Err(_) if is_empty => Ok((recovery, reached)),
-        Err(reason) => Err(corrupt(reason)),
-    }
-}
-
-fn corrupt(reason: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, reason)
-}
-
-/// Verifies the log of a stopped node without modifying it, and returns the number of entries.
-/// `applied` is the last entry that was flushed to the storage engine.
-///
-/// # Errors
-/// Fails if the log is corrupt or unreadable, or if there is a gap between `applied` and its first
-/// entry.
-pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::Result<u64> {
-    verify_and_find_end(dir, identity)?;
-
-    // Every entry is decoded in order to verify it, but none is cached.
-    let files = LogFiles::new(LogReader::new(dir, identity));
-    let recent_bytes_max = 0;
-    let contents = LogContents::read(&files, None, recent_bytes_max)?;
-
-    let (first, end) = contents.range();
-    let applied_end = applied.copied().next_index();
-    if first > applied_end {
-        return Err(corrupt(format!(
-            "the log starts at entry {first}, but the stored data ends before entry {applied_end}"
-        )));
-    }
-    Ok(end - first)
 }
 
 impl RaftLog {

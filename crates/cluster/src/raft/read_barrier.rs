@@ -5,22 +5,16 @@
 //! leadership. Waiting reads are batched: one read index request is in flight at a time, and reads
 //! that arrive during it share the next request. Reads never rely on a leader lease, because the
 //! clock of a suspended machine stops and its lease would not expire.
-//!
-//! Keys expire by the timestamp of the last applied entry, not by a node's own clock. On an idle
-//! cluster, that timestamp stands still. If a key is due to expire, the leader therefore commits an
-//! entry with the current time and includes that entry in the read index.
+
+mod read_index;
 
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use kvstore_embedded::replication::{EngineWriter, Replica, mutant};
-use kvstore_storage::{EngineError, RejectionReason, StoreError};
+use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::encoding::Reader as _;
-use openraft::ReadPolicy;
-use tokio::{
-    sync::oneshot,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     leader::KnownLeader,
@@ -107,68 +101,5 @@ impl<E: Replica> LocalMember<E> {
         // A node that is not the leader sends an empty reply, or 0 if it uses version 2 of the
         // message format.
         (&mut &reply[..]).take_varint().ok().filter(|committed| *committed > 0)
-    }
-
-    /// Confirms this node's leadership with a majority. Returns the node's writer and the number of
-    /// committed entries.
-    pub(crate) async fn confirm_leadership(&self) -> Option<(Arc<EngineWriter<E>>, u64)> {
-        // Until the writer exists, entries from earlier leaders may not have been applied.
-        let writer = self.local_writer()?;
-        let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.ok()?;
-        Some((writer, linearizer.read_log_id().index() + 1))
-    }
-
-    /// Returns the number of committed entries that a read must wait for, or `None` if this node is
-    /// not the leader. If a key is due to expire, this first commits an entry with the current
-    /// time, and the result includes that entry.
-    pub(crate) async fn read_index(&self) -> Option<u64> {
-        let (writer, committed) = self.confirm_leadership().await?;
-
-        // A follower can acknowledge a write before this node has applied it and seen its TTL. The
-        // wait is bounded, so that a stalled engine here does not stop the followers' reads.
-        let mut applied = self.state.applied();
-        let _ = timeout(POLL_INTERVAL, applied.wait_for(|applied| *applied >= committed)).await;
-
-        // `now` only decides whether a key is due. The writer's clock (`time.now`) is frozen while
-        // a group of writes commits, but a follower can already show that group. If the writer's
-        // clock has not passed the timestamp of the last applied entry (`stamp`), also consult the
-        // underlying clock, which keeps running.
-        let mut now = writer.time.now();
-        if now <= self.engine.position().stamp {
-            now = now.max(writer.time.underlying_time());
-        }
-        if now < self.state.next_expiry() {
-            return Some(committed);
-        }
-
-        // Reads compare expiration times with the timestamp of the last applied entry, so that all
-        // nodes agree on which keys have expired.
-        let applied_with_time = self.commit_current_time(&writer, &[]).await?;
-        Some(applied_with_time.max(committed))
-    }
-
-    /// Commits an entry that carries the current time and stores `meta`, without advancing the
-    /// revision. Returns the number of applied entries, or `None` if the commit failed.
-    pub(crate) async fn commit_current_time(
-        &self,
-        writer: &EngineWriter<E>,
-        meta: &'static [(&str, &[u8])],
-    ) -> Option<u64> {
-        let engine = Arc::clone(&self.engine);
-        let time = Arc::clone(&writer.time);
-        let (sender, receiver) = oneshot::channel();
-
-        let submitted =
-            writer.committer.submit_task(Box::new(move || -> Result<(), EngineError> {
-                let now = time.now().max(engine.position().stamp);
-                let stored = engine.set_stamp(now, meta);
-                time.advance_to(engine.position().stamp);
-
-                let _ = sender.send(stored.is_ok().then(|| engine.applied().number));
-                stored
-            }));
-        submitted.ok()?;
-
-        receiver.await.ok()?
     }
 }

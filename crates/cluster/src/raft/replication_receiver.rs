@@ -125,29 +125,32 @@ impl ReplicationReceiver {
         let vote = request.vote;
         let previous = request.prev_log_id;
 
-        // This future completes only during an installation. Otherwise, Raft's reply ends the wait.
-        let is_confirmed_early = async {
-            loop {
-                sleep(EARLY_REPLY_DELAY).await;
-                let is_installing = self.try_block_snapshot_install().is_none();
-                if is_installing {
-                    break;
-                }
-            }
-
-            // The reply confirms the leadership for reads, so this node must not have voted again.
-            // It does not tell the leader which entries this node has.
-            let has_same_vote = self.raft.with_raft_state(move |raft| *raft.vote_ref() == vote);
-            has_same_vote.await.unwrap_or(false)
-        };
-
-        // The early reply reports success up to `previous`, the entry that the heartbeat names. If
-        // the vote has changed, the pattern `true` does not match, and only Raft's reply counts.
         tokio::select! {
             biased;
             reply = self.pass_to_raft(request) => reply,
-            true = is_confirmed_early => Ok(Ok(previous)),
+            // Report success up to the entry that the heartbeat names.
+            () = self.until_early_reply_allowed(vote) => Ok(Ok(previous)),
         }
+    }
+
+    /// Completes once a snapshot is being installed, provided that `leader` still has this node's
+    /// vote. Otherwise, it never completes.
+    async fn until_early_reply_allowed(&self, leader: RaftVote) {
+        sleep(EARLY_REPLY_DELAY).await;
+        while !self.is_installing_snapshot() {
+            sleep(EARLY_REPLY_DELAY).await;
+        }
+
+        // The reply confirms the leadership for reads, so this node must not have voted again. It
+        // does not tell the leader which entries this node has.
+        let has_same_vote = self.raft.with_raft_state(move |raft| *raft.vote_ref() == leader);
+        if !has_same_vote.await.unwrap_or(false) {
+            std::future::pending::<()>().await;
+        }
+    }
+
+    fn is_installing_snapshot(&self) -> bool {
+        self.try_block_snapshot_install().is_none()
     }
 
     async fn pass_to_raft(

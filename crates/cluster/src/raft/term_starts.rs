@@ -1,5 +1,5 @@
 //! Stores the index of the first entry of each recent term in the engine metadata, so that
-//! `divergence.rs` can look up the term of a purged entry.
+//! `divergence/fork.rs` can look up the term of a purged entry.
 //!
 //! The list is stored as LEB128 pairs of term and index. The first kvstore version that supported
 //! clusters did not maintain it, so the list may lack the terms in which the node ran that version.

@@ -48,29 +48,6 @@ struct RejectedOffer {
     arrived_at: Instant,
 }
 
-#[derive(Default)]
-struct SnapshotTransfers {
-    /// The active transfer and the arrival time of its last chunk.
-    current: Option<(SnapshotDir, Instant)>,
-    /// The number of applied entries when the last chunk arrived.
-    applied: u64,
-    /// The directory of the previous transfer, which a late chunk must not restart.
-    ended: PathBuf,
-}
-
-impl SnapshotTransfers {
-    /// Ends the active transfer and returns its directory. Dropping the result deletes the files.
-    fn end(&mut self) -> Option<SnapshotDir> {
-        let (snapshot, _) = self.current.take()?;
-        self.ended.clone_from(&snapshot.path);
-        Some(snapshot)
-    }
-
-    fn is_current(&self, session_dir: &Path) -> bool {
-        self.current.as_ref().is_some_and(|(snapshot, _)| snapshot.path == session_dir)
-    }
-}
-
 impl SnapshotInbox {
     pub(super) fn new(replica: Arc<dyn Replica>, dir: PathBuf) -> Self {
         Self { replica, dir, transfers: Mutex::default(), rejected_offer: Mutex::default() }
@@ -85,7 +62,7 @@ impl SnapshotInbox {
         let needed = body.take_varint().map_err(invalid_data)?.saturating_add(margin);
 
         // Delete the files of an unfinished transfer first, so that their space counts as free.
-        drop(self.transfers.lock().end());
+        self.transfers.lock().discard();
         let free = self.replica.free_bytes();
         if free >= needed {
             *self.rejected_offer.lock() = None;
@@ -113,9 +90,11 @@ impl SnapshotInbox {
 
     /// Returns how much more disk space the offered snapshot needs.
     pub(crate) fn shortfall_bytes(&self) -> u64 {
-        let recent_offer =
-            self.rejected_offer.lock().filter(|offer| offer.arrived_at.elapsed() < CHUNK_TIMEOUT);
-        recent_offer.map_or(0, |offer| offer.needed_bytes.saturating_sub(self.replica.free_bytes()))
+        let Some(offer) = *self.rejected_offer.lock() else { return 0 };
+        if offer.arrived_at.elapsed() >= CHUNK_TIMEOUT {
+            return 0;
+        }
+        offer.needed_bytes.saturating_sub(self.replica.free_bytes())
     }
 
     /// Writes one chunk of a file. Blocks.
@@ -126,24 +105,11 @@ impl SnapshotInbox {
         let offset = body.take_varint().map_err(invalid_data)?;
 
         let mut transfers = self.transfers.lock();
-        if !transfers.is_current(&session_dir) {
-            let starts_new_transfer = offset == 0 && transfers.ended != session_dir;
-            if !starts_new_transfer {
-                return Err(transfer_abandoned());
-            }
-            drop(transfers.end());
-        }
-
-        let now = Instant::now();
-        match &mut transfers.current {
-            Some((_, last_chunk)) => *last_chunk = now,
-            None => transfers.current = Some((SnapshotDir { path: session_dir.clone() }, now)),
-        }
-        transfers.applied = self.replica.applied().number;
+        transfers.admit_chunk(&session_dir, offset, &*self.replica)?;
 
         let written = write_at(&session_dir, name, offset, body);
         if written.is_err() {
-            drop(transfers.end());
+            transfers.discard();
         }
         written
     }
@@ -152,13 +118,7 @@ impl SnapshotInbox {
     /// from the inbox. Blocks.
     pub(super) fn take_snapshot(&self, body: &mut &[u8]) -> io::Result<SnapshotDir> {
         let session_dir = self.session_dir(body)?;
-
-        let mut transfers = self.transfers.lock();
-        if !transfers.is_current(&session_dir) {
-            return Err(transfer_abandoned());
-        }
-        let snapshot = transfers.end().ok_or_else(transfer_abandoned)?;
-        drop(transfers);
+        let snapshot = self.transfers.lock().finish(&session_dir)?;
 
         for file in fs::read_dir(&session_dir)? {
             File::open(file?.path())?.sync_all()?;
@@ -171,22 +131,74 @@ impl SnapshotInbox {
     /// is being written.
     pub(crate) fn remove_if_idle(&self, now: Instant) {
         let Some(mut transfers) = self.transfers.try_lock() else { return };
+        let Some(active) = &transfers.active else { return };
 
-        let idle_timeout = if self.replica.applied().number > transfers.applied {
-            CATCHING_UP_IDLE_TIMEOUT
-        } else {
-            IDLE_TIMEOUT
-        };
-        if let Some((_, last_chunk)) = &transfers.current
-            && now - *last_chunk > idle_timeout
-        {
-            drop(transfers.end());
+        let is_catching_up = self.replica.applied().number > active.applied_at_last_chunk;
+        let idle_timeout = if is_catching_up { CATCHING_UP_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+        if now - active.last_chunk_at > idle_timeout {
+            transfers.discard();
         }
     }
 
     /// Reads the session name, which identifies a transfer, and returns that transfer's directory.
     fn session_dir(&self, body: &mut &[u8]) -> io::Result<PathBuf> {
         Ok(self.dir.join(format!("received-{}", read_file_name(body)?)))
+    }
+}
+
+#[derive(Default)]
+struct SnapshotTransfers {
+    active: Option<ActiveTransfer>,
+    /// The directory of the previous transfer, which a late chunk must not restart.
+    previous_dir: PathBuf,
+}
+
+struct ActiveTransfer {
+    snapshot: SnapshotDir,
+    last_chunk_at: Instant,
+    /// The number of entries that this node had applied at that time.
+    applied_at_last_chunk: u64,
+}
+
+impl SnapshotTransfers {
+    /// Records the arrival of a chunk. The first chunk of a new session replaces the active
+    /// transfer.
+    fn admit_chunk(
+        &mut self,
+        session_dir: &Path,
+        offset: u64,
+        replica: &dyn Replica,
+    ) -> io::Result<()> {
+        let snapshot = match self.active.take_if(|active| active.snapshot.path == session_dir) {
+            Some(active) => active.snapshot,
+            None if offset == 0 && self.previous_dir != session_dir => {
+                self.discard();
+                SnapshotDir { path: session_dir.to_owned() }
+            }
+            None => return Err(transfer_abandoned()),
+        };
+
+        self.active = Some(ActiveTransfer {
+            snapshot,
+            last_chunk_at: Instant::now(),
+            applied_at_last_chunk: replica.applied().number,
+        });
+        Ok(())
+    }
+
+    /// Ends the transfer of this session and returns its files.
+    fn finish(&mut self, session_dir: &Path) -> io::Result<SnapshotDir> {
+        let active = self.active.take_if(|active| active.snapshot.path == session_dir);
+        let snapshot = active.ok_or_else(transfer_abandoned)?.snapshot;
+        self.previous_dir.clone_from(&snapshot.path);
+        Ok(snapshot)
+    }
+
+    /// Ends the active transfer. Dropping its `SnapshotDir` deletes its files.
+    fn discard(&mut self) {
+        if let Some(active) = self.active.take() {
+            self.previous_dir.clone_from(&active.snapshot.path);
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use super::{ClusterStore, MembershipSettings, PeerAcceptor};
 use crate::{
     bootstrap::catch_up,
     clock::ClusterClock,
-    health::monitor::describe_metrics,
+    health::gauges::describe_metrics,
     member::LocalMember,
     membership::{exclusion::ExclusionState, log_ends::LogEnds},
     raft::{

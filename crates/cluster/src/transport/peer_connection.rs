@@ -1,16 +1,12 @@
 //! A connection between two nodes that multiplexes calls in both directions.
 //!
-//! ```text
-//! frame   body length (4 bytes), call number (8 bytes), kind (1 byte), body
-//! ```
-//!
 //! A reply has the same call number as its request. Calls from the accepting end have the top bit
 //! set. The accepting end makes calls only after the dialing end has offered to serve them, by
 //! sending a keepalive frame whose body is the connection's `ConnectionPurpose` (the kind of
 //! traffic that it carries).
-//!
-//! Both ends send keepalives. A connection that stays silent therefore indicates a suspended or
-//! failed node, while a large body on a slow network does not time out.
+
+mod endpoint;
+mod frames;
 
 use std::{
     collections::HashMap,
@@ -19,75 +15,29 @@ use std::{
         Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
-use async_trait::async_trait;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use kvstore_storage::{Reservation, long_work};
 use parking_lot::Mutex;
 use tokio::{
-    io::{
-        AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter,
-        ReadHalf, WriteHalf,
-    },
+    io::{BufReader, ReadHalf},
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::endpoint::{PeerEndpoint, PeerIdentity, PeerRequestHandler};
+use self::frames::{
+    BUFFER_BYTES, FrameHeader, KEEPALIVE, PeerFrame, read_bytes, read_header, send,
+};
+pub use self::frames::{BoxStream, PeerStream};
 use super::messages::{FAILED, is_forwarded};
-use crate::features::EnabledFeatures;
 
-/// A byte stream over any transport.
-pub trait PeerStream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> PeerStream for T {}
-
-/// A connection to another node.
-pub type BoxStream = Box<dyn PeerStream>;
-
-const FRAME_HEADER_BYTES: usize = 13;
-/// The size of the read buffer and of the write buffer.
-const BUFFER_BYTES: usize = 64 << 10;
-/// This is larger than any commit group.
-const FRAME_BYTES_MAX: usize = 512 << 20;
 /// The maximum number of frames queued for sending.
 const QUEUE_MAX: usize = 256;
-const KEEPALIVE: u8 = 0;
 /// The bit that is set in the call numbers of the accepting end.
-const REVERSE: u64 = 1 << 63;
-const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(300);
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The ID and version that a node states in the handshake.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct PeerIdentity {
-    pub(crate) id: u64,
-    /// The node's message version.
-    pub(crate) version: u8,
-}
-
-/// A request or a reply.
-struct PeerFrame {
-    call: u64,
-    kind: u8,
-    body: Bytes,
-}
-
-/// The part of a frame that precedes its body.
-struct FrameHeader {
-    length: usize,
-    call: u64,
-    kind: u8,
-}
-
-impl FrameHeader {
-    /// Decodes a header from `FRAME_HEADER_BYTES` bytes.
-    fn decode(mut bytes: Bytes) -> Self {
-        Self { length: bytes.get_u32_le() as usize, call: bytes.get_u64_le(), kind: bytes.get_u8() }
-    }
-}
+const ACCEPTING_END_BIT: u64 = 1 << 63;
 
 /// The meaning of an incoming frame.
 enum FrameRole {
@@ -111,39 +61,13 @@ pub(crate) enum CallError {
     Rejected(String),
 }
 
-/// Handles requests from other nodes.
-#[async_trait]
-pub(crate) trait PeerRequestHandler: Send + Sync {
-    async fn handle(&self, kind: u8, body: Bytes) -> Result<Bytes, String>;
-
-    /// Reserves memory for the body of an incoming request. Nothing more is read from the
-    /// connection until this returns.
-    async fn reserve_memory(&self, kind: u8, bytes: u64) -> Option<Reservation>;
-}
-
-/// State shared by all of this node's peer connections.
-#[derive(Default)]
-pub(crate) struct PeerEndpoint {
-    /// Set after the node has been created, because creating it already requires connections.
-    pub(crate) handler: OnceLock<Weak<dyn PeerRequestHandler>>,
-    /// Closes all connections when canceled.
-    pub(crate) close_all: CancellationToken,
-    /// The features that a peer must support (see `upgrade_gate.rs`).
-    pub(crate) features: Arc<EnabledFeatures>,
-}
-
-impl PeerEndpoint {
-    /// Fails if a peer is too old for the data of this cluster.
-    pub(crate) fn admit(&self, peer: PeerIdentity) -> io::Result<PeerIdentity> {
-        let Some(missing) = self.features.missing_from(peer.version) else { return Ok(peer) };
-
-        let reason = format!(
-            "node {:016x} runs a version without {}, but this cluster has enabled them; upgrade \
-             that node",
-            peer.id, missing.name
-        );
-        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason))
-    }
+#[derive(Clone, Copy)]
+pub(crate) enum ConnectionEnd {
+    /// This node opened the connection, and offers to serve calls for this `ConnectionPurpose`.
+    Dialing {
+        purpose: u8,
+    },
+    Accepting,
 }
 
 /// One end of a connection between two nodes. Dropping it closes the connection.
@@ -167,23 +91,24 @@ struct PeerConnectionState {
 }
 
 impl PeerConnection {
-    /// Starts the connection's I/O task. `purpose` is set if this node dialed the connection.
+    /// Starts the connection's I/O task.
     pub(crate) fn start(
         stream: BoxStream,
         peer: PeerIdentity,
-        purpose: Option<u8>,
+        end: ConnectionEnd,
         endpoint: Arc<PeerEndpoint>,
     ) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (frames, queue) = mpsc::channel(QUEUE_MAX);
-        let is_dialing_end = purpose.is_some();
-        if let Some(purpose) = purpose {
-            let offer = PeerFrame { call: 0, kind: KEEPALIVE, body: vec![purpose].into() };
+        if let ConnectionEnd::Dialing { purpose } = end {
             // This cannot fail, because the queue is empty.
-            let _ = frames.try_send(offer);
+            let _ = frames.try_send(PeerFrame::keepalive(vec![purpose].into()));
         }
 
-        let direction = if is_dialing_end { 0 } else { REVERSE };
+        let direction = match end {
+            ConnectionEnd::Dialing { .. } => 0,
+            ConnectionEnd::Accepting => ACCEPTING_END_BIT,
+        };
         let state = Arc::new(PeerConnectionState {
             frames,
             pending: Mutex::default(),
@@ -262,9 +187,9 @@ impl PeerConnectionState {
         let mut calls = JoinSet::new();
 
         loop {
-            let header = read_bytes(&mut reader, FRAME_HEADER_BYTES).await?;
-            let FrameHeader { length, call, kind } = FrameHeader::decode(header);
-            check_frame(endpoint, peer, length)?;
+            let FrameHeader { length, call, kind } = read_header(&mut reader).await?;
+            // The cluster may have enabled a feature since the handshake that the peer lacks.
+            endpoint.admit(peer)?;
 
             // Memory for a request is reserved before its body is read.
             let role = self.role_of(call, kind, endpoint);
@@ -287,7 +212,7 @@ impl PeerConnectionState {
     }
 
     fn role_of(&self, call: u64, kind: u8, endpoint: &PeerEndpoint) -> FrameRole {
-        let is_own_call = call & REVERSE == self.direction;
+        let is_own_call = call & ACCEPTING_END_BIT == self.direction;
         if kind == KEEPALIVE {
             FrameRole::Keepalive
         } else if is_own_call {
@@ -344,59 +269,10 @@ impl PeerConnectionState {
     }
 }
 
-/// Fails if the connection must be closed instead of reading a body of `length` bytes from `peer`.
-fn check_frame(endpoint: &PeerEndpoint, peer: PeerIdentity, length: usize) -> io::Result<()> {
-    // The cluster may have enabled a feature since the handshake.
-    endpoint.admit(peer)?;
-    if length > FRAME_BYTES_MAX {
-        return Err(io::ErrorKind::InvalidData.into());
-    }
-    Ok(())
-}
-
-/// Reads `length` bytes into a dedicated allocation. The Raft log caches slices of a body, and
-/// a slice of a shared buffer would keep that whole buffer in memory.
-async fn read_bytes(reader: &mut (impl AsyncRead + Unpin), length: usize) -> io::Result<Bytes> {
-    let mut reader = reader.take(length as u64);
-    let mut bytes = Vec::with_capacity(length);
-
-    while bytes.len() < length {
-        let read = timeout(READ_TIMEOUT, reader.read_buf(&mut bytes)).await??;
-        if read == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-    }
-    Ok(bytes.into())
-}
-
-/// Writes the queued frames, and a keepalive whenever there is nothing to send for a while.
-async fn send(
-    writer: WriteHalf<BoxStream>,
-    mut queue: mpsc::Receiver<PeerFrame>,
-) -> io::Result<()> {
-    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, writer);
-    loop {
-        // Frames that are already queued share one flush.
-        if queue.is_empty() {
-            writer.flush().await?;
-        }
-
-        let PeerFrame { call, kind, body } = match timeout(KEEPALIVE_INTERVAL, queue.recv()).await {
-            Ok(Some(frame)) => frame,
-            Ok(None) => return Ok(()),
-            Err(_) => PeerFrame { call: 0, kind: KEEPALIVE, body: Bytes::new() },
-        };
-
-        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
-        writer.write_all(&length.to_le_bytes()).await?;
-        writer.write_all(&call.to_le_bytes()).await?;
-        writer.write_all(&[kind]).await?;
-        writer.write_all(&body).await?;
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use async_trait::async_trait;
+
     use super::*;
     use crate::transport::messages::{APPEND, VERSION};
 
@@ -420,8 +296,14 @@ mod tests {
         endpoint.handler.get_or_init(|| Arc::downgrade(&handler));
         let (near, far) = tokio::io::duplex(1 << 18);
         let peer = PeerIdentity { id: 1, version: VERSION };
-        let caller = PeerConnection::start(Box::new(near), peer, Some(0), Arc::clone(&endpoint));
-        let _callee = PeerConnection::start(Box::new(far), peer, None, endpoint);
+        let caller = PeerConnection::start(
+            Box::new(near),
+            peer,
+            ConnectionEnd::Dialing { purpose: 0 },
+            Arc::clone(&endpoint),
+        );
+        let _callee =
+            PeerConnection::start(Box::new(far), peer, ConnectionEnd::Accepting, endpoint);
         let round_trip = async |length| {
             let sent: Bytes = (0..251).cycle().take(length).collect();
             let received = caller.call(APPEND, sent.clone()).await.expect("a reply");

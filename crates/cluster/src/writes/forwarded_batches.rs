@@ -7,7 +7,7 @@ use kvstore_storage::{ForwardedMerge, SpaceClass, limits::QUEUE_BATCHES_MAX};
 use kvstore_types::{FailedPatch, ForwardId, Outcome, Receipt, WriteBatch};
 use tokio::sync::{mpsc, oneshot};
 
-use super::submit::unknown;
+use super::submission::unknown;
 use crate::{member::LocalMember, transport::batch_codec::WriteReply};
 
 impl<E: Replica> LocalMember<E> {

@@ -10,7 +10,6 @@ use futures_util::{
     TryStreamExt as _,
     stream::{self, Stream},
 };
-use kvstore_embedded::replication::mutant;
 use openraft::{
     LogIdOptionExt as _, OptionalSend, RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
@@ -20,101 +19,21 @@ use openraft::{
 use super::{RaftLog, contents::LogContents, update::LogUpdate};
 use crate::raft::raft_types::{LogId, RaftLogEntry, RaftVote, Types};
 
-/// Converts any range of indexes to a half-open one.
-fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
-    let start = match range.start_bound() {
-        Bound::Included(first) => *first,
-        Bound::Excluded(before) => before + 1,
-        Bound::Unbounded => 0,
-    };
-    let end = match range.end_bound() {
-        Bound::Included(last) => last.saturating_add(1),
-        Bound::Excluded(end) => *end,
-        Bound::Unbounded => u64::MAX,
-    };
-    start..end.max(start)
-}
-
-/// Returns whether a read failed because it started before the first entry of the log.
-pub(crate) fn is_purged(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|error| error.is::<EntryPurgedError>())
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("entry {wanted} is needed, but the log starts at entry {first}")]
-struct EntryPurgedError {
-    first: u64,
-    wanted: u64,
-}
-
-/// Fails if `range` asks for entries before the start of the log.
-fn check_start(contents: &LogContents, range: &Range<u64>) -> io::Result<()> {
-    let first = contents.first();
-    if range.start < first && !range.is_empty() {
-        Err(io::Error::other(EntryPurgedError { first, wanted: range.start }))
-    } else {
-        Ok(())
-    }
-}
-
 impl RaftLog {
-    /// Reads the existing entries in `range` from memory and from the files. Blocks if it has to
-    /// read the files.
-    ///
-    /// # Errors
-    /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
-    fn read(&self, range: &Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
-        let contents = self.contents();
-        check_start(&contents, range)?;
-
-        let (in_files, recent) = contents.read_recent(range);
-        if in_files.is_empty() {
-            return Ok(recent);
+    /// Reads the first chunk of `unread`, and returns it with the range that remains.
+    fn next_chunk(
+        &self,
+        unread: Range<u64>,
+    ) -> io::Result<Option<(Vec<RaftLogEntry>, Range<u64>)>> {
+        if unread.is_empty() {
+            return Ok(None);
         }
 
-        let span = contents.locate(&in_files);
-        drop(contents);
-        let Some(span) = span else { return Err(self.missing_entries_error(range, &in_files)) };
-
-        let mut entries = self.0.files.read(&in_files, span)?;
-        if entries.len() as u64 != in_files.end - in_files.start {
-            return Err(self.missing_entries_error(range, &in_files));
-        }
-
-        entries.extend(recent);
-        Ok(entries)
-    }
-
-    /// Returns the error for a read of `range` that did not find all entries of `in_files`. The
-    /// caller must not hold the lock.
-    fn missing_entries_error(&self, range: &Range<u64>, in_files: &Range<u64>) -> io::Error {
-        // A file may have been deleted while the lock was released.
-        if let Err(purged) = check_start(&self.contents(), range) {
-            return purged;
-        }
-
-        io::Error::other(format!(
-            "entries {} to {} are missing from the log files",
-            in_files.start,
-            in_files.end - 1
-        ))
-    }
-
-    /// Reads one chunk of entries from the start of `range`.
-    ///
-    /// # Errors
-    /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
-    pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
-        let contents = self.contents();
-        let start = if mutant::is_enabled("starts-with-a-hole") {
-            range.start.max(contents.first())
-        } else {
-            range.start
-        };
-        let end = range.end.min(contents.chunk_end(start));
-        drop(contents);
-
-        self.read(&(start..end))
+        let chunk = tokio::task::block_in_place(|| self.read_chunk(unread.clone()))?;
+        // The chunk is empty if the range extends beyond the log.
+        let Some(last) = chunk.last() else { return Ok(None) };
+        let remaining = last.log_id.index + 1..unread.end;
+        Ok(Some((chunk, remaining)))
     }
 
     /// Modifies the log's contents and wakes the writer thread to persist the change.
@@ -159,20 +78,11 @@ impl RaftLogReader<Types> for RaftLog {
         let log = self.clone();
         let range = bounds(&range);
 
-        let chunks = stream::try_unfold(range.start, move |from| {
+        let chunks = stream::try_unfold(range, move |unread| {
             let log = log.clone();
-            async move {
-                if from >= range.end {
-                    return Ok(None);
-                }
-
-                let chunk = tokio::task::block_in_place(|| log.read_chunk(from..range.end))?;
-                // The chunk is empty if the range extends beyond the log, which ends the stream.
-                let next = chunk.last().map_or(range.end, |entry| entry.log_id.index + 1);
-                Ok::<_, io::Error>(Some((stream::iter(chunk.into_iter().map(Ok)), next)))
-            }
+            async move { log.next_chunk(unread) }
         });
-        Box::pin(chunks.try_flatten())
+        Box::pin(chunks.map_ok(|chunk| stream::iter(chunk.into_iter().map(Ok))).try_flatten())
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
@@ -255,4 +165,19 @@ impl RaftLogStorage<Types> for RaftLog {
             }
         })
     }
+}
+
+/// Converts any range of indexes to a half-open one.
+fn bounds(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(first) => *first,
+        Bound::Excluded(before) => before + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end.max(start)
 }

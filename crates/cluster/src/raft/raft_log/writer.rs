@@ -5,8 +5,7 @@
 //! numbered *record*, and notifies the callers that wait for the sync.
 //!
 //! The thread does not decide which entries are purged. It follows `LogContents::deletable`, the
-//! number of the last record that is no longer needed. The `purged` arguments below are that record
-//! number, not a Raft index.
+//! number of the last record that is no longer needed.
 
 use std::{
     io,
@@ -22,6 +21,7 @@ use kvstore_storage::RecordId;
 use kvstore_types::encoding::Writer as _;
 
 use super::{
+    contents::LogContents,
     log_state::LogState,
     update::{FORMAT, LogUpdate},
 };
@@ -31,6 +31,8 @@ use crate::raft::codec;
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Retention was already applied when the entries were purged, so nothing more is retained here.
 const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration::ZERO };
+/// That includes the entries that were purged to free disk space.
+const NO_SHORTFALL_BYTES: u64 = 0;
 
 pub(super) struct RaftLogWriter {
     state: Arc<LogState>,
@@ -55,11 +57,8 @@ impl RaftLogWriter {
     /// Runs until the log is closed or a write fails.
     pub(super) fn run(mut self) {
         while let Some(updates) = self.next_updates() {
-            if !updates.is_empty() {
-                let is_written = self.write(updates);
-                if !is_written {
-                    return;
-                }
+            if !updates.is_empty() && self.write(updates).is_err() {
+                return;
             }
             self.delete_files();
         }
@@ -69,7 +68,7 @@ impl RaftLogWriter {
     /// Returns `None` once the log is closed and no work is left.
     fn next_updates(&mut self) -> Option<Vec<LogUpdate>> {
         let mut contents = self.state.contents.lock();
-        while contents.queue.is_empty() && !self.has_files_to_delete(contents.deletable) {
+        while contents.queue.is_empty() && self.deletable(&contents) <= self.deleted {
             if contents.is_stopping {
                 return None;
             }
@@ -90,8 +89,8 @@ impl RaftLogWriter {
         Some(updates)
     }
 
-    /// Writes the updates as one record. Returns `false` if the log has become unwritable.
-    fn write(&mut self, mut updates: Vec<LogUpdate>) -> bool {
+    /// Writes the updates as one record. After an error, the log is unwritable.
+    fn write(&mut self, mut updates: Vec<LogUpdate>) -> Result<RecordId, AppendError> {
         let start = self.wal.end();
         if mutant::is_enabled("acknowledges-before-sync") {
             acknowledge_before_sync(&mut updates);
@@ -105,7 +104,7 @@ impl RaftLogWriter {
 
         self.state.progress.send_replace(());
         notify_waiters(updates, &appended);
-        appended.is_ok()
+        appended
     }
 
     /// Records that `updates` are on disk, in the record `number`, which begins at `start`.
@@ -188,20 +187,15 @@ impl RaftLogWriter {
 
     /// Returns the record number up to which files may be deleted. The last record is always kept,
     /// because it contains the vote.
-    fn deletable(&self, purged: u64) -> u64 {
-        purged.min(self.wal.last().number.saturating_sub(1))
-    }
-
-    fn has_files_to_delete(&self, purged: u64) -> bool {
-        self.deletable(purged) > self.deleted
+    fn deletable(&self, contents: &LogContents) -> u64 {
+        contents.deletable().min(self.wal.last().number.saturating_sub(1))
     }
 
     fn delete_files(&mut self) {
-        let deletable = self.deletable(self.state.contents.lock().deletable);
+        let deletable = self.deletable(&self.state.contents.lock());
         if deletable > self.deleted {
             self.deleted = deletable;
-            let shortfall_bytes = 0;
-            self.wal.purge(deletable, &NO_RETENTION, shortfall_bytes);
+            self.wal.purge(deletable, &NO_RETENTION, NO_SHORTFALL_BYTES);
             self.state.contents.lock().closed = self.wal.closed_segments();
         }
     }

@@ -1,6 +1,11 @@
 //! Tests for the encoding of batches and errors between nodes.
 
-use super::*;
+use kvstore_storage::{RejectionReason, StoreError};
+
+use super::{
+    error::{put_error, take_error},
+    *,
+};
 
 fn encoded(error: &StoreError) -> Vec<u8> {
     let mut out = Vec::new();

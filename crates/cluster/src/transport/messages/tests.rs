@@ -1,9 +1,17 @@
 //! Pins the bytes of the Raft messages, which nodes of earlier releases also send and expect.
 
-use openraft::{EntryPayload, entry::RaftEntry as _};
+use kvstore_types::{DecodeError, encoding::Writer as _};
+use openraft::{
+    EntryPayload,
+    entry::RaftEntry as _,
+    raft::{AppendEntriesRequest, AppendError, VoteRequest},
+};
 
 use super::*;
-use crate::raft::raft_types::{RaftLogEntry, log_id};
+use crate::raft::{
+    codec::{encoded, put_log_id, put_vote},
+    raft_types::{RaftLogEntry, RaftVote, log_id},
+};
 
 #[test]
 fn append_reply_takes_its_log_ids_from_the_request() {

@@ -1,0 +1,50 @@
+//! Ranks this node as a leader, for elections and leadership transfers.
+
+use std::sync::atomic::Ordering;
+
+use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_storage::RejectionReason;
+
+use super::node_status::LeaderEligibility;
+use crate::member::LocalMember;
+
+impl<E: Replica> LocalMember<E> {
+    /// Returns how suitable this node is as the leader.
+    pub(crate) fn eligibility(&self) -> LeaderEligibility {
+        let is_unreachable = self.is_unreachable_for_peers() || self.listener_problem().is_some();
+        match self.unavailable_reason() {
+            Some(RejectionReason::ShuttingDown) => return LeaderEligibility::CannotWrite,
+            Some(_) => return LeaderEligibility::Excluded,
+            None => {}
+        }
+        if self.has_resigned.load(Ordering::Relaxed) {
+            return LeaderEligibility::CannotWrite;
+        }
+
+        // A mutant is a deliberate bug that tests enable. These two ignore the disk's condition.
+        if mutant::is_enabled("leads-without-room")
+            || mutant::is_enabled("gathers-unsynced-entries")
+        {
+            return LeaderEligibility::Eligible;
+        }
+
+        // The order from best to worst is `Eligible`, `Impaired`, `BelowReserve`, `CannotWrite` and
+        // `Excluded`. `max` picks the worse value, so an unreachable node is at best impaired.
+        let from_disk = self.disk_health().eligibility;
+        if is_unreachable { from_disk.max(LeaderEligibility::Impaired) } else { from_disk }
+    }
+
+    /// Returns whether other members report on this node, and none of them can connect to it.
+    fn is_unreachable_for_peers(&self) -> bool {
+        let contacts = self.contacts.last_round();
+
+        let mut has_report = false;
+        for report in contacts.iter().filter_map(|contact| contact.node.peer(self.id)) {
+            if report.dial_error.is_none() {
+                return false;
+            }
+            has_report = true;
+        }
+        has_report
+    }
+}

@@ -1,0 +1,207 @@
+//! Sends a request to a remote leader once, and finds out what became of it. `submit.rs` decides
+//! whether to try again.
+//!
+//! The outcome has two sources: the leader's reply, and this node's own log, to which the leader
+//! adds a *receipt* when it commits the request (`receipts.rs`). If the reply is lost, this node
+//! asks the leader to *revoke* the request, which is a promise not to commit it any more. The log
+//! then either has the receipt or never will.
+//!
+//! `WriteReply::NotLeader` stands for every case in which the request was certainly not applied.
+
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_storage::RejectionReason;
+use kvstore_types::encoding::Reader as _;
+use tokio::time::{sleep, timeout};
+
+use super::submission::{Submission, SubmissionResult, unknown};
+use crate::{
+    member::LocalMember,
+    raft::{
+        codec::encoded,
+        receipts::{LoggedOutcome, PendingReceipt},
+        timing::RETRY_PAUSE,
+    },
+    transport::{
+        batch_codec::WriteReply,
+        messages::{REVOKE, TRACKED, encode_tracked, put_forward_id},
+        peer_connection::{CallError, PeerConnection},
+        peers::ConnectionPurpose,
+    },
+};
+
+/// How long this node waits to apply a forwarded write locally before it responds anyway.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+/// Another node that is the leader of `term`.
+#[derive(Clone, Copy)]
+pub(super) struct RemoteLeader<'a> {
+    pub(super) id: u64,
+    pub(super) url: &'a str,
+    pub(super) term: u64,
+}
+
+/// The source that reported on a request first.
+enum FirstReport<T> {
+    Log(LoggedOutcome),
+    Leader(WriteReply<T>),
+}
+
+impl<E: Replica> LocalMember<E> {
+    /// Makes one attempt, and waits until the leader or the log reveals its outcome.
+    pub(super) async fn forward<T: SubmissionResult>(
+        &self,
+        leader: RemoteLeader<'_>,
+        request: &Submission<'_>,
+    ) -> WriteReply<T> {
+        // Reserve memory for the encoded copy. The amount is capped, because the largest writes
+        // already hold most of the budget, including memory for a second copy.
+        let bytes = (request.bytes as u64).min(self.budget.limit() / 8);
+        let Some(_reservation) = self.budget.reserve(bytes) else {
+            return WriteReply::Done(Err(RejectionReason::MemoryFull.into()));
+        };
+
+        let Ok(connection) = self.peers.route(leader.id, leader.url, request.purpose()).await
+        else {
+            return WriteReply::NotLeader;
+        };
+
+        let body = (request.encode)();
+        if !request.supports_receipt(&connection) {
+            return self.call(&connection, leader.url, request.kind, body).await;
+        }
+
+        let Some(mut receipt) = self.state.receipts().register(leader.term) else {
+            return WriteReply::NotLeader;
+        };
+
+        let body = encode_tracked(request.kind, body, receipt.id);
+        let reply = pin!(self.call(&connection, leader.url, TRACKED, body));
+        self.wait_for_outcome(leader, &mut receipt, reply).await
+    }
+
+    /// Waits for the log and for the leader's reply, and returns the first outcome that is known.
+    async fn wait_for_outcome<T: SubmissionResult>(
+        &self,
+        leader: RemoteLeader<'_>,
+        receipt: &mut PendingReceipt<'_>,
+        mut reply: Pin<&mut impl Future<Output = WriteReply<T>>>,
+    ) -> WriteReply<T> {
+        let first = tokio::select! {
+            biased;
+            logged = receipt.outcome() => FirstReport::Log(logged),
+            reply = &mut reply => FirstReport::Leader(reply),
+        };
+
+        match first {
+            // The log cannot tell, for example after a snapshot was installed. The reply may.
+            FirstReport::Log(logged @ LoggedOutcome::Unknown(_)) => {
+                let reply = reply.await;
+                if reply.is_outcome_unknown() { reply_from_log(logged) } else { reply }
+            }
+            FirstReport::Log(logged) => reply_from_log(logged),
+
+            // The reply was lost, so force an answer from the log until the wait is overdue.
+            FirstReport::Leader(reply) if reply.is_outcome_unknown() => tokio::select! {
+                biased;
+                logged = receipt.outcome() => reply_from_log(logged),
+                () = Box::pin(self.keep_revoking(leader)) => reply,
+            },
+            FirstReport::Leader(reply) => reply,
+        }
+    }
+
+    /// Sends a request to the leader once, and converts every failure into a reply.
+    async fn call<T: SubmissionResult>(
+        &self,
+        leader: &PeerConnection,
+        url: &str,
+        kind: u8,
+        body: Bytes,
+    ) -> WriteReply<T> {
+        let encoded_reply = match leader.call(kind, body).await {
+            Ok(encoded_reply) => encoded_reply,
+            Err(error) => return reply_from_call_error(error),
+        };
+        let decoded = T::from_reply(&encoded_reply);
+        drop(encoded_reply);
+
+        match decoded {
+            Ok((WriteReply::Done(Err(error)), _)) => WriteReply::Done(Err(error.at_node(url))),
+            Ok((reply, applied)) => {
+                // This lets a client see its own write even in stale reads on this node.
+                let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(applied)).await;
+                reply
+            }
+            Err(error) => WriteReply::Done(Err(unknown(format!("invalid reply: {error}")))),
+        }
+    }
+
+    /// Asks the leader to revoke this node's requests, which is a promise never to commit them,
+    /// until the wait is overdue. This is needed if only the connection has failed, because no
+    /// later term will then prove that the requests were not applied.
+    async fn keep_revoking(&self, leader: RemoteLeader<'_>) {
+        let revoke = async {
+            // One revocation covers all requests that are waiting.
+            let _turn = self.revoking.lock().await;
+            loop {
+                self.revoke_requests(leader).await;
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+
+        tokio::select! {
+            () = revoke => {}
+            () = self.overdue() => {}
+        }
+    }
+
+    /// Asks the leader once. If it agrees, each request that was sent so far has a known outcome.
+    pub(super) async fn revoke_requests(&self, RemoteLeader { id, url, term }: RemoteLeader<'_>) {
+        let last = self.state.receipts().last_id(term);
+        let body = encoded(|out| put_forward_id(out, last));
+        let reply = self.peers.call(id, url, ConnectionPurpose::Control, REVOKE, body).await;
+
+        // A leader that agrees replies with a number of log entries. Once this node has applied
+        // that many, it has seen every receipt, so the requests up to `last` without one were not
+        // applied. A failed call is treated like the empty reply of a leader whose term has ended.
+        let reply = reply.unwrap_or_default();
+        if let Ok(count) = (&mut &reply[..]).take_varint() {
+            self.wait_until_applied(count).await;
+            self.state.receipts().revoked(last);
+        }
+    }
+
+    async fn wait_until_applied(&self, count: u64) {
+        // This cannot fail, because the state machine owns the sender.
+        let _ = self.state.applied().wait_for(|applied| *applied >= count).await;
+    }
+}
+
+fn reply_from_call_error<T>(error: CallError) -> WriteReply<T> {
+    match error {
+        // The leader could not decode the request and did nothing, because it runs an older
+        // version that does not support this kind of request.
+        CallError::Rejected(reason) => {
+            WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
+        }
+        CallError::NotSent(_) => WriteReply::NotLeader,
+        CallError::Lost if mutant::is_enabled("retries-blindly") => WriteReply::NotLeader,
+        CallError::Lost => WriteReply::Done(Err(unknown(error))),
+    }
+}
+
+fn reply_from_log<T: SubmissionResult>(logged: LoggedOutcome) -> WriteReply<T> {
+    match logged {
+        LoggedOutcome::Applied(response) => {
+            WriteReply::Done(T::from_receipt(response).map_err(unknown))
+        }
+        LoggedOutcome::Discarded => WriteReply::NotLeader,
+        LoggedOutcome::Unknown(cause) => WriteReply::Done(Err(unknown(cause))),
+    }
+}
