@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The result of comparing the other histories in the archive with this store.
-pub(in crate::archiver) struct HistoryComparison {
+pub(crate) struct HistoryComparison {
     /// One entry for each history that has writes that this store lacks. The entry holds those
     /// writes and the history's last object.
     missing: Vec<(MissingWrites, ArchiveObject)>,
@@ -35,7 +35,7 @@ pub(in crate::archiver) struct HistoryComparison {
 
 impl HistoryComparison {
     /// Compares the other histories with this store. `record` is this store's last archived record.
-    pub(in crate::archiver) async fn compare(
+    pub(crate) async fn compare(
         context: &ArchiverContext,
         scan: &ArchiveScan,
         record: RecordId,
@@ -74,7 +74,7 @@ impl HistoryComparison {
 
     /// Updates the status from the scan. Returns the objects that later verifications (`verify.rs`)
     /// should find in the archive.
-    pub(in crate::archiver) fn update_status(
+    pub(crate) fn update_status(
         self,
         context: &ArchiverContext,
         store: &Arc<str>,

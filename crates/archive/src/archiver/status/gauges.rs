@@ -16,11 +16,7 @@ impl ArchiverStatus {
         clippy::cast_precision_loss,
         reason = "gauges are floating point, and byte and second counts below 2^53 are exact"
     )]
-    pub(in crate::archiver) fn publish_metrics(
-        &self,
-        health: Option<&ArchiveHealth>,
-        written_bytes: u64,
-    ) {
+    pub(crate) fn publish_metrics(&self, health: Option<&ArchiveHealth>, written_bytes: u64) {
         for kind in ProblemKind::ALL.map(ProblemKind::name) {
             let has_problem = health.is_some_and(|health| health.problem_kinds.contains(&kind));
             gauge!(PROBLEM, "kind" => kind).set(u8::from(has_problem));
@@ -38,7 +34,7 @@ impl ArchiverStatus {
     }
 }
 
-pub(in crate::archiver) fn describe_metrics() {
+pub(crate) fn describe_metrics() {
     describe_gauge!(
         BEHIND_SECONDS,
         "Time since the archive was last up to date. The archive is up to date when a restore from \

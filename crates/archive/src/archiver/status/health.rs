@@ -67,11 +67,7 @@ impl ProblemKind {
 impl ArchiverStatus {
     /// Returns the health status, or `None` between sessions. `end` is the number of the store's
     /// last record.
-    pub(in crate::archiver) fn health(
-        &self,
-        end: u64,
-        interval: Duration,
-    ) -> Option<ArchiveHealth> {
+    pub(crate) fn health(&self, end: u64, interval: Duration) -> Option<ArchiveHealth> {
         let started = self.started?;
         let caught_up_at = self.caught_up_at?;
 
