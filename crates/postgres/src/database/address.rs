@@ -17,11 +17,18 @@ const IGNORED: &[&str] = &[
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ConnectionString {
     /// The connection string without the extracted parameters, for `tokio_postgres` to parse.
-    pub(super) rest: String,
+    pub(super) driver_text: String,
     pub(super) sslmode: Option<String>,
     pub(super) sslrootcert: Option<String>,
     /// Comma-separated ports, which override the ports given with the hosts.
     pub(super) ports: Option<String>,
+}
+
+/// What becomes of one parameter.
+enum Handling<'a> {
+    Consumed,
+    /// `tokio_postgres` receives the parameter under this name.
+    PassAs(&'a str),
 }
 
 impl ConnectionString {
@@ -32,44 +39,28 @@ impl ConnectionString {
         if is_url { Self::parse_url(text) } else { Self::parse_key_values(text) }
     }
 
-    /// Consumes a parameter that is handled here, or returns the name under which to pass it to
-    /// `tokio_postgres`.
-    fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Option<&'a str> {
-        match name {
-            SSLMODE => self.sslmode = Some(value.to_owned()),
-            // This is the JDBC syntax, which libpq also accepts in URLs.
-            "ssl" if value == "true" => {
-                self.sslmode.get_or_insert("require".into());
-            }
-            SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
-            "port" => self.ports = Some(value.to_owned()),
-            // `tokio_postgres` has a different name for this libpq parameter.
-            "keepalives_count" => return Some("keepalives_retries"),
-            ignored if IGNORED.contains(&ignored) => {}
-            other => return Some(other),
-        }
-        None
-    }
-
     fn parse_url(text: &str) -> Self {
         // Start searching after the password, which may contain a question mark.
         let host_start = text.find('@').unwrap_or_default();
         let (_, from_host) = text.split_at(host_start);
         let Some(query_offset) = from_host.find('?') else {
-            return Self { rest: text.to_owned(), ..Self::default() };
+            return Self { driver_text: text.to_owned(), ..Self::default() };
         };
 
         let (before_query, query) = text.split_at(host_start + query_offset);
-        let mut address = Self { rest: before_query.to_owned(), ..Self::default() };
+        let mut address = Self { driver_text: before_query.to_owned(), ..Self::default() };
         let mut separator = '?';
         for pair in query.trim_start_matches('?').split('&') {
             if let Some((name, value)) = pair.split_once('=') {
                 let decoded = percent_decode_str(value).decode_utf8_lossy();
-                let Some(passed_name) = address.extract_parameter(name, &decoded) else { continue };
-                address.rest.push_str(&format!("{separator}{passed_name}={value}"));
+                let Handling::PassAs(passed_name) = address.extract_parameter(name, &decoded)
+                else {
+                    continue;
+                };
+                address.driver_text.push_str(&format!("{separator}{passed_name}={value}"));
             } else {
-                address.rest.push(separator);
-                address.rest.push_str(pair);
+                address.driver_text.push(separator);
+                address.driver_text.push_str(pair);
             }
             separator = '&';
         }
@@ -86,13 +77,31 @@ impl ConnectionString {
             let (raw, value) = parse_value(from_value);
             remaining = from_value.split_at(raw.len()).1;
 
-            if let Some(passed_name) = address.extract_parameter(name.trim(), &value) {
-                address.rest.push_str(&format!("{passed_name}={raw} "));
+            if let Handling::PassAs(passed_name) = address.extract_parameter(name.trim(), &value) {
+                address.driver_text.push_str(&format!("{passed_name}={raw} "));
             }
         }
 
-        address.rest.push_str(remaining);
+        address.driver_text.push_str(remaining);
         address
+    }
+
+    /// Stores or ignores a parameter that `tokio_postgres` must not receive.
+    fn extract_parameter<'a>(&mut self, name: &'a str, value: &str) -> Handling<'a> {
+        match name {
+            SSLMODE => self.sslmode = Some(value.to_owned()),
+            // This is the JDBC syntax, which libpq also accepts in URLs.
+            "ssl" if value == "true" => {
+                self.sslmode.get_or_insert("require".into());
+            }
+            SSLROOTCERT => self.sslrootcert = Some(value.to_owned()),
+            "port" => self.ports = Some(value.to_owned()),
+            // `tokio_postgres` has a different name for this libpq parameter.
+            "keepalives_count" => return Handling::PassAs("keepalives_retries"),
+            ignored if IGNORED.contains(&ignored) => {}
+            other => return Handling::PassAs(other),
+        }
+        Handling::Consumed
     }
 }
 
@@ -164,7 +173,7 @@ mod tests {
             ),
         ] {
             let address = ConnectionString::parse(text);
-            assert_eq!(address.rest.trim(), rest, "for {text}");
+            assert_eq!(address.driver_text.trim(), rest, "for {text}");
             assert_eq!(
                 (address.sslmode.as_deref(), address.sslrootcert.as_deref()),
                 (sslmode, sslrootcert),
@@ -178,14 +187,14 @@ mod tests {
         for text in ["postgres://h/d?port=5433", "host=h port=5433 dbname=d"] {
             let address = ConnectionString::parse(text);
             assert_eq!(address.ports.as_deref(), Some("5433"), "for {text}");
-            assert!(!address.rest.contains("5433"), "{}", address.rest);
+            assert!(!address.driver_text.contains("5433"), "{}", address.driver_text);
         }
     }
 
     #[test]
     fn malformed_input_is_passed_through() {
         for text in ["", "nonsense", "host", "host='open"] {
-            assert_eq!(ConnectionString::parse(text).rest.trim(), text);
+            assert_eq!(ConnectionString::parse(text).driver_text.trim(), text);
         }
     }
 }

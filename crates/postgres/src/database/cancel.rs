@@ -31,10 +31,24 @@ use super::{
 /// Terminates a session that is abandoned during setup. The server does not notice a disconnect
 /// while it waits for a lock, so such sessions would otherwise accumulate.
 pub(super) struct CancelOnDrop<'a> {
-    /// The session's cancel token and its connection's task. Set this to `None` to keep the
-    /// session.
-    pub(super) session: Option<(CancelToken, AbortHandle)>,
-    pub(super) target: &'a ConnectTarget,
+    /// The session's cancel token and its connection's task, until the guard is disarmed.
+    session: Option<(CancelToken, AbortHandle)>,
+    target: &'a ConnectTarget,
+}
+
+impl<'a> CancelOnDrop<'a> {
+    pub(super) const fn new(
+        token: CancelToken,
+        task: AbortHandle,
+        target: &'a ConnectTarget,
+    ) -> Self {
+        Self { session: Some((token, task)), target }
+    }
+
+    /// Keeps the session.
+    pub(super) fn disarm(mut self) {
+        self.session = None;
+    }
 }
 
 impl Drop for CancelOnDrop<'_> {

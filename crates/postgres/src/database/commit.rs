@@ -1,38 +1,28 @@
-//! Runs the transaction that writes a *commit group*, which is a set of concurrent write batches.
+//! Writes the *plan* of a commit group, which lists the rows that result from its write batches.
 //!
-//! Statements are pipelined in three round trips. The first reads the group's snapshot
-//! (`group_snapshot.rs`). The second has BEGIN, the upserts and a clock reading. The third is
-//! COMMIT, after which the outcome is unknown unless the database gives a clear response. A group
-//! that needs only one upsert is instead written by a single autocommit statement.
+//! The plan is based on a snapshot that was read without locks, so it may be out of date. The
+//! transaction therefore has three steps:
 //!
-//! The snapshot is usually read without locks, so the *plan*, which is the result of evaluating the
-//! group, may be out of date. Two checks precede COMMIT. Every row and idempotency record must have
-//! been written, because an upsert skips those that another writer has changed. The clock reading
-//! must also pass `is_plan_stale`. If either check fails, the transaction is rolled back and the
-//! caller may retry with a new snapshot.
+//! 1. It sends BEGIN and the upserts, which skip any row that another writer has changed.
+//! 2. It checks that no row was skipped and that the plan's time limits have not passed. Otherwise
+//!    it rolls back, and the caller may retry with a new snapshot.
+//! 3. It commits (`commit_outcome.rs`).
 //!
-//! Two time limits apply. `snapshot.latest_arrival` keeps a stalled node from writing late.
-//! `plan.deadline` is the earliest expiry time of an entry that the plan treats as live.
+//! A plan that needs only one upsert is instead written by a single autocommit statement.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
-use kvstore_storage::{RejectionReason, StoreError, limits::COMMIT_WAIT_MS_MAX};
-use tokio::time::timeout;
-use tokio_postgres::{Error, Row, error::SqlState, types::ToSql};
+use kvstore_storage::StoreError;
+use tokio_postgres::Row;
 
 use super::{
-    connection::{DatabaseConnection, with_response_timeout},
-    error::{
-        AttemptFailure, QueryError, conflict, describe_error, is_broken, is_conflict,
-        is_connection_lost,
-    },
+    commit_outcome::{commit_transaction, outcome_unknown},
+    connection::with_response_timeout,
+    error::{AttemptFailure, QueryError, conflict},
     parameters::{RecordArrays, RowArrays},
     plan::{CommitPlan, DatabaseSnapshot},
-    pool::{PooledConnection, roll_back},
-    pooling::TransactionKind,
-    rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint},
+    pooled_connection::{PooledConnection, roll_back},
+    rows::{self, CLOCK_MICROS, CLOCK_SERVER},
     shared::PostgresState,
+    write_request::{WriteRequest, WriteResponse},
 };
 
 const BEGIN_FAILED: &str = "the database failed to begin the transaction but executed its \
@@ -108,49 +98,6 @@ impl PostgresState {
             && pooled.has_session_settings()
     }
 
-    /// Writes rows with a single autocommit statement, which saves a round trip but cannot set
-    /// per-transaction timeouts. A conflict makes the statement fail and adds an error to the
-    /// server's log, so this path is avoided for a while after a conflict.
-    async fn write_autocommit(
-        &self,
-        mut pooled: PooledConnection,
-        rows: &RowArrays<'_>,
-    ) -> Result<(), AttemptFailure> {
-        let count = bigint(rows.keys.len() as u64);
-        let mut parameters: Vec<&(dyn ToSql + Sync)> = rows.parameters().to_vec();
-        parameters.push(&count);
-
-        // There is no explicit transaction, but the mark closes the connection if this future is
-        // dropped, so that the pool never reuses it while the statement may still be running.
-        pooled.mark_in_transaction();
-        pooled.mark_committing();
-        let warnings_before = pooled.warnings();
-        let query = pooled.query_one(&pooled.statements.upsert_autocommit, &parameters);
-
-        let Ok(response) = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), query).await else {
-            return Err(commit_timed_out(pooled));
-        };
-        let Err(error) = response else { return commit_outcome(pooled, warnings_before, Ok(())) };
-
-        // A failed statement had no effect. That is not certain after a warning, which may mean
-        // that a Citus worker committed anyway.
-        let had_no_effect = is_definite_failure(&error) && pooled.warnings() == warnings_before;
-        if !had_no_effect {
-            return commit_outcome(pooled, warnings_before, Err(error));
-        }
-
-        pooled.inspect_error(&error);
-        pooled.mark_finished();
-
-        // The statement divides by zero on purpose to roll itself back if it wrote fewer than
-        // `count` rows.
-        if error.code() == Some(&SqlState::DIVISION_BY_ZERO) {
-            self.record_contention();
-            return Err(conflict());
-        }
-        Err(QueryError::Database(error).into())
-    }
-
     /// Returns whether the write is late, an entry that the plan treats as live has expired, or the
     /// server differs from the one that served the snapshot. The rows are locked, so no reader can
     /// confirm an expiry between this check and the commit.
@@ -182,176 +129,14 @@ pub(super) async fn roll_back_after_error(
     pooled: PooledConnection,
     error: QueryError,
 ) -> AttemptFailure {
-    let may_spare_some_keys = error.may_spare_some_keys(pooled.is_distributed);
+    let may_affect_only_some_keys = error.may_affect_only_some_keys(pooled.is_distributed);
     if error.is_statement_error() && pooled.in_transaction() {
         roll_back(pooled).await;
     }
 
-    if may_spare_some_keys {
+    if may_affect_only_some_keys {
         AttemptFailure::BatchSpecific(error.into_store_error())
     } else {
         error.into()
-    }
-}
-
-/// Commits the transaction. Nothing is retried after this point, unless the database reports a
-/// rollback.
-pub(super) async fn commit_transaction(mut pooled: PooledConnection) -> Result<(), AttemptFailure> {
-    let warnings_before = pooled.warnings();
-    pooled.mark_committing();
-
-    let commit = pooled.client.batch_execute("COMMIT");
-    let Ok(response) = timeout(Duration::from_millis(COMMIT_WAIT_MS_MAX), commit).await else {
-        return Err(commit_timed_out(pooled));
-    };
-    commit_outcome(pooled, warnings_before, response)
-}
-
-/// The statements that precede COMMIT, in the order in which they are sent.
-struct WriteRequest<'a> {
-    needs_begin: bool,
-    upserts: Vec<RowArrays<'a>>,
-    /// The changes that the feed's triggers cannot see.
-    hidden_changes: Vec<RowArrays<'a>>,
-    records: RecordArrays<'a>,
-    needs_clock: bool,
-}
-
-enum WriteResponse {
-    /// The transaction is open, and has written this number of rows and idempotency records.
-    Uncommitted { written: u64, clock: Option<Row> },
-    /// Only BEGIN failed, so the statements after it were committed individually.
-    CommittedIndividually,
-}
-
-impl<'a> WriteRequest<'a> {
-    fn has_records(&self) -> bool {
-        !self.records.keys.is_empty()
-    }
-
-    /// Returns the upsert if it is the only statement that writes.
-    fn only_upsert(&self) -> Option<&RowArrays<'a>> {
-        match self.upserts.as_slice() {
-            [upsert] if self.hidden_changes.is_empty() && !self.has_records() => Some(upsert),
-            _ => None,
-        }
-    }
-
-    /// Pipelines the statements. They are sent in the order in which `join!` lists them.
-    async fn send(&self, connection: &DatabaseConnection) -> Result<WriteResponse, Error> {
-        let (begun, upserted, logged, records_written, clock) = tokio::join!(
-            biased;
-            self.begin(connection),
-            join_all(self.upserts.iter().map(|chunk| connection.upsert(chunk))),
-            join_all(self.hidden_changes.iter().map(|chunk| log_changes(connection, chunk))),
-            self.write_records(connection),
-            self.read_clock(connection)
-        );
-
-        let has_written =
-            upserted.iter().any(Result::is_ok) || (self.has_records() && records_written.is_ok());
-        if begun.is_err() && has_written {
-            return Ok(WriteResponse::CommittedIndividually);
-        }
-
-        begun?;
-        let rows_written = upserted.into_iter().sum::<Result<u64, _>>()?;
-        for result in logged {
-            result?;
-        }
-        let written = rows_written + records_written?;
-
-        Ok(WriteResponse::Uncommitted { written, clock: clock? })
-    }
-
-    async fn begin(&self, connection: &DatabaseConnection) -> Result<(), Error> {
-        if !self.needs_begin {
-            return Ok(());
-        }
-        connection.begin_transaction(TransactionKind::Write).await
-    }
-
-    async fn write_records(&self, connection: &DatabaseConnection) -> Result<u64, Error> {
-        if !self.has_records() {
-            return Ok(0);
-        }
-        connection
-            .execute(&connection.statements.upsert_idempotency, &self.records.parameters())
-            .await
-    }
-
-    async fn read_clock(&self, connection: &DatabaseConnection) -> Result<Option<Row>, Error> {
-        if !self.needs_clock {
-            return Ok(None);
-        }
-        connection.query_opt(&connection.statements.clock, &[]).await
-    }
-}
-
-/// Logs changes that the feed's triggers cannot see. Each insert draws a number from the sequence
-/// that orders commits in the feed (see `feed/mod.rs`). The inserts run after the upserts have
-/// locked the rows, so a later writer of the same key always draws a higher number.
-async fn log_changes(
-    connection: &DatabaseConnection,
-    changes: &RowArrays<'_>,
-) -> Result<u64, Error> {
-    connection.execute(&connection.statements.feed_insert, &changes.parameters()).await
-}
-
-/// Interprets the response to a commit. `warnings_before` is the number of warnings that the
-/// connection had received before the commit was sent.
-fn commit_outcome(
-    mut pooled: PooledConnection,
-    warnings_before: usize,
-    response: Result<(), Error>,
-) -> Result<(), AttemptFailure> {
-    if let Err(error) = response {
-        // The database itself reported a conflict, so the transaction was rolled back.
-        if is_conflict(&error) && !is_outcome_unknown(&error) {
-            return Err(conflict());
-        }
-        record_commit_error(&mut pooled, &error);
-        return Err(outcome_unknown(describe_error(&error)));
-    }
-
-    if pooled.warnings() != warnings_before {
-        return Err(outcome_unknown(
-            "the database issued a warning during the commit, so a standby may not have the write"
-                .into(),
-        ));
-    }
-
-    pooled.mark_finished();
-    Ok(())
-}
-
-fn commit_timed_out(mut pooled: PooledConnection) -> AttemptFailure {
-    pooled.record_timeout();
-    outcome_unknown("the database did not respond to a commit in time".into())
-}
-
-fn outcome_unknown(reason: String) -> AttemptFailure {
-    AttemptFailure::Final(RejectionReason::DatabaseUnavailable.outcome_unknown(reason))
-}
-
-/// Returns whether the server reported that the statement failed, as opposed to an error that
-/// leaves its outcome open.
-fn is_definite_failure(error: &Error) -> bool {
-    error.code().is_some() && !is_connection_lost(error) && !is_outcome_unknown(error)
-}
-
-/// Returns whether the error is `statement_completion_unknown`, the only error in SQLSTATE class 40
-/// (transaction rollback) that leaves the outcome unknown.
-fn is_outcome_unknown(error: &Error) -> bool {
-    error.code() == Some(&SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN)
-}
-
-fn record_commit_error(pooled: &mut PooledConnection, error: &Error) {
-    pooled.inspect_error(error);
-    if !is_broken(error) {
-        tracing::warn!(
-            error = describe_error(error),
-            "the database returned an error for a commit"
-        );
     }
 }

@@ -86,7 +86,7 @@ impl PostgresConfig {
     /// include the string, because it may contain a password.
     pub fn from_url(url: &str) -> Result<Self, OpenError> {
         let address = ConnectionString::parse(url);
-        let parsed = Config::from_str(&address.rest).map_err(|error| {
+        let parsed = Config::from_str(&address.driver_text).map_err(|error| {
             let reason = std::error::Error::source(&error)
                 .map_or_else(|| error.to_string(), ToString::to_string);
             OpenError::Database(format!("the database URL is invalid: {reason}"))

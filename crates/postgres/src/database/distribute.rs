@@ -14,10 +14,11 @@ use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
     config::{MigrationPolicy, PostgresConfig},
-    error::{describe_error, open_error},
+    connect_error::open_error,
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
     schema::{self, DISABLE_CHANGE_FEED, SchemaGoal},
+    sql_errors::describe_error,
     table_lock::{SET_VACUUM_LOCK_TIMEOUT, begin_with_schema_lock},
     target::EstablishedConnection,
 };

@@ -8,11 +8,12 @@ use tokio_postgres::{Client, Error};
 
 use super::{
     config::PostgresConfig,
+    connect_error::{ConnectError, SchemaError, open_error},
     distribute::is_distributed,
-    error::{ConnectError, SchemaError, describe_error, open_error},
     qualifier::SchemaQualifier,
     row_security::RowAccess,
     schema::{current_version, has_functions, supported_version},
+    sql_errors::describe_error,
     target::EstablishedConnection,
     workers::{CitusWorker, examine_workers},
 };

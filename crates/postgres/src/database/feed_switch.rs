@@ -7,11 +7,12 @@ use tokio_postgres::{Client, Error};
 
 use super::{
     config::PostgresConfig,
+    connect_error::{SchemaError, open_error},
     distribute::is_distributed,
-    error::{SchemaError, open_error},
     limits::DATABASE_MIGRATION_WAIT_MS_MAX,
     qualifier::SchemaQualifier,
-    schema::{DISABLE_CHANGE_FEED, change_schema},
+    schema::DISABLE_CHANGE_FEED,
+    schema_change::change_schema,
     target::EstablishedConnection,
 };
 

@@ -7,38 +7,26 @@
 
 use std::collections::HashMap;
 
-use futures_util::future::try_join_all;
 use kvstore_storage::{StoreError, long_work};
 use kvstore_types::{IdempotencyRecord, Revision, WriteBatch};
-use tokio_postgres::{Error, Row, types::ToSql};
+use tokio_postgres::Row;
 
 use super::{
     commit::roll_back_after_error,
-    connection::{DatabaseConnection, with_response_timeout},
-    error::{AttemptFailure, conflict},
+    connection::with_response_timeout,
+    error::{AttemptFailure, QueryError, conflict},
     plan::DatabaseSnapshot,
-    pool::{PooledConnection, roll_back},
-    pooling::TransactionKind,
-    rows::{self, CLOCK_MICROS, CLOCK_SERVER, bigint, micros},
+    pooled_connection::{PooledConnection, roll_back},
+    rows::{self, CLOCK_MICROS, CLOCK_SERVER, micros},
     shared::{PostgresState, RevisionSource},
+    snapshot_request::{LockMode, SnapshotRequest, SnapshotResponse},
 };
 
 /// The column of `allocate_revisions.sql` that contains the new revisions.
 const ALLOCATED_REVISIONS: usize = 4;
 
-/// The locks that a group acquires before it reads.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LockMode {
-    /// No locks. The first writer to commit wins.
-    Optimistic,
-    /// Locks on the group's rows, so that no other writer can commit first.
-    Rows,
-}
-
 impl PostgresState {
-    /// Reads the state that a group depends on. Rows are read before idempotency records and the
-    /// clock. This guarantees that a missing record was also missing when the rows were read, and
-    /// that newly allocated revisions are higher than those of the rows.
+    /// Reads the state that a group depends on. Also returns the connection, which holds the locks.
     pub(super) async fn snapshot(
         &self,
         batches: &[&WriteBatch],
@@ -64,18 +52,8 @@ impl PostgresState {
 
         let greatest_stored = snapshot.rows.values().map(|stored| stored.header.revision).max();
         if self.may_reissue_revisions(&snapshot, greatest_stored, &response.allocation)? {
-            // Release the connection first, because advancing the sequence takes one from the pool.
-            if pooled.in_transaction() {
-                roll_back(pooled).await;
-            } else {
-                drop(pooled);
-            }
-
-            // The allocated revisions may have been issued before, so advance the sequence and
-            // report a conflict, which makes the caller retry. The sequence itself may already be
-            // high enough while this session still has lower values cached. A later attempt with
-            // `LockMode::Rows` then succeeds, because that mode discards the cached values.
-            self.advance_revisions(greatest_stored.unwrap_or_default()).await?;
+            self.skip_issued_revisions(pooled, greatest_stored.unwrap_or_default()).await?;
+            // This makes the caller retry with new revisions.
             return Err(conflict());
         }
 
@@ -135,99 +113,23 @@ impl PostgresState {
         let source = RevisionSource::from_row(allocation).map_err(AttemptFailure::Final)?;
         Ok(!self.is_verified_source(source))
     }
-}
 
-/// The parameters of the statements that read a snapshot.
-struct SnapshotRequest<'a> {
-    /// The keys of all batches, sorted and without duplicates.
-    keys: Vec<&'a str>,
-    idempotency_keys: Vec<&'a str>,
-    /// The number of revisions to allocate, which is one for each batch.
-    revision_count: i64,
-}
-
-/// The rows that those statements return.
-struct SnapshotResponse {
-    headers: Vec<Row>,
-    records: Vec<Row>,
-    /// The row of `allocate_revisions.sql`, which also contains a clock reading.
-    allocation: Row,
-}
-
-impl<'a> SnapshotRequest<'a> {
-    fn new(batches: &[&'a WriteBatch]) -> Self {
-        let items = batches.iter().flat_map(|batch| batch.items());
-        let mut keys: Vec<_> = items.map(|item| item.key.as_str()).collect();
-        keys.sort_unstable();
-        keys.dedup();
-
-        let idempotency_keys = batches
-            .iter()
-            .filter_map(|batch| batch.idempotency())
-            .map(|(key, _)| key.as_str())
-            .collect();
-
-        Self { keys, idempotency_keys, revision_count: bigint(batches.len() as u64) }
-    }
-
-    /// Pipelines the statements. They are sent in the order in which `try_join!` lists them.
-    async fn send(
+    /// Advances the sequence past `greatest_stored`. A session may still have lower values cached,
+    /// until an attempt with `LockMode::Rows` discards them.
+    async fn skip_issued_revisions(
         &self,
-        connection: &DatabaseConnection,
-        lock_mode: LockMode,
-    ) -> Result<SnapshotResponse, Error> {
-        let statements = &*connection.statements;
-        let read_headers = statements.headers.for_keys(self.keys.len());
-        let keys: [&(dyn ToSql + Sync); 1] = [&self.keys];
-        let revision_count: [&(dyn ToSql + Sync); 1] = [&self.revision_count];
-
-        let ((), headers, records, allocation) = tokio::try_join!(
-            biased;
-            self.acquire_locks(connection, lock_mode),
-            connection.query(&read_headers, &keys),
-            self.read_records(connection),
-            connection.query_one(&statements.allocate_revisions, &revision_count)
-        )?;
-        Ok(SnapshotResponse { headers, records, allocation })
-    }
-
-    /// Begins a transaction and locks the rows, unless the group is optimistic.
-    async fn acquire_locks(
-        &self,
-        connection: &DatabaseConnection,
-        lock_mode: LockMode,
-    ) -> Result<(), Error> {
-        if lock_mode == LockMode::Optimistic {
-            return Ok(());
+        pooled: PooledConnection,
+        greatest_stored: Revision,
+    ) -> Result<(), QueryError> {
+        // Release the connection first, because advancing the sequence takes one from the pool.
+        if pooled.in_transaction() {
+            roll_back(pooled).await;
+        } else {
+            drop(pooled);
         }
 
-        let begin = connection.begin_transaction(TransactionKind::Write);
-        // If an operator has enabled caching for the revision sequence, the revisions that this
-        // session has cached may be too low.
-        let discard_cache = connection.client.batch_execute("DISCARD SEQUENCES");
-        tokio::try_join!(biased; begin, discard_cache, lock_rows(connection, &self.keys)).map(drop)
+        self.advance_revisions(greatest_stored).await
     }
-
-    async fn read_records(&self, connection: &DatabaseConnection) -> Result<Vec<Row>, Error> {
-        if self.idempotency_keys.is_empty() {
-            return Ok(Vec::new());
-        }
-        connection.query(&connection.statements.read_idempotency, &[&self.idempotency_keys]).await
-    }
-}
-
-/// Locks rows in key order, like every other writer, to avoid deadlocks.
-async fn lock_rows(connection: &DatabaseConnection, keys: &[&str]) -> Result<(), Error> {
-    let statements = &connection.statements;
-    if !connection.is_distributed {
-        let lock = statements.lock_rows.for_keys(keys.len());
-        return connection.execute(&lock, &[&keys]).await.map(drop);
-    }
-
-    // One statement can only lock rows in a single shard.
-    let locks =
-        keys.iter().map(|key| async { connection.execute(&statements.lock_row, &[key]).await });
-    try_join_all(locks).await.map(drop)
 }
 
 fn sorted_revisions(allocation: &Row) -> Result<Vec<Revision>, StoreError> {

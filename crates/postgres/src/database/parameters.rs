@@ -6,9 +6,7 @@ use std::borrow::Cow;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::{
-    limits::DATABASE_STATEMENT_ROWS_MAX,
-    plan::{FinalRecord, FinalRow},
-    rows::bigint,
+    limits::DATABASE_STATEMENT_ROWS_MAX, plan::FinalRecord, planned_key::FinalRow, rows::bigint,
 };
 use crate::json_tag::tagged_media_type;
 

@@ -10,7 +10,7 @@ use tokio_postgres::Row;
 use super::{
     connection::with_response_timeout,
     error::{AttemptFailure, conflict},
-    pool::PooledConnection,
+    pooled_connection::PooledConnection,
     rows::{self, StoredRow, bigint},
     shared::PostgresState,
 };

@@ -38,7 +38,7 @@ pub(super) async fn read(
     let (reply, result) = oneshot::channel();
     let needs_task = shared.reads.add(ReadWaiter { key: key.clone(), projection, reply })?;
     if needs_task {
-        tokio::spawn(run(ReadTaskGuard { shared: Arc::clone(shared), is_finished: false }));
+        tokio::spawn(ReadTask { shared: Arc::clone(shared), is_finished: false }.run());
     }
 
     // Each statement has its own timeout, but a queued read may have to wait for several
@@ -52,50 +52,46 @@ pub(super) async fn read(
         Err(_) => return Err(response_timeout_error()),
     };
 
-    match read {
-        BatchedRead::Read(entry) => match projection {
-            Projection::Header => Ok(entry),
-            Projection::Full => {
-                Ok(entry.map(|entry| reserve_for_entry(&shared.budget, entry)).transpose()?)
-            }
-        },
-        BatchedRead::ReadIndividually { value_len } => {
-            if projection == Projection::Header {
-                return shared.read(key, projection).await;
-            }
-
+    match (read, projection) {
+        (BatchedRead::Read(None), _) => Ok(None),
+        (BatchedRead::Read(Some(entry)), Projection::Header) => Ok(Some(entry)),
+        (BatchedRead::Read(Some(entry)), Projection::Full) => {
+            Ok(Some(reserve_for_entry(&shared.budget, entry)?))
+        }
+        (BatchedRead::ReadIndividually { .. }, Projection::Header) => {
+            shared.read(key, projection).await
+        }
+        (BatchedRead::ReadIndividually { value_len }, Projection::Full) => {
             let reservation = ValueReservation::reserve(&shared.budget, key, value_len)?;
-            let entry = shared.read(key, Projection::Full).await?;
-            Ok(entry.map(|entry| Entry {
-                value: entry.value.map(|value| reservation.attach(value)),
-                ..entry
-            }))
+            let Some(mut entry) = shared.read(key, projection).await? else { return Ok(None) };
+            entry.value = entry.value.map(|value| reservation.attach(value));
+            Ok(Some(entry))
         }
     }
 }
 
-/// Represents a running read task. If the task panics, dropping this guard prevents queued reads
-/// from waiting forever.
-struct ReadTaskGuard {
+/// A task that serves queued reads until the queue is empty.
+struct ReadTask {
     shared: Arc<PostgresState>,
     is_finished: bool,
 }
 
-impl Drop for ReadTaskGuard {
-    fn drop(&mut self) {
-        if self.is_finished {
-            return;
+impl ReadTask {
+    async fn run(mut self) {
+        while !self.is_finished {
+            let group = self.shared.reads.take();
+            self.shared.read_group(group).await;
+            self.is_finished = !self.shared.reads.should_continue();
         }
-        self.shared.reads.fail();
     }
 }
 
-/// Serves queued reads until the queue is empty.
-async fn run(mut guard: ReadTaskGuard) {
-    while !guard.is_finished {
-        let group = guard.shared.reads.take();
-        guard.shared.read_group(group).await;
-        guard.is_finished = !guard.shared.reads.should_continue();
+impl Drop for ReadTask {
+    /// If the task has panicked, this prevents queued reads from waiting forever.
+    fn drop(&mut self) {
+        if !self.is_finished {
+            self.shared.reads.fail();
+        }
     }
 }
 
@@ -109,7 +105,8 @@ impl PostgresState {
                 }
             }
             Err(error)
-                if group.len() > 1 && error.may_spare_some_keys(self.pool.is_distributed()) =>
+                if group.len() > 1
+                    && error.may_affect_only_some_keys(self.pool.is_distributed()) =>
             {
                 // Read each key separately, so that one bad row or shard does not fail all reads.
                 let reads = group.into_iter().map(|waiter| self.read_group(vec![waiter]));
@@ -161,18 +158,13 @@ impl PostgresState {
             RowVisibility::Live => {}
         }
 
-        // A stored JSON media type may have to be verified against the value (`json_tag.rs`). Even
-        // a read of the header then needs the value.
-        let is_row_sufficient = match waiter.projection {
-            Projection::Header => !rows::needs_value(row, &header)?,
-            Projection::Full => header.value_len <= DATABASE_SMALL_VALUE_BYTES,
-        };
-        if !is_row_sufficient {
-            return Ok(read_individually);
-        }
-
         let entry = match waiter.projection {
+            // A stored JSON media type may have to be verified against the value (`json_tag.rs`).
+            Projection::Header if rows::needs_value(row, &header)? => return Ok(read_individually),
             Projection::Header => rows::entry(row, waiter.key.clone(), header, None)?,
+            Projection::Full if header.value_len > DATABASE_SMALL_VALUE_BYTES => {
+                return Ok(read_individually);
+            }
             Projection::Full => {
                 let value = rows::value(row, ENTRY_VALUE, &header)?;
                 rows::entry(row, rows::key(row)?, header, Some(value))?

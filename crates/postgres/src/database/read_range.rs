@@ -1,41 +1,31 @@
-//! Reads pages of a key range. Most pages need one statement, which returns the candidate rows
-//! together with their values if those are small. At most one page of data is therefore held in
-//! memory.
+//! Reads one page of a key range, in one of two ways:
 //!
-//! A *tombstone* is the row of a deleted key. The statement skips tombstones until the page's time
-//! limit. If it returns one, that time is over, and the page ends with the last returned row.
+//! - Most pages need one statement, which returns the rows together with their values.
+//! - That is not enough if a value is large, many rows are skipped, or Citus has sharded the table.
+//!   The headers are then read first to find the end of the page, and its values afterwards.
 //!
 //! A writer may still be updating an entry that has only just expired. Before a page omits such
-//! entries, `confirm_expired` waits for their writers and returns the first one that has changed.
-//!
-//! One statement is not sufficient if a value is large, many rows have expired, or the table is
-//! sharded. The headers are then read first to determine where the page ends, and only the values
-//! within the page are read afterwards. Both steps use the same snapshot, unless the table is
-//! sharded.
+//! entries, `confirm_expired` waits for their writers.
 
 use kvstore_storage::{RejectionReason, ReservedRead, StoreError};
-use kvstore_types::{
-    Page, Projection, RangeQuery, Revision,
-    limits::{INLINE_VALUE_BYTES_MAX, PAGE_ENTRIES_MAX},
-};
-use tokio_postgres::{Error, Row};
+use kvstore_types::{Page, Projection, RangeQuery, Revision, limits::INLINE_VALUE_BYTES_MAX};
 
 use super::{
     connection::with_response_timeout,
     error::QueryError,
+    expiry_confirmation::Confirmation,
     limits::DATABASE_ATTEMPTS_MAX,
-    page_builder::{InlineValues, NeedsMoreRows, PageBuilder},
-    pool::PooledConnection,
-    pooling::TransactionKind,
-    scan_bounds::ScanBounds,
+    page_builder::{PageBuilder, PageProgress},
+    page_query::{InlineValues, PageQuery},
+    pooled_connection::PooledConnection,
     shared::PostgresState,
 };
 
-/// The factor by which the number of requested rows grows with each query of a filtered scan.
-const ROWS_GROWTH: usize = 16;
-/// The time limit cannot end a scan before it has examined this many rows. The first queries of a
-/// page can be tiny, so a slow database would otherwise need thousands of pages for one search.
-const ROWS_BEFORE_TIME_LIMIT: usize = 1_000;
+enum PageAttempt {
+    Read(ReservedRead<Page>),
+    /// The first key changed while its expiry was being confirmed, so the page must be read again.
+    FirstKeyChanged,
+}
 
 impl PostgresState {
     pub(super) async fn read_range(
@@ -45,9 +35,8 @@ impl PostgresState {
         let mut was_disconnected = false;
         for _ in 0..DATABASE_ATTEMPTS_MAX {
             match self.try_read_page(scan).await {
-                Ok(Some(page)) => return Ok(page),
-                // The first key changed while its expiry was being confirmed.
-                Ok(None) => {}
+                Ok(PageAttempt::Read(page)) => return Ok(page),
+                Ok(PageAttempt::FirstKeyChanged) => {}
                 // A lost connection is retried only once.
                 Err(error) if error.is_connection_lost() && !was_disconnected => {
                     was_disconnected = true
@@ -60,78 +49,48 @@ impl PostgresState {
         Err(RejectionReason::Contention.into())
     }
 
-    /// Reads a page in a snapshot's transaction, without its large values.
-    pub(super) async fn read_range_in(
-        &self,
-        pooled: &mut PooledConnection,
-        scan: &RangeQuery,
-    ) -> Result<ReservedRead<Page>, QueryError> {
-        let mut builder = PageBuilder::new(scan, self);
-        let bounds = ScanBounds::new(scan);
-        let requested = builder.rows_for_full_page();
-        let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
+    async fn try_read_page(&self, scan: &RangeQuery) -> Result<PageAttempt, QueryError> {
+        let applied = self.applied();
+        let builder = self.build_page(scan).await?;
 
-        let result = with_response_timeout(builder.query(pooled, &bounds, requested, values)).await;
-        let rows = pooled.check_result(result)?;
-        let needs_more = builder.add(rows, requested, &self.time).await?;
-        if needs_more == NeedsMoreRows::Yes {
-            // End the page early instead of querying again. `last` is the last key examined, and
-            // `next` is the cursor from which the caller continues.
-            builder.next = builder.last.clone();
-        }
-
-        // A repeated read would see the same snapshot, so a changed key fails the read.
-        let changed_key = self.confirm_expired(&builder.just_expired).await?;
-        if changed_key.is_some() {
-            return Err(StoreError::from(RejectionReason::Contention).into());
-        }
-        Ok(builder.into_page(Revision(0)))
+        let confirmed = match self.confirm_expired(builder.just_expired()).await? {
+            Confirmation::AllExpired => builder,
+            Confirmation::Unconfirmed { index } => match builder.end_before_expired(index) {
+                Some(shortened) => shortened,
+                None => return Ok(PageAttempt::FirstKeyChanged),
+            },
+        };
+        Ok(PageAttempt::Read(confirmed.into_page(applied)))
     }
 
-    /// Makes one attempt to read a page. If a recently expired key turns out to have changed, the
-    /// page ends before that key. Returns `None` if it was the first key examined, because the page
-    /// would then make no progress.
-    async fn try_read_page(
-        &self,
-        scan: &RangeQuery,
-    ) -> Result<Option<ReservedRead<Page>>, QueryError> {
-        let applied = self.applied();
-        let bounds = ScanBounds::new(scan);
+    async fn build_page(&self, scan: &RangeQuery) -> Result<PageBuilder, QueryError> {
+        let query = PageQuery::new(scan, self.pool.time_limits.scan);
 
         // A single query can transfer too many values. With sharding, each shard would return
         // enough values for a whole page. With a filter, many values would only be discarded,
         // because the filter is applied in this process.
-        let would_read_excess_values = scan.projection != Projection::Header
+        let would_read_excess_values = scan.projection == Projection::Full
             && (self.pool.is_distributed() || scan.filter.is_some());
-        let from_one_query = if would_read_excess_values {
-            None
-        } else {
-            self.build_in_one_query(scan, &bounds).await?
-        };
-        let mut builder = match from_one_query {
-            Some(builder) => builder,
-            None => self.build_in_steps(scan, bounds).await?,
-        };
+        if !would_read_excess_values
+            && let Some(builder) = self.build_in_one_query(scan, &query).await?
+        {
+            return Ok(builder);
+        }
 
-        let makes_progress = match self.confirm_expired(&builder.just_expired).await? {
-            Some(changed) => builder.end_before(changed),
-            None => true,
-        };
-        Ok(makes_progress.then(|| builder.into_page(applied)))
+        self.build_in_steps(scan, query).await
     }
 
     /// Tries to read the page with one statement. Returns `None` if that is not enough.
     async fn build_in_one_query(
         &self,
         scan: &RangeQuery,
-        bounds: &ScanBounds<'_>,
+        query: &PageQuery<'_>,
     ) -> Result<Option<PageBuilder>, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
-        let requested = builder.rows_for_full_page();
         let values = match scan.projection {
+            // Each row gets an equal share, so the result cannot exceed the page's size limit.
             Projection::Full => {
-                // Each row gets an equal share, so the result cannot exceed the page's size limit.
-                InlineValues::UpTo(builder.reservation.values_max() / requested as u64)
+                InlineValues::UpTo(builder.value_bytes_max() / query.row_limit() as u64)
             }
             Projection::Header => InlineValues::None,
         };
@@ -139,81 +98,69 @@ impl PostgresState {
         let mut pooled = self.pool.get().await?;
         // There is no transaction, but this cancels the statement if the request is dropped.
         pooled.mark_in_transaction();
-        let result = with_response_timeout(builder.query(&pooled, bounds, requested, values)).await;
+        let result = with_response_timeout(query.send(&pooled, values)).await;
         pooled.mark_finished();
         let rows = pooled.check_result(result)?;
         drop(pooled);
 
-        let is_complete = builder.add(rows, requested, &self.time).await? == NeedsMoreRows::No;
-        Ok((is_complete && builder.has_values()).then_some(builder))
+        let progress = builder.add(rows, query.row_limit(), &self.time).await?;
+        if progress == PageProgress::Complete && builder.has_values() {
+            return Ok(Some(builder));
+        }
+        Ok(None)
     }
 
     /// Reads headers until the page is complete, and then reads the values of its entries.
     async fn build_in_steps(
         &self,
         scan: &RangeQuery,
-        mut bounds: ScanBounds<'_>,
+        mut query: PageQuery<'_>,
     ) -> Result<PageBuilder, QueryError> {
         let mut builder = PageBuilder::new(scan, self);
-        let mut requested = builder.rows_for_full_page();
-
         let mut pooled = self.pool.get().await?;
-        let is_distributed = pooled.is_distributed;
         pooled.mark_in_transaction();
 
-        let result =
-            with_response_timeout(begin_and_query(&pooled, &builder, &bounds, requested)).await;
+        let result = with_response_timeout(query.begin_and_send(&pooled)).await;
         let mut rows = pooled.check_result(result)?;
 
-        loop {
-            let needs_more = builder.add(rows, requested, &self.time).await?;
-            if needs_more == NeedsMoreRows::No {
-                break;
-            }
-            if builder.examined >= ROWS_BEFORE_TIME_LIMIT && builder.is_over_time() {
-                builder.next = builder.last.clone();
+        while builder.add(rows, query.row_limit(), &self.time).await? == PageProgress::NeedsMoreRows
+        {
+            if builder.is_out_of_time() {
+                builder.end_after_last_examined();
                 break;
             }
 
-            // Matching keys may follow a long run of keys that the filter skips.
-            requested = if builder.filter.is_some() {
-                (requested * ROWS_GROWTH).min(PAGE_ENTRIES_MAX)
-            } else {
-                PAGE_ENTRIES_MAX
-            };
-            bounds.advance_past(builder.last.as_ref(), scan.reverse);
-
-            let query = builder.query(&pooled, &bounds, requested, InlineValues::None);
-            let result = with_response_timeout(query).await;
+            query.advance_past(builder.last_examined());
+            let result = with_response_timeout(query.send(&pooled, InlineValues::None)).await;
             rows = pooled.check_result(result)?;
         }
 
-        builder.read_values_and_commit(pooled).await?;
-        if is_distributed {
-            builder.reread_changed(self).await?;
-        }
+        builder.read_values_and_commit(self, pooled).await?;
         Ok(builder)
     }
-}
 
-/// Begins the snapshot of a page and queries its first headers, in one round trip.
-async fn begin_and_query(
-    pooled: &PooledConnection,
-    builder: &PageBuilder,
-    bounds: &ScanBounds<'_>,
-    requested: usize,
-) -> Result<Vec<Row>, Error> {
-    // Shards do not share a snapshot even within a transaction, so do not start one.
-    let begin = async {
-        if pooled.is_distributed {
-            Ok(())
-        } else {
-            pooled.begin_transaction(TransactionKind::Snapshot).await
+    /// Reads a page with one statement in a snapshot's transaction, without its large values.
+    pub(super) async fn read_range_in(
+        &self,
+        pooled: &mut PooledConnection,
+        scan: &RangeQuery,
+    ) -> Result<ReservedRead<Page>, QueryError> {
+        let mut builder = PageBuilder::new(scan, self);
+        let query = PageQuery::new(scan, self.pool.time_limits.scan);
+        let values = InlineValues::UpTo(INLINE_VALUE_BYTES_MAX as u64);
+
+        let result = with_response_timeout(query.send(pooled, values)).await;
+        let rows = pooled.check_result(result)?;
+        if builder.add(rows, query.row_limit(), &self.time).await? == PageProgress::NeedsMoreRows {
+            builder.end_after_last_examined();
         }
-    };
-    let query = builder.query(pooled, bounds, requested, InlineValues::None);
 
-    let (begun, rows) = tokio::join!(biased; begin, query);
-    begun?;
-    rows
+        // A repeated read would see the same snapshot, so a changed key fails the read.
+        match self.confirm_expired(builder.just_expired()).await? {
+            Confirmation::AllExpired => Ok(builder.into_page(Revision(0))),
+            Confirmation::Unconfirmed { .. } => {
+                Err(QueryError::Store(RejectionReason::Contention.into()))
+            }
+        }
+    }
 }

@@ -22,13 +22,13 @@ use kvstore_types::{
 use tokio_postgres::{Error, Row, types::ToSql};
 
 use super::{
-    commit::commit_transaction,
+    commit_outcome::commit_transaction,
     connection::{DatabaseConnection, with_response_timeout},
     error::{AttemptFailure, QueryError, is_contention},
     limits::{DATABASE_ATTEMPTS_MAX, DATABASE_LOCK_MS_MAX},
     parameters::RowArrays,
-    plan::FinalRow,
-    pool::PooledConnection,
+    planned_key::FinalRow,
+    pooled_connection::PooledConnection,
     pooling::TransactionKind,
     rows::{self, CLOCK_MICROS, CLOCK_SERVER, StoredRow, bigint, micros},
     shared::PostgresState,
@@ -57,25 +57,21 @@ impl PostgresState {
         until: BootInstant,
         guard: Option<&dyn CacheWriteGuard>,
     ) -> Result<RestoreOutcome, StoreError> {
-        let mut result = self.try_restore(batch, until, guard).await;
-        // A sweep can delay the table lock. Attempts are few, because each one also delays writers.
-        let retries_max = DATABASE_ATTEMPTS_MAX - 1;
-        for _ in 0..retries_max {
-            let has_conflicted =
-                matches!(&result, Err(AttemptFailure::Retryable(error)) if is_contention(error));
-            if !has_conflicted {
-                break;
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            match self.try_restore(batch, until, guard).await {
+                Ok(outcome) => return Ok(outcome),
+                // The expiry sweeper can delay the table lock. Attempts are few, because each one
+                // also delays writers.
+                Err(AttemptFailure::Retryable(error))
+                    if is_contention(&error) && attempts < DATABASE_ATTEMPTS_MAX => {}
+                Err(
+                    AttemptFailure::Retryable(error)
+                    | AttemptFailure::BatchSpecific(error)
+                    | AttemptFailure::Final(error),
+                ) => return Err(error),
             }
-            result = self.try_restore(batch, until, guard).await;
-        }
-
-        match result {
-            Ok(outcome) => Ok(outcome),
-            Err(
-                AttemptFailure::Retryable(error)
-                | AttemptFailure::BatchSpecific(error)
-                | AttemptFailure::Final(error),
-            ) => Err(error),
         }
     }
 

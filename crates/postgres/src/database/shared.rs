@@ -9,15 +9,15 @@ use std::{
 };
 
 use kvstore_storage::{Budget, StoreError};
-use kvstore_types::{Revision, Timestamp};
+use kvstore_types::Revision;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout_at};
 use tokio_postgres::Row;
 
 use super::{
     config::PostgresConfig,
-    error::{is_contention, response_timeout_error},
-    limits::{DATABASE_LOCK_RETRY_MS_MAX, DATABASE_RESPONSE_MS_MAX},
+    error::is_contention,
+    limits::DATABASE_LOCK_RETRY_MS_MAX,
     pool::{ConnectionPool, retried},
     read_queue::ReadQueue,
     rows::{self, CLOCK_MICROS, CLOCK_SEQUENCE, CLOCK_SERVER},
@@ -131,8 +131,7 @@ impl PostgresState {
         Ok(clock)
     }
 
-    /// Runs a read, or an operation on the *fence*, which is the row that tells all nodes whether
-    /// they may use the Redis cache. The statement is retried after lock timeouts. All such retries
+    /// Runs a statement that is safe to repeat, and retries it after lock timeouts. All such retries
     /// take turns, so that a row that stays locked cannot make them occupy the whole pool.
     pub(super) async fn retry_lock_timeouts<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
@@ -147,48 +146,5 @@ impl PostgresState {
             result = statement().await;
         }
         result
-    }
-
-    /// Advances the *saved time* to `at`, which must be in the past. The saved time is stored in
-    /// the database, and the store clock of every node is never earlier (see `time.rs`). An entry
-    /// that expired by `at` therefore stays expired, even if the database's clock is set back.
-    ///
-    /// A concurrent writer may still treat such an entry as live. If that writer has already locked
-    /// the entry's row, the reader that reports the expiry waits for the writer, because the reader
-    /// takes a share lock. Otherwise the writer sees the saved time before it commits, and starts
-    /// over.
-    ///
-    /// A node runs one such statement at a time. Callers that arrive in the meantime wait, and one
-    /// further statement saves the latest of their times. The timeout includes this wait, because
-    /// the running statement can block for as long as a synchronous standby is unavailable.
-    pub(super) async fn save_expiry(&self, at: Timestamp) -> Result<(), StoreError> {
-        if at <= self.time.saved() {
-            return Ok(());
-        }
-
-        self.time.requested.fetch_max(at.as_micros(), Ordering::AcqRel);
-        let save = async {
-            let _guard = self.time.saving.lock().await;
-            // The statement that this caller waited for may have saved a late enough time.
-            if at <= self.time.saved() {
-                return Ok(());
-            }
-
-            // `requested` is the latest time that any waiting caller needs, and the swap resets it.
-            // An earlier caller may have reset it and then failed to save, so `at` is included
-            // again.
-            let latest_requested = self.time.requested.swap(0, Ordering::AcqRel);
-            let micros = latest_requested.max(at.as_micros());
-            self.retry_lock_timeouts(|| async {
-                retried!(self, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.save_time, &[&micros])))
-            })
-            .await?;
-
-            self.time.observe_saved(micros);
-            Ok(())
-        };
-
-        let saved = timeout(Duration::from_millis(DATABASE_RESPONSE_MS_MAX), save).await;
-        saved.unwrap_or_else(|_| Err(response_timeout_error()))
     }
 }

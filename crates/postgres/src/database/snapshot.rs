@@ -14,8 +14,9 @@ use tokio::{
 use super::{
     connection::with_response_timeout,
     error::QueryError,
-    pool::{PooledConnection, roll_back},
+    pooled_connection::{PooledConnection, roll_back},
     pooling::TransactionKind,
+    read_many::ReadSource,
     shared::PostgresState,
 };
 
@@ -69,7 +70,7 @@ impl StoreSnapshot for PostgresSnapshot {
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let mut connection = self.connection.lock().await;
         let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
-        self.shared.read_many(keys, Some(pooled)).await
+        self.shared.read_many(keys, ReadSource::Snapshot(pooled)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {

@@ -9,23 +9,30 @@ use tokio_postgres::{Error, error::SqlState};
 
 use super::{
     config::PostgresConfig,
-    error::{ConnectError, SchemaError, describe_error, open_error},
+    connect_error::{ConnectError, SchemaError, open_error},
     examine::{examine, grant_statements},
-    pool::{ConnectionPool, PooledConnection},
+    pool::ConnectionPool,
+    pooled_connection::PooledConnection,
     schema::REQUIRED_SCHEMA,
+    sql_errors::describe_error,
     tls::describe_tls_failure,
 };
 
-/// Opens the first connection and checks the database. Returns `false` if the database is
-/// temporarily unavailable.
+#[derive(PartialEq, Eq)]
+pub(super) enum FirstContact {
+    Connected,
+    TemporarilyUnavailable,
+}
+
+/// Opens the first connection and checks the database.
 pub(super) async fn connect_and_check(
     pool: &ConnectionPool,
     config: &PostgresConfig,
-) -> Result<bool, OpenError> {
+) -> Result<FirstContact, OpenError> {
     match pool.try_get().await {
         Ok(pooled) => {
             check_database(&pooled).await?;
-            Ok(true)
+            Ok(FirstContact::Connected)
         }
         Err(PoolError::Backend(error)) => {
             if error.is_permission_denied() {
@@ -33,11 +40,11 @@ pub(super) async fn connect_and_check(
             }
             match fatal_open_error(&error) {
                 Some(fatal) => Err(fatal),
-                None => Ok(false),
+                None => Ok(FirstContact::TemporarilyUnavailable),
             }
         }
         // A timeout may be temporary.
-        Err(_) => Ok(false),
+        Err(_) => Ok(FirstContact::TemporarilyUnavailable),
     }
 }
 

@@ -26,10 +26,11 @@ use super::{
     limits::{STATISTICS_INTERVAL_SWEEPS, WORKER_CHECK_INTERVAL_SWEEPS},
     pool::ConnectionPool,
     read_batches,
+    read_many::ReadSource,
     row_security::HIDDEN_ROWS,
     shared::PostgresState,
     snapshot::PostgresSnapshot,
-    startup::connect_and_check,
+    startup::{FirstContact, connect_and_check},
     statistics::StatisticsSampler,
     sweep::Sweeper,
     time::{PostgresStoreClock, TimeSource},
@@ -62,10 +63,10 @@ impl PostgresStore {
         let time = Arc::new(PostgresStoreClock::new(source));
         let pool =
             ConnectionPool::new(config.clone(), Arc::clone(&time)).map_err(OpenError::Database)?;
-        let is_connected = connect_and_check(&pool, &config).await?;
+        let first_contact = connect_and_check(&pool, &config).await?;
 
         let shared = Arc::new(PostgresState::new(pool, time, &config));
-        if is_connected {
+        if first_contact == FirstContact::Connected {
             check_sequence_and_clock(&shared).await;
         }
 
@@ -179,7 +180,7 @@ impl Store for PostgresStore {
         keys: &[Key],
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys, None).await
+        self.shared.read_many(keys, ReadSource::Pool).await
     }
 
     async fn read_range(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tokio_postgres::{Client, Error, types::Type};
 
 use super::{
-    error::SchemaError,
+    connect_error::SchemaError,
     limits::{DATABASE_IDLE_IN_TRANSACTION_MS_MAX, DATABASE_MIGRATION_POLL_MS},
 };
 

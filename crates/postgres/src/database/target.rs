@@ -16,7 +16,7 @@ use tokio_postgres::{
 };
 
 use super::{
-    error::ConnectError,
+    connect_error::ConnectError,
     limits::{DATABASE_CONNECT_MS_MAX, DATABASE_HOST_MS_MAX},
     tls::{
         PostgresTlsConnector, PostgresTlsStream, SYSTEM, SslMode, connector, describe_tls_failure,
@@ -363,7 +363,7 @@ fn should_try_tls_fallback(error: &Error) -> bool {
 fn warn_unencrypted(error: &Error) {
     static REPORTED: std::sync::Once = std::sync::Once::new();
     REPORTED.call_once(|| {
-        let reason = super::error::describe_error(error);
+        let reason = super::sql_errors::describe_error(error);
         tracing::warn!(
             reason,
             "connections to the database are not encrypted, although it supports TLS; fix the \

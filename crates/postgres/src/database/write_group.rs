@@ -23,11 +23,11 @@ use tokio::sync::oneshot;
 
 use super::{
     error::AttemptFailure,
-    group_snapshot::LockMode,
     limits::{DATABASE_ATTEMPTS_MAX, DATABASE_SINGLE_BATCH_ATTEMPTS_MAX},
-    plan::CommitPlan,
-    pool::roll_back,
+    plan::{BatchDecision, CommitPlan},
+    pooled_connection::roll_back,
     shared::PostgresState,
+    snapshot_request::LockMode,
 };
 use crate::boot_instant::BootInstant;
 
@@ -81,46 +81,68 @@ pub(super) async fn write(shared: &PostgresState, group: Vec<GroupedBatch>) {
 /// Writes a group and returns the batches that were deferred to the next round. Each round
 /// completes at least the first batch.
 async fn write_round(shared: &PostgresState, mut group: Vec<GroupedBatch>) -> Vec<GroupedBatch> {
-    // A group of several batches gets fewer attempts than a single batch, because its batches are
-    // retried individually if all attempts fail.
     let is_single = group.len() == 1;
-    let attempts =
+    let attempts_max =
         if is_single { DATABASE_SINGLE_BATCH_ATTEMPTS_MAX } else { DATABASE_ATTEMPTS_MAX };
 
-    let mut last_error = None;
-    for attempt_number in 0..attempts {
-        group = still_writable(shared, group);
-        if group.is_empty() {
-            return group;
-        }
-
-        match attempt(shared, &group, lock_mode(&group, attempt_number)).await {
-            Ok(outcomes) => return deliver_outcomes(group, outcomes),
-            Err(AttemptFailure::Retryable(error)) => last_error = Some(error),
-            Err(AttemptFailure::BatchSpecific(error)) => {
-                // After a restart of a Citus worker, the first statement on each connection fails.
-                let may_reconnect = attempt_number == 0
-                    && error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable);
-                last_error = Some(error);
-                if !may_reconnect {
-                    break;
-                }
-            }
-            Err(AttemptFailure::Final(error)) => {
-                fail_all(group, &error);
-                return Vec::new();
+    match attempt_repeatedly(shared, &mut group, attempts_max).await {
+        RoundOutcome::Committed(decisions) => return deliver_outcomes(group, decisions),
+        RoundOutcome::NoBatchLeft => {}
+        RoundOutcome::Failed(error) => fail_all(group, &error),
+        RoundOutcome::GaveUp(error) if is_single => fail_all(group, &error),
+        RoundOutcome::GaveUp(_) => {
+            for pending in group {
+                Box::pin(write(shared, vec![pending])).await;
             }
         }
-    }
-
-    if !is_single {
-        for pending in group {
-            Box::pin(write(shared, vec![pending])).await;
-        }
-    } else if let Some(error) = last_error {
-        fail_all(group, &error);
     }
     Vec::new()
+}
+
+enum RoundOutcome {
+    Committed(Vec<BatchDecision>),
+    /// Every batch was abandoned or lost its cache guard, and has received an error.
+    NoBatchLeft,
+    /// No batch may be tried again.
+    Failed(StoreError),
+    /// Nothing was applied, but the batches may succeed individually.
+    GaveUp(StoreError),
+}
+
+async fn attempt_repeatedly(
+    shared: &PostgresState,
+    group: &mut Vec<GroupedBatch>,
+    attempts_max: u32,
+) -> RoundOutcome {
+    let mut failed_attempts = 0;
+    loop {
+        *group = still_writable(shared, std::mem::take(group));
+        if group.is_empty() {
+            return RoundOutcome::NoBatchLeft;
+        }
+
+        let error = match attempt(shared, group, lock_mode(failed_attempts)).await {
+            Ok(decisions) => return RoundOutcome::Committed(decisions),
+            Err(AttemptFailure::Final(error)) => return RoundOutcome::Failed(error),
+            Err(AttemptFailure::Retryable(error)) => error,
+            // After a restart of a Citus worker, the first statement on each connection fails.
+            Err(AttemptFailure::BatchSpecific(error))
+                if failed_attempts == 0 && is_unavailable(&error) =>
+            {
+                error
+            }
+            Err(AttemptFailure::BatchSpecific(error)) => return RoundOutcome::GaveUp(error),
+        };
+
+        failed_attempts += 1;
+        if failed_attempts == attempts_max {
+            return RoundOutcome::GaveUp(error);
+        }
+    }
+}
+
+fn is_unavailable(error: &StoreError) -> bool {
+    error.rejection_reason() == Some(RejectionReason::DatabaseUnavailable)
 }
 
 /// Returns the batches that may still be written, and fails the others as not applied. A write must
@@ -147,41 +169,18 @@ fn too_late() -> StoreError {
     RejectionReason::DatabaseBusy.into()
 }
 
-/// Completes the batches that have an outcome, and returns the deferred ones.
-fn deliver_outcomes(group: Vec<GroupedBatch>, outcomes: Vec<Option<Outcome>>) -> Vec<GroupedBatch> {
-    let mut remaining = Vec::new();
-    for (pending, outcome) in group.into_iter().zip(outcomes) {
-        match outcome {
-            Some(outcome) => pending.complete(Ok(outcome)),
-            None => remaining.push(pending),
-        }
-    }
-    remaining
-}
-
-fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
-    for pending in group {
-        pending.complete(Err(error.clone()));
-    }
-}
-
 /// Chooses row locks for a batch that has conflicted several times. Without them, it could lose
 /// forever to a node with a shorter round-trip time.
-fn lock_mode(group: &[GroupedBatch], attempt_number: u32) -> LockMode {
-    if group.len() == 1 && attempt_number >= DATABASE_ATTEMPTS_MAX {
-        LockMode::Rows
-    } else {
-        LockMode::Optimistic
-    }
+const fn lock_mode(failed_attempts: u32) -> LockMode {
+    if failed_attempts >= DATABASE_ATTEMPTS_MAX { LockMode::Rows } else { LockMode::Optimistic }
 }
 
-/// Makes one attempt to write a group. Returns the outcome of each batch, or `None` for a batch
-/// that is deferred.
+/// Makes one attempt to write a group. Returns the decision for each batch.
 async fn attempt(
     shared: &PostgresState,
     group: &[GroupedBatch],
     lock_mode: LockMode,
-) -> Result<Vec<Option<Outcome>>, AttemptFailure> {
+) -> Result<Vec<BatchDecision>, AttemptFailure> {
     let batches: Vec<&WriteBatch> = group.iter().map(|pending| &*pending.batch).collect();
     let (pooled, snapshot) = shared.snapshot(&batches, lock_mode).await?;
 
@@ -213,4 +212,22 @@ async fn attempt(
         shared.record_applied(applied);
     }
     Ok(plan.outcomes)
+}
+
+/// Completes the batches that have an outcome, and returns the deferred ones.
+fn deliver_outcomes(group: Vec<GroupedBatch>, decisions: Vec<BatchDecision>) -> Vec<GroupedBatch> {
+    let mut deferred = Vec::new();
+    for (pending, decision) in group.into_iter().zip(decisions) {
+        match decision {
+            BatchDecision::Decided(outcome) => pending.complete(Ok(outcome)),
+            BatchDecision::Deferred => deferred.push(pending),
+        }
+    }
+    deferred
+}
+
+fn fail_all(group: Vec<GroupedBatch>, error: &StoreError) {
+    for pending in group {
+        pending.complete(Err(error.clone()));
+    }
 }

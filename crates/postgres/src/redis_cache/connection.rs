@@ -18,15 +18,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_tls as tls;
 use kvstore_types::Key;
 use redis::{AsyncConnectionConfig, Client, RedisResult, Value, aio::MultiplexedConnection};
 
-use super::scripts::{self, INSTANCE_KEY, ScriptReply};
-use crate::{
-    boot_instant::BootInstant,
-    redis_cache::limits::{CACHE_MEMORY_PERCENT_MAX, CACHE_TOKEN_MS},
+use super::{
+    limits::CACHE_TOKEN_MS,
+    scripts::{self, INSTANCE_KEY, ScriptReply},
+    server_info::{ConnectionError, check_configuration, field, is_memory_full},
 };
+use crate::boot_instant::BootInstant;
 
 /// The maximum number of requests buffered for the socket. Further requests wait.
 const PIPELINE_BUFFER_SIZE: usize = 1_024;
@@ -43,40 +43,6 @@ pub(super) struct CacheConnection {
     clock_read_at: BootInstant,
     reply_timeout: Duration,
     has_free_memory: AtomicBool,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(super) enum ConnectionError {
-    #[error("{}", describe_error(.0))]
-    Redis(#[from] redis::RedisError),
-    #[error("it did not reply in time")]
-    Timeout,
-    #[error("it is a replica, which does not accept writes")]
-    Replica,
-    #[error("its reply to INFO does not include {0}; check that it is a Redis server")]
-    NoInfo(&'static str),
-    #[error(
-        "it is in cluster mode (cluster_enabled), in which a script cannot use keys from several \
-         slots; use a Redis server without cluster mode"
-    )]
-    Cluster,
-    #[error("{}", super::REPLACED)]
-    Replaced,
-    #[error(
-        "its maxmemory-policy is {0}, which may evict invalidation markers; set it to noeviction"
-    )]
-    EvictionPolicy(String),
-}
-
-/// Describes a Redis error. For a rejected certificate, the message names the setting that fixes
-/// it.
-fn describe_error(error: &redis::RedisError) -> String {
-    match tls::tls_error(error) {
-        Some(tls_error) => {
-            tls::explain_error(tls_error, "Redis", "--redis-ca-file (KVSTORE_REDIS_CA_FILE)")
-        }
-        None => error.to_string(),
-    }
 }
 
 impl CacheConnection {
@@ -96,6 +62,7 @@ impl CacheConnection {
         let (seconds, micros): (u64, u64) = redis::cmd("TIME").query_async(&mut connection).await?;
         let opened = Self {
             connection,
+            // `attach` fills this in.
             instance: "".into(),
             server_millis: seconds * 1_000 + micros / 1_000,
             clock_read_at: BootInstant::now(),
@@ -153,23 +120,9 @@ impl CacheConnection {
     /// Checks the server's configuration and memory usage, and returns its run ID.
     pub(super) async fn check_server(&self) -> Result<String, ConnectionError> {
         let info: String = redis::cmd("INFO").query_async(&mut self.connection.clone()).await?;
-        if field(&info, "role")? != "master" {
-            return Err(ConnectionError::Replica);
-        }
-        if is_cluster(&info) {
-            return Err(ConnectionError::Cluster);
-        }
+        check_configuration(&info)?;
 
-        let limit = number_field(&info, "maxmemory")?;
-        let has_limit = limit > 0;
-        let policy = field(&info, "maxmemory_policy")?;
-        if has_limit && policy != "noeviction" {
-            return Err(ConnectionError::EvictionPolicy(policy.to_owned()));
-        }
-
-        let used = number_field(&info, "used_memory")?;
-        let is_full =
-            has_limit && used.saturating_mul(100) > limit.saturating_mul(CACHE_MEMORY_PERCENT_MAX);
+        let is_full = is_memory_full(&info)?;
         self.has_free_memory.store(!is_full, Ordering::Relaxed);
 
         Ok(field(&info, "run_id")?.to_owned())
@@ -246,21 +199,6 @@ impl CacheConnection {
     ) -> RedisResult<Vec<RedisResult<Value>>> {
         pipeline.query_async(&mut self.connection.clone()).await
     }
-}
-
-/// Returns the value of a field in the reply to INFO.
-pub(super) fn field<'a>(info: &'a str, name: &'static str) -> Result<&'a str, ConnectionError> {
-    let found = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    found.map(str::trim).ok_or(ConnectionError::NoInfo(name))
-}
-
-pub(super) fn number_field(info: &str, name: &'static str) -> Result<u64, ConnectionError> {
-    field(info, name)?.parse().map_err(|_| ConnectionError::NoInfo(name))
-}
-
-/// Returns whether the reply to INFO shows that the server is in cluster mode.
-pub(super) fn is_cluster(info: &str) -> bool {
-    field(info, "cluster_enabled").is_ok_and(|enabled| enabled == "1")
 }
 
 /// Returns whether Redis rejected a command because it is out of memory.

@@ -6,9 +6,9 @@ use kvstore_storage::OpenError;
 use redis::{AsyncConnectionConfig, Client};
 
 use super::{
+    client::client,
     config::CacheConfig,
-    connection::{ConnectionError, field, is_cluster, number_field},
-    reconnect::client,
+    server_info::{ConnectionError, field, is_cluster, number_field},
 };
 
 /// This is longer than the cache's own timeout, so that the diagnostics can report how slow Redis

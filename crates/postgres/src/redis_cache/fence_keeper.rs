@@ -14,22 +14,20 @@
 //! 3. If the response shows the same agreement for every node, the node opens the fence. Otherwise
 //!    it removes any node that has not agreed and whose heartbeats stopped long ago.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Fence, FenceAgreement, FenceNode, FenceOperation, NodeId};
+use kvstore_storage::{Fence, FenceAgreement, FenceNode, FenceOperation};
 
 use super::{
     connection::CacheConnection,
-    fencing::{AgreementResult, UnresolvedWrite},
-    write_guard::CacheCoordinator,
+    coordinator::CacheCoordinator,
+    fencing::{AgreementResult, WriteToRegister},
+    limits::{CACHE_FENCE_POLL_MS, CACHE_STUCK_MS},
+    reopen_backoff::ReopenBackoff,
+    stalled_nodes::HeartbeatMonitor,
+    unresolved_writes::UnresolvedWrite,
 };
-use crate::{
-    boot_instant::BootInstant,
-    redis_cache::limits::{
-        CACHE_FENCE_POLL_MS, CACHE_REOPEN_BACKOFF_MS_MAX, CACHE_REOPEN_BACKOFF_MS_MIN,
-        CACHE_STUCK_MS,
-    },
-};
+use crate::boot_instant::BootInstant;
 
 /// How many heartbeats a node sends within `heartbeat_age_max`.
 const HEARTBEATS_PER_AGE_MAX: u32 = 4;
@@ -38,18 +36,16 @@ const HEARTBEATS_PER_AGE_MAX: u32 = 4;
 pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
     let mut keeper = FenceKeeper {
         coordinator,
-        last_heartbeats: HashMap::new(),
-        open_since: None,
-        closed_since: None,
-        reopen_backoff: Duration::ZERO,
+        heartbeats: HeartbeatMonitor::default(),
+        backoff: ReopenBackoff::default(),
         has_warned: false,
     };
 
     loop {
         let reconnector = Arc::clone(&keeper.coordinator.reconnector);
-        // Subscribe before the step, so that a reconnect during the step is not missed.
+        // Subscribe before the round, so that a reconnect during the round is not missed.
         let reconnected = reconnector.reconnected.notified();
-        keeper.step().await;
+        keeper.run_round().await;
         keeper.coordinator.metrics.set_state(keeper.coordinator.state());
 
         // Wake up early after a reconnect, because the new connection may lead to a different
@@ -60,69 +56,50 @@ pub(super) async fn maintain_fence(coordinator: Arc<CacheCoordinator>) {
 
 struct FenceKeeper {
     coordinator: Arc<CacheCoordinator>,
-    /// The last heartbeat of each node that has not yet agreed to reopen the fence.
-    last_heartbeats: HashMap<NodeId, SeenHeartbeat>,
-    /// Since when this node has seen the fence open, or `None` if it is closed.
-    open_since: Option<BootInstant>,
-    /// Since when this node has seen the fence closed, or `None` if it is open.
-    closed_since: Option<BootInstant>,
-    /// The minimum time for which the fence stays closed. It grows each time the fence closes again
-    /// soon after opening.
-    reopen_backoff: Duration,
+    /// Watches the nodes that have not yet agreed to reopen the fence.
+    heartbeats: HeartbeatMonitor,
+    backoff: ReopenBackoff,
+    /// Whether a warning about the disabled cache was logged since the fence was last open.
     has_warned: bool,
 }
 
-/// A node's heartbeat counter, and when this node first saw that value.
-struct SeenHeartbeat {
-    count: u64,
-    since: BootInstant,
-}
-
 impl FenceKeeper {
-    /// Runs one maintenance round. Errors from the backing store are ignored, because the lease
-    /// then expires on its own and the next round tries again.
-    async fn step(&mut self) {
-        let coordinator = Arc::clone(&self.coordinator);
-        let is_closed = coordinator.lease.get().is_none_or(|lease| !lease.fence.open);
-        let heartbeat_interval = coordinator.times.heartbeat_age_max / HEARTBEATS_PER_AGE_MAX;
-        let is_heartbeat_due =
-            coordinator.since_heartbeat().is_none_or(|age| age > heartbeat_interval);
-
-        if !coordinator.reconnector.has_redis() {
-            if is_heartbeat_due {
+    /// Errors from the backing store are ignored, because the lease then expires on its own and the
+    /// next round tries again.
+    async fn run_round(&mut self) {
+        if !self.coordinator.reconnector.has_redis() {
+            if self.is_heartbeat_due() {
                 self.keep_closed().await;
             }
             return;
         }
 
-        let connection = coordinator.reconnector.current();
+        let connection = self.coordinator.reconnector.current();
+        let wants_to_reopen = connection.is_some() && !self.was_fence_open();
         // A heartbeat carries this node's agreement to reopen the fence, and a plain read does not.
-        let wants_to_reopen = is_closed && connection.is_some();
-        let needs_heartbeat = is_heartbeat_due || wants_to_reopen;
-        let operation = if needs_heartbeat {
-            FenceOperation::Heartbeat { agreed: coordinator.fencing.agreement() }
+        let operation = if wants_to_reopen || self.is_heartbeat_due() {
+            FenceOperation::Heartbeat { agreed: self.coordinator.fencing.agreement() }
         } else {
             FenceOperation::Read
         };
 
-        let Ok(fence) = coordinator.run_fence_operation(operation).await else { return };
+        let Ok(fence) = self.coordinator.run_fence_operation(operation).await else { return };
         let Some(connection) = connection else { return };
-
         if fence.open {
-            self.observe_open();
-            if *fence.instance == *connection.instance {
-                coordinator.reconnector.log_cache_on()
-            } else {
-                // This node's markers go to a different instance than the one that serves hits.
-                self.close().await
-            }
-            return;
+            self.handle_open_fence(&connection, &fence).await;
+        } else {
+            self.handle_closed_fence(&connection, &fence).await;
         }
+    }
 
-        let may_reopen = self.observe_closed();
-        if may_reopen {
-            self.reopen(&connection, &fence).await;
-        }
+    fn is_heartbeat_due(&self) -> bool {
+        let interval = self.coordinator.times.heartbeat_age_max / HEARTBEATS_PER_AGE_MAX;
+        self.coordinator.since_heartbeat().is_none_or(|age| age > interval)
+    }
+
+    /// Returns whether the latest lease shows an open fence.
+    fn was_fence_open(&self) -> bool {
+        self.coordinator.lease.get().is_some_and(|lease| lease.fence.open)
     }
 
     /// A node without Redis sets no markers for its writes, so the fence must stay closed for as
@@ -146,8 +123,35 @@ impl FenceKeeper {
     /// Closes the fence. `ensure_closed` also registers a write, which is finished immediately
     /// because there is nothing to write.
     async fn close(&self) {
-        if let Ok((write, _)) = self.coordinator.ensure_closed(None).await {
-            self.coordinator.fencing.record_finished(write);
+        if let Ok(write) = self.coordinator.ensure_closed(WriteToRegister::New).await {
+            self.coordinator.fencing.record_finished(write.id);
+        }
+    }
+
+    async fn handle_open_fence(&mut self, connection: &CacheConnection, fence: &Fence) {
+        self.observe_open();
+        if *fence.instance == *connection.instance {
+            self.coordinator.reconnector.log_cache_on();
+        } else {
+            // This node's markers go to a different instance than the one that serves hits.
+            self.close().await;
+        }
+    }
+
+    async fn handle_closed_fence(&mut self, connection: &Arc<CacheConnection>, fence: &Fence) {
+        let time_closed = self.backoff.observe_closed();
+
+        let is_stuck = time_closed > self.backoff.delay() + Duration::from_millis(CACHE_STUCK_MS);
+        if is_stuck && !self.has_warned {
+            self.has_warned = true;
+            tracing::warn!(
+                "the cache is still disabled because another node of this store has no REDIS_URL, \
+                 has a different one, or has crashed"
+            );
+        }
+
+        if time_closed >= self.backoff.delay() {
+            self.reopen(connection, fence).await;
         }
     }
 
@@ -207,55 +211,20 @@ impl FenceKeeper {
     /// be in flight.
     async fn remove_dead_nodes(&mut self, pending_nodes: &[&FenceNode]) {
         let now = BootInstant::now();
-        self.last_heartbeats
-            .retain(|node, _| pending_nodes.iter().any(|pending| pending.node == *node));
+        self.heartbeats.retain(pending_nodes);
 
-        for &&FenceNode { node, heartbeats, .. } in pending_nodes {
-            let seen = self
-                .last_heartbeats
-                .entry(node)
-                .or_insert(SeenHeartbeat { count: heartbeats, since: now });
-            if seen.count != heartbeats {
-                *seen = SeenHeartbeat { count: heartbeats, since: now };
-            }
-
-            if seen.since.until(now) > self.coordinator.times.node_removal {
+        for row in pending_nodes {
+            let silence = self.heartbeats.observe(row, now);
+            if silence > self.coordinator.times.node_removal {
                 // The next round shows whether this succeeded.
-                let removal = FenceOperation::Remove { node, heartbeats };
+                let removal = FenceOperation::Remove { node: row.node, heartbeats: row.heartbeats };
                 let _ = self.coordinator.run_fence_operation(removal).await;
             }
         }
     }
 
     fn observe_open(&mut self) {
-        self.closed_since = None;
+        self.backoff.observe_open();
         self.has_warned = false;
-        self.open_since.get_or_insert_with(BootInstant::now);
-    }
-
-    /// Records that the fence is closed, and returns whether it is time to reopen it. The backoff
-    /// prevents a flapping Redis from making writes wait for leases after every failure.
-    fn observe_closed(&mut self) -> bool {
-        if let Some(open_since) = self.open_since.take() {
-            let min = Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MIN);
-            let max = Duration::from_millis(CACHE_REOPEN_BACKOFF_MS_MAX);
-            let closed_quickly = open_since.elapsed() < max;
-            self.reopen_backoff = if closed_quickly {
-                (self.reopen_backoff * 2).clamp(min, max)
-            } else {
-                Duration::ZERO
-            };
-        }
-
-        let since = self.closed_since.get_or_insert_with(BootInstant::now).elapsed();
-        if !self.has_warned && since > self.reopen_backoff + Duration::from_millis(CACHE_STUCK_MS) {
-            self.has_warned = true;
-            tracing::warn!(
-                "the cache is still disabled because another node of this store has no REDIS_URL, \
-                 has a different one, or has crashed"
-            );
-        }
-
-        since >= self.reopen_backoff
     }
 }

@@ -1,67 +1,25 @@
-//! Tracks a node's own writes, so that it never agrees to open the fence too early and never writes
-//! while the cache could serve stale data. The state is behind one lock, and this module performs
-//! no I/O and reads no clock.
+//! Tracks how each of this node's writes is protected from stale cache hits, and decides whether the
+//! node may agree to reopen the fence. This module performs no I/O and reads no clock.
 //!
 //! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! Its *epoch* increases whenever it opens or closes. A *marker* keeps a key out of one Redis
-//! *instance*, which is one Redis process with its data.
+//! A closed fence reopens only after every node has agreed on one Redis *instance*, which is one
+//! Redis process with its data. A write is protected in one of two ways:
 //!
-//! An in-flight write either has a marker in a Redis instance or is *unprotected*. An unprotected
-//! write is safe only because the fence is closed, and the fence stays closed until this node
-//! agrees to open it. The node therefore agrees only when none of its writes is unprotected and all
-//! of its markers are in the instance with which the fence will open. After it has agreed, the
-//! fence can open at any time, so the next unprotected write must close it again.
-//!
-//! Other nodes may keep serving hits for a short time after the fence has closed, because each
-//! trusts its last reading of the fence, which is called a *lease*. The methods that register an
-//! unprotected write therefore return the time from which the caller must wait for leases to end.
-//!
-//! A write passes through these states:
-//!
-//! 1. `register_marked` registers it as in flight. If that fails or its markers cannot be set, the
-//!    caller tries `register_unprotected` and then `register_if_closed`. As a last resort, the
-//!    caller closes the fence and calls `record_closed`.
-//! 2. `record_finished` forgets the write once its outcome is known. Otherwise `record_unknown`
-//!    keeps it as *unresolved* until it can no longer take effect.
-//! 3. If too many writes are unresolved, the write is *untracked* instead. Its keys are then
-//!    forgotten and cannot be marked again, so the node does not agree until the write has expired.
+//! - It sets *markers*, which keep its keys out of one instance.
+//! - It is *unprotected* by markers and relies on a closed fence. The node then does not agree to
+//!   reopen the fence until the write has finished.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::HashMap, sync::Arc};
 
-use kvstore_storage::{FIRST_EPOCH, Fence, FenceAgreement};
+use kvstore_storage::{Fence, FenceAgreement};
 use kvstore_types::Key;
 use parking_lot::Mutex;
 
-use crate::{
-    boot_instant::BootInstant,
-    redis_cache::limits::{CACHE_UNRESOLVED_KEYS_MAX, CACHE_UNRESOLVED_WRITES_MAX},
+use super::{
+    fence_view::FenceView,
+    unresolved_writes::{ProtectionKind, UnresolvedWrite, UnresolvedWrites},
 };
-
-/// The mechanism that prevents other nodes from serving the data that a write replaces. A write
-/// with `FenceClosed` is called unprotected, because no marker is known to protect its keys.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum ProtectionKind {
-    /// Invalidation markers in this instance.
-    Marked(Arc<str>),
-    FenceClosed,
-}
-
-impl ProtectionKind {
-    fn is_marked_in(&self, instance: &str) -> bool {
-        matches!(self, Self::Marked(marked) if **marked == *instance)
-    }
-}
-
-/// A write with an unknown outcome, which may take effect until `until`.
-#[derive(Debug, Clone)]
-pub(super) struct UnresolvedWrite {
-    pub(super) keys: Arc<[Key]>,
-    pub(super) protection: ProtectionKind,
-    pub(super) until: BootInstant,
-}
+use crate::boot_instant::BootInstant;
 
 /// Identifies an in-flight write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -71,45 +29,42 @@ pub(super) struct WriteId {
     pub(super) server: u64,
 }
 
-/// The state of this node's writes and of its agreement to reopen the fence.
-#[derive(Debug, Default)]
-pub(super) struct FenceTracker {
-    state: Mutex<FencingState>,
+/// The result of registering a write that will set markers.
+pub(super) struct MarkedWrite {
+    pub(super) id: WriteId,
+    pub(super) protection_start: ProtectionStart,
 }
 
-#[derive(Debug, Default)]
-struct FencingState {
-    last_write_number: u64,
-    /// The most recently seen incarnation of the database server.
-    server: Option<u64>,
-    in_flight: HashMap<u64, ProtectionKind>,
-    unresolved: Vec<UnresolvedWrite>,
-    /// The total number of keys in `unresolved`.
-    unresolved_keys: usize,
-    /// Writes that did not fit into `unresolved` may take effect until this time.
-    untracked_until: Option<BootInstant>,
-    /// Set while this node keeps the fence closed by withholding its agreement.
-    closed: Option<ClosedFence>,
-    /// This node's latest agreement to open the fence. `record_closed` withdraws it.
-    agreed: Option<FenceAgreement>,
-    /// The most recent epoch in which the fence was seen closed, and when that was first seen.
-    /// Unlike `closed`, this is only an observation, so the fence may have reopened since.
-    seen_closed: Option<ClosedFence>,
+/// When the markers of a write begin to protect it.
+pub(super) enum ProtectionStart {
+    Immediately,
+    /// Other nodes may still be reading the previous instance, where the markers have no effect.
+    /// They stop once their *leases*, which are readings of the open fence, have expired.
+    AfterLeases {
+        closed_since: BootInstant,
+    },
 }
 
-/// An epoch in which the fence is closed.
-#[derive(Debug, Clone, Copy)]
-struct ClosedFence {
-    epoch: u64,
-    /// The time since which the fence is known to be closed.
-    since: BootInstant,
+/// The write that is to be registered as unprotected.
+#[derive(Clone, Copy)]
+pub(super) enum WriteToRegister {
+    New,
+    /// A registered write whose markers could not be set.
+    Existing(WriteId),
+}
+
+/// The result of registering a write that relies on a closed fence.
+pub(super) struct UnprotectedWrite {
+    pub(super) id: WriteId,
+    /// The write must wait until the leases from before this time have expired.
+    pub(super) closed_since: BootInstant,
 }
 
 /// The result of trying to agree to open the fence.
 #[derive(Debug)]
 pub(super) enum AgreementResult {
     Yes,
-    /// In-flight or untracked writes prevent an agreement.
+    /// A write that cannot get markers in the instance may still take effect.
     NotYet,
     /// The node has already agreed to a different instance, so the fence must be closed again
     /// first.
@@ -118,132 +73,81 @@ pub(super) enum AgreementResult {
     MarkFirst(Vec<UnresolvedWrite>),
 }
 
+#[derive(Debug, Default)]
+pub(super) struct FenceTracker {
+    state: Mutex<FencingState>,
+}
+
+#[derive(Debug, Default)]
+struct FencingState {
+    view: FenceView,
+    last_write_number: u64,
+    in_flight: HashMap<u64, ProtectionKind>,
+    /// The writes whose outcome is unknown.
+    unresolved: UnresolvedWrites,
+}
+
 impl FenceTracker {
     /// Registers a write that will set its markers in `instance`. Returns `None` if markers there
-    /// would have no effect, because the fence is open with another instance or this node has
-    /// agreed to open it with another instance.
-    ///
-    /// If the fence is closed and was last open with a different instance, the result also includes
-    /// the time at which this node first saw the fence closed. The write must then wait until all
-    /// leases that were granted before that time have expired, because other nodes may still be
-    /// reading the previous instance, where the marker invalidates nothing.
+    /// would not protect it.
     pub(super) fn register_marked(
         &self,
         instance: &Arc<str>,
         fence: &Fence,
-    ) -> Option<(WriteId, Option<BootInstant>)> {
+    ) -> Option<MarkedWrite> {
         let mut state = self.state.lock();
-        if state.server != Some(fence.server) {
+        if !state.are_markers_effective(instance, fence) {
             return None;
         }
 
-        let are_markers_effective = if fence.open {
-            *fence.instance == **instance
-        } else {
-            !state.has_agreed_to_other_instance(fence.epoch, instance)
+        let has_instance_changed = *fence.instance != **instance;
+        let protection_start = match state.view.closure_seen_at() {
+            Some(closed_since) if has_instance_changed => {
+                ProtectionStart::AfterLeases { closed_since }
+            }
+            _ => ProtectionStart::Immediately,
         };
-        if !are_markers_effective {
-            return None;
-        }
-
-        let has_instance_changed = !fence.open && *fence.instance != **instance;
-        let closed_since =
-            if has_instance_changed { state.seen_closed.map(|seen| seen.since) } else { None };
-        let write = state.register(ProtectionKind::Marked(Arc::clone(instance)));
-        Some((write, closed_since))
+        let id = state.register(WriteToRegister::New, ProtectionKind::Marked(Arc::clone(instance)));
+        Some(MarkedWrite { id, protection_start })
     }
 
-    /// Registers a write as unprotected, and returns the time since which the fence has been
-    /// closed. If `write` is `None`, the write gets a new ID. Returns `None` if the fence must be
-    /// closed first.
-    pub(super) fn register_unprotected(
+    /// Registers a write as unprotected if this node already keeps the fence closed.
+    pub(super) fn register_if_kept_closed(
         &self,
-        write: Option<WriteId>,
-    ) -> Option<(WriteId, BootInstant)> {
+        write: WriteToRegister,
+    ) -> Option<UnprotectedWrite> {
         let mut state = self.state.lock();
-        let since = state.closed?.since;
-        Some((state.set_unprotected(write), since))
+        let closed_since = state.view.kept_closed_since()?;
+        Some(state.register_unprotected(write, closed_since))
     }
 
-    /// Registers a write as unprotected if `fence` is already closed, possibly by another node, and
-    /// this node has not agreed to open it.
-    pub(super) fn register_if_closed(
+    /// Registers a write as unprotected if `fence` shows a closure that this node has not agreed to
+    /// end.
+    pub(super) fn register_if_seen_closed(
         &self,
-        write: Option<WriteId>,
+        write: WriteToRegister,
         fence: &Fence,
         now: BootInstant,
-    ) -> Option<(WriteId, BootInstant)> {
+    ) -> Option<UnprotectedWrite> {
         let mut state = self.state.lock();
-        let has_agreed = state.agreed.as_ref().is_some_and(|agreed| agreed.epoch >= fence.epoch);
-        if fence.open || state.server != Some(fence.server) || has_agreed {
+        if !state.view.can_keep_closed(fence) {
             return None;
         }
 
-        let since = if fence.epoch == FIRST_EPOCH {
-            // A fence that is still in its first epoch has never been open, so there are no leases
-            // to wait for. The default instant is the earliest possible one.
-            BootInstant::default()
-        } else {
-            let seen_in_epoch = state.seen_closed.filter(|seen| seen.epoch == fence.epoch);
-            seen_in_epoch.map_or(now, |seen| seen.since)
-        };
-
-        let closed = *state.closed.get_or_insert(ClosedFence { epoch: fence.epoch, since });
-        Some((state.set_unprotected(write), closed.since))
+        let closed_since = state.view.adopt_closure(fence.epoch, now);
+        Some(state.register_unprotected(write, closed_since))
     }
 
-    /// Records that this node has closed the fence, and registers the write as unprotected.
-    pub(super) fn record_closed(
+    /// Registers a write as unprotected after this node has closed the fence for it.
+    pub(super) fn register_after_closing(
         &self,
-        write: Option<WriteId>,
+        write: WriteToRegister,
         epoch: u64,
-        at: BootInstant,
-    ) -> (WriteId, BootInstant) {
+        closed_at: BootInstant,
+    ) -> UnprotectedWrite {
         let mut state = self.state.lock();
-        state.agreed = None;
-
-        // If the fence was closed earlier and this node has not agreed since, it has been closed
-        // the whole time.
-        let closed = *state.closed.get_or_insert(ClosedFence { epoch, since: at });
-        (state.set_unprotected(write), closed.since)
-    }
-
-    /// Records the incarnation of the database server and returns whether it has changed. If so,
-    /// the node's fence state is reset, because the new server's fence may not reflect this node's
-    /// latest operations.
-    pub(super) fn observe_server(&self, server: u64) -> bool {
-        let mut state = self.state.lock();
-        let previous = state.server.replace(server);
-
-        let has_changed = previous.is_some_and(|previous| previous != server);
-        if has_changed {
-            state.closed = None;
-            state.agreed = None;
-            state.seen_closed = None;
-        }
-        has_changed
-    }
-
-    /// Records that the node's heartbeats have lapsed, so that other nodes may have opened the
-    /// fence without it.
-    pub(super) fn record_lapse(&self) {
-        self.state.lock().closed = None;
-    }
-
-    /// Records a reading of the fence. If the fence is open in a later epoch than the one in
-    /// `closed`, other nodes have opened it without this node's agreement, so `closed` is cleared.
-    pub(super) fn observe_fence(&self, fence: &Fence, now: BootInstant) {
-        let mut state = self.state.lock();
-
-        let is_new_epoch = state.seen_closed.is_none_or(|seen| seen.epoch < fence.epoch);
-        let has_been_open = fence.epoch > FIRST_EPOCH;
-        if !fence.open && has_been_open && is_new_epoch {
-            state.seen_closed = Some(ClosedFence { epoch: fence.epoch, since: now });
-        }
-
-        if fence.open && state.closed.is_some_and(|closed| closed.epoch < fence.epoch) {
-            state.closed = None;
-        }
+        let closed_since = state.view.record_own_closure(epoch, closed_at);
+        state.register_unprotected(write, closed_since)
     }
 
     /// Records that a write either had no effect or is visible to all nodes.
@@ -251,7 +155,7 @@ impl FenceTracker {
         self.state.lock().in_flight.remove(&write.number);
     }
 
-    /// Records that a write may still take effect. Its keys are remembered, up to a limit.
+    /// Records that the outcome of a write is unknown, so it may take effect until `until`.
     pub(super) fn record_unknown(
         &self,
         write: WriteId,
@@ -260,17 +164,9 @@ impl FenceTracker {
         now: BootInstant,
     ) {
         let mut state = self.state.lock();
-        state.prune_expired(now);
-        let Some(protection) = state.in_flight.remove(&write.number) else { return };
-
-        let fits_write_limit = state.unresolved.len() < CACHE_UNRESOLVED_WRITES_MAX;
-        let fits_key_limit = state.unresolved_keys + keys.len() <= CACHE_UNRESOLVED_KEYS_MAX;
-        if fits_write_limit && fits_key_limit {
-            state.unresolved_keys += keys.len();
-            state.unresolved.push(UnresolvedWrite { keys, protection, until });
-        } else {
-            let latest = state.untracked_until.map_or(until, |earlier| earlier.max(until));
-            state.untracked_until = Some(latest);
+        state.unresolved.prune_expired(now);
+        if let Some(protection) = state.in_flight.remove(&write.number) {
+            state.unresolved.add(UnresolvedWrite { keys, protection, until });
         }
     }
 
@@ -280,98 +176,96 @@ impl FenceTracker {
 
         // An agreement for an epoch must never change, because markers set since then are in the
         // agreed instance.
-        if let Some(agreed) = &state.agreed
-            && agreed.epoch >= agreement.epoch
-            && agreed != agreement
+        if let Some(earlier) = state.view.agreement_since(agreement.epoch)
+            && earlier != agreement
         {
             return AgreementResult::AgreedToOtherInstance;
         }
 
-        state.prune_expired(now);
+        state.unresolved.prune_expired(now);
         let instance = &*agreement.instance;
         let are_all_marked =
             state.in_flight.values().all(|protection| protection.is_marked_in(instance));
-        if !are_all_marked || state.untracked_until.is_some() {
+        if !are_all_marked || state.unresolved.has_untracked() {
             return AgreementResult::NotYet;
         }
 
-        let elsewhere: Vec<_> = state
-            .unresolved
-            .iter()
-            .filter(|write| !write.protection.is_marked_in(instance))
-            .cloned()
-            .collect();
-        if !elsewhere.is_empty() {
-            return AgreementResult::MarkFirst(elsewhere);
+        let unmarked = state.unresolved.not_marked_in(instance);
+        if !unmarked.is_empty() {
+            return AgreementResult::MarkFirst(unmarked);
         }
 
-        state.closed = None;
-        state.agreed = Some(agreement.clone());
+        state.view.record_agreement(agreement.clone());
         AgreementResult::Yes
     }
 
-    /// Records that the markers of these unresolved writes are now in `instance`.
+    /// Records that the writes from `AgreementResult::MarkFirst` now have markers in `instance`.
     pub(super) fn record_marked_again(&self, marked: &[UnresolvedWrite], instance: &Arc<str>) {
-        let mut state = self.state.lock();
-
-        // `marked` contains clones, which share their key lists with the originals. The address of
-        // a key list therefore identifies a write.
-        let marked_addresses: HashSet<*const Key> =
-            marked.iter().map(|write| write.keys.as_ptr()).collect();
-        for write in &mut state.unresolved {
-            if marked_addresses.contains(&write.keys.as_ptr()) {
-                write.protection = ProtectionKind::Marked(Arc::clone(instance));
-            }
-        }
+        self.state.lock().unresolved.record_marked(marked, instance);
     }
 
     pub(super) fn agreement(&self) -> Option<FenceAgreement> {
-        self.state.lock().agreed.clone()
+        self.state.lock().view.agreement().cloned()
     }
 
-    /// Returns whether there are no in-flight or unresolved writes.
+    /// Records the incarnation of the database server and returns whether it has changed.
+    pub(super) fn observe_server(&self, server: u64) -> bool {
+        self.state.lock().view.observe_server(server)
+    }
+
+    pub(super) fn observe_fence(&self, fence: &Fence, now: BootInstant) {
+        self.state.lock().view.observe_fence(fence, now);
+    }
+
+    /// Records that the node's heartbeats have lapsed, so that other nodes may have opened the
+    /// fence without it.
+    pub(super) fn record_lapse(&self) {
+        self.state.lock().view.stop_keeping_closed();
+    }
+
+    /// Returns whether no write of this node can still take effect.
     pub(super) fn is_idle(&self, now: BootInstant) -> bool {
         let mut state = self.state.lock();
-        state.prune_expired(now);
-        state.in_flight.is_empty() && state.unresolved.is_empty() && state.untracked_until.is_none()
+        state.unresolved.prune_expired(now);
+        state.in_flight.is_empty() && state.unresolved.is_empty()
     }
 }
 
 impl FencingState {
-    /// Returns whether this node has agreed to open the fence with an instance other than
-    /// `instance`, in `epoch` or later.
-    fn has_agreed_to_other_instance(&self, epoch: u64, instance: &str) -> bool {
-        let Some(agreed) = &self.agreed else { return false };
-        agreed.epoch >= epoch && agreed.instance != instance
+    /// Returns whether `instance` is the one with which the fence is open or can reopen.
+    fn are_markers_effective(&self, instance: &str, fence: &Fence) -> bool {
+        if self.view.server() != Some(fence.server) {
+            return false;
+        }
+        if fence.open {
+            return *fence.instance == *instance;
+        }
+
+        match self.view.agreement_since(fence.epoch) {
+            Some(agreement) => agreement.instance == instance,
+            None => true,
+        }
     }
 
-    /// Removes the unresolved writes that can no longer take effect.
-    fn prune_expired(&mut self, now: BootInstant) {
-        let mut pruned_keys = 0;
-        self.unresolved.retain(|write| {
-            let may_take_effect = write.until > now;
-            if !may_take_effect {
-                pruned_keys += write.keys.len();
+    fn register_unprotected(
+        &mut self,
+        write: WriteToRegister,
+        closed_since: BootInstant,
+    ) -> UnprotectedWrite {
+        UnprotectedWrite { id: self.register(write, ProtectionKind::FenceClosed), closed_since }
+    }
+
+    fn register(&mut self, write: WriteToRegister, protection: ProtectionKind) -> WriteId {
+        let number = match write {
+            WriteToRegister::Existing(id) => id.number,
+            WriteToRegister::New => {
+                self.last_write_number += 1;
+                self.last_write_number
             }
-            may_take_effect
-        });
-
-        self.unresolved_keys -= pruned_keys;
-        self.untracked_until = self.untracked_until.filter(|until| *until > now);
-    }
-
-    fn register(&mut self, protection: ProtectionKind) -> WriteId {
-        self.last_write_number += 1;
-        self.in_flight.insert(self.last_write_number, protection);
-        WriteId { number: self.last_write_number, server: self.server.unwrap_or_default() }
-    }
-
-    fn set_unprotected(&mut self, write: Option<WriteId>) -> WriteId {
-        let Some(WriteId { number, .. }) = write else {
-            return self.register(ProtectionKind::FenceClosed);
         };
-        self.in_flight.insert(number, ProtectionKind::FenceClosed);
-        WriteId { number, server: self.server.unwrap_or_default() }
+
+        self.in_flight.insert(number, protection);
+        WriteId { number, server: self.view.server().unwrap_or_default() }
     }
 }
 
@@ -380,6 +274,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::redis_cache::limits::CACHE_UNRESOLVED_KEYS_MAX;
 
     fn keys(count: usize) -> Arc<[Key]> {
         (0..count).filter_map(|number| Key::new(&format!("key-{number}")).ok()).collect()
@@ -405,13 +300,14 @@ mod tests {
         let (soon, late) =
             (start.after(Duration::from_secs(600)), start.after(Duration::from_secs(601)));
         let abandon = |keys: Arc<[Key]>| {
-            let (write, _) = fencing.register_marked(&instance, &fence).unwrap();
+            let write = fencing.register_marked(&instance, &fence).unwrap().id;
             fencing.record_unknown(write, keys, soon, start);
         };
         for _ in 0..30 {
             abandon(keys(CACHE_UNRESOLVED_KEYS_MAX / 10));
         }
-        let held: usize = fencing.state.lock().unresolved.iter().map(|one| one.keys.len()).sum();
+        let tracked = fencing.state.lock().unresolved.not_marked_in("two");
+        let held: usize = tracked.iter().map(|one| one.keys.len()).sum();
         assert_eq!(held, CACHE_UNRESOLVED_KEYS_MAX);
         let agreement = FenceAgreement { epoch: 4, instance: "two".into() };
         assert!(

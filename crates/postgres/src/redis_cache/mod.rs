@@ -58,7 +58,7 @@
 //! writes or set their markers again.
 //!
 //! A write is acknowledged before its markers are removed, which happens in the background
-//! (`background_ops.rs`). This is safe, because a remaining marker only sends reads to the backing
+//! (`cache_worker.rs`). This is safe, because a remaining marker only sends reads to the backing
 //! store. If Redis loses the marker and brings back old data, that data is not served, because the
 //! instance has changed.
 //!
@@ -101,20 +101,30 @@
 //!   outcome is unknown.
 
 mod background_ops;
+mod cache_worker;
+mod client;
 mod config;
 mod connection;
+mod coordinator;
 mod examine;
 mod fence_keeper;
+mod fence_preconditions;
+mod fence_view;
 mod fencing;
 mod id_generator;
 mod lease;
 mod limits;
 mod metrics;
 mod payload;
+mod read_through;
 mod reconnect;
+mod reopen_backoff;
 mod sampled_audit;
 mod scripts;
+mod server_info;
+mod stalled_nodes;
 mod store;
+mod unresolved_writes;
 mod write_guard;
 
 pub use self::{

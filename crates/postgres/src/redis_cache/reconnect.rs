@@ -11,51 +11,14 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use kvstore_storage::OpenError;
-use kvstore_tls as tls;
-use redis::{Client, ConnectionAddr, IntoConnectionInfo, RedisResult, TlsCertificates};
+use redis::{Client, RedisResult};
 use tokio::sync::Notify;
 
 use super::{
-    config::CacheConfig,
-    connection::{CacheConnection, ConnectionError},
-    id_generator::IdGenerator,
-    metrics::CacheMetrics,
+    client::client, config::CacheConfig, connection::CacheConnection, id_generator::IdGenerator,
+    metrics::CacheMetrics, server_info::ConnectionError,
 };
 use crate::redis_cache::limits::{CACHE_PING_MS, CACHE_RETRY_MS_MAX, CACHE_RETRY_MS_MIN};
-
-/// Returns a client for the configured Redis URL, if there is one.
-pub(super) fn client(config: &CacheConfig) -> Result<Option<Client>, String> {
-    config.url.as_deref().map(|url| build_client(url, config)).transpose()
-}
-
-fn build_client(url: &str, config: &CacheConfig) -> Result<Client, String> {
-    let info = url.into_connection_info().map_err(|error| error.to_string())?;
-    let tcp = info.tcp_settings().clone().set_nodelay(true);
-    let info = info.set_tcp_settings(tcp);
-
-    match (info.addr(), &config.ca_file) {
-        (ConnectionAddr::TcpTls { insecure: true, .. }, _) => {
-            Err("#insecure is not supported because it disables server verification; specify the \
-                server's CA certificate with --redis-ca-file"
-                .into())
-        }
-        (ConnectionAddr::TcpTls { .. }, Some(path)) => {
-            let certificates =
-                TlsCertificates { client_tls: None, root_cert: Some(tls::read_ca_pem(path)?) };
-            Client::build_with_tls(info, certificates).map_err(|error| error.to_string())
-        }
-        (ConnectionAddr::TcpTls { .. }, None) => {
-            // Only check that the system has CA certificates, so that their absence is reported
-            // now.
-            tls::load_system_roots()?;
-            Client::open(info).map_err(|error| error.to_string())
-        }
-        (_, Some(_)) => {
-            Err("--redis-ca-file is set, but the URL does not start with rediss://".into())
-        }
-        (_, None) => Client::open(info).map_err(|error| error.to_string()),
-    }
-}
 
 /// The values of `Reconnector::last_logged`, which keeps a cache state from being logged
 /// repeatedly.
@@ -72,6 +35,7 @@ pub(super) struct Reconnector {
     /// Notified when a new connection has been opened.
     pub(super) reconnected: Notify,
     last_logged: AtomicU8,
+    /// The duration of the last health check, or 0 if there has been none.
     latency_micros: AtomicU64,
     ids: Arc<IdGenerator>,
     metrics: CacheMetrics,
@@ -161,28 +125,32 @@ impl Reconnector {
     /// Keeps a connection open and checks its health, until the task is aborted.
     pub(super) async fn run(self: Arc<Self>) {
         let Some(client) = &self.client else { return };
-        let mut backoff = Duration::from_millis(CACHE_RETRY_MS_MIN);
 
         loop {
-            let Some(connection) = self.current() else {
-                match self.connect(client).await {
-                    Ok(()) => backoff = Duration::from_millis(CACHE_RETRY_MS_MIN),
-                    Err(error) => {
-                        self.metrics.errors.increment(1);
-                        self.log_cache_off(&error.to_string());
-                        tokio::time::sleep(backoff).await;
-                        backoff = (backoff * 2).min(Duration::from_millis(CACHE_RETRY_MS_MAX));
-                    }
-                }
-                continue;
-            };
-
-            let ping_interval = Duration::from_millis(CACHE_PING_MS);
-            let disconnect = tokio::time::timeout(ping_interval, self.disconnected.notified());
-            let is_still_connected = disconnect.await.is_err();
-            if is_still_connected {
-                self.health_check(&connection).await;
+            match self.current() {
+                Some(connection) => self.monitor(&connection).await,
+                None => self.connect_with_backoff(client).await,
             }
+        }
+    }
+
+    /// Waits for one ping interval and then checks the connection, unless it is discarded first.
+    async fn monitor(&self, connection: &Arc<CacheConnection>) {
+        let ping_interval = Duration::from_millis(CACHE_PING_MS);
+        let disconnect = tokio::time::timeout(ping_interval, self.disconnected.notified());
+        let is_still_connected = disconnect.await.is_err();
+        if is_still_connected {
+            self.health_check(connection).await;
+        }
+    }
+
+    async fn connect_with_backoff(&self, client: &Client) {
+        let mut backoff = Duration::from_millis(CACHE_RETRY_MS_MIN);
+        while let Err(error) = self.connect(client).await {
+            self.metrics.errors.increment(1);
+            self.log_cache_off(&error.to_string());
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(Duration::from_millis(CACHE_RETRY_MS_MAX));
         }
     }
 

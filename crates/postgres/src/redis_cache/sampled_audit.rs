@@ -7,7 +7,7 @@ use std::sync::{
 
 use kvstore_types::{Consistency, Entry, Key, Projection, Revision};
 
-use super::{background_ops::CacheTask, payload::CachePayload, write_guard::CacheCoordinator};
+use super::{background_ops::CacheTask, coordinator::CacheCoordinator, payload::CachePayload};
 
 /// Counts cache hits and selects the ones to verify.
 pub(super) struct SampledAudit {

@@ -1,23 +1,15 @@
 //! Defines `CachedStore`, the `Store` implementation of the cache. Single keys are read through
-//! Redis. Pages and multi-key reads need a snapshot, so they go to the backing store. Writes go to
-//! the backing store once the cache can no longer serve the data that they replace. A node without
-//! Redis needs this wrapper too, because other nodes may have a cache.
-//!
-//! The *fence* is a record in the backing store, and nodes may use the cache only while it is open.
-//! Its *epoch* increases whenever it opens or closes. A *lease* is a reading of the fence that a
-//! node trusts for a limited time. A read of one key takes one of three paths:
-//!
-//! - Without a Redis connection or a valid lease, the read bypasses the cache.
-//! - If Redis has a payload from the lease's epoch that has not expired, the read is a hit.
-//! - Otherwise the read gets a *token* from Redis, reads the backing store, and queues a *fill*
-//!   that caches the result. A write deletes the token, so a stale result is never cached.
+//! Redis (`read_through.rs`). Pages and multi-key reads need a snapshot, so they go to the backing
+//! store. Writes go to the backing store once the cache can no longer serve the data that they
+//! replace (`write_guard.rs`). A node without Redis needs this wrapper too, because other nodes may
+//! have a cache.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use kvstore_storage::{
-    BackingStore, Budget, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store,
-    StoreCapabilities, StoreError, StoreSnapshot, StoreStatus, reserve_for_entry,
+    BackingStore, CacheStatus, CacheWriteGuard, OpenError, ReservedRead, Store, StoreCapabilities,
+    StoreError, StoreSnapshot, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Mutation, Outcome, Page, Projection,
@@ -26,26 +18,15 @@ use kvstore_types::{
 use tokio::task::AbortHandle;
 
 use super::{
-    background_ops::{BackgroundOps, CacheFill, CacheTask},
-    config::CacheConfig,
-    connection::CacheConnection,
-    fence_keeper,
-    id_generator::IdGenerator,
-    lease::FenceLease,
-    metrics::CacheMetrics,
-    payload::{self, CachePayload},
-    reconnect::Reconnector,
-    sampled_audit::SampledAudit,
-    scripts::ScriptReply,
-    write_guard::CacheCoordinator,
+    background_ops::BackgroundOps, cache_worker::CacheWorker, config::CacheConfig,
+    coordinator::CacheCoordinator, fence_keeper, id_generator::IdGenerator, metrics::CacheMetrics,
+    read_through::CacheReader, reconnect::Reconnector,
 };
-use crate::{boot_instant::BootInstant, redis_cache::limits::CACHE_VALUE_BYTES_MAX};
 
 /// A store with a cache in front of it.
 pub(crate) struct CachedStore {
     coordinator: Arc<CacheCoordinator>,
-    audit: SampledAudit,
-    budget: Budget,
+    reader: CacheReader,
     tasks: [AbortHandle; 2],
 }
 
@@ -61,8 +42,8 @@ impl CachedStore {
             Arc::new(IdGenerator::new().map_err(|error| OpenError::Cache(error.to_string()))?);
 
         let reconnector = Arc::new(Reconnector::new(config, Arc::clone(&ids), metrics.clone())?);
-        let (background_ops, worker) =
-            BackgroundOps::new(Arc::clone(&reconnector), metrics.clone());
+        let (background_ops, receiver) = BackgroundOps::new(metrics.clone());
+        let worker = CacheWorker::new(receiver, Arc::clone(&reconnector), metrics.clone());
 
         let coordinator = Arc::new(CacheCoordinator::new(
             backing_store,
@@ -80,124 +61,12 @@ impl CachedStore {
             tokio::spawn(fence_keeper::maintain_fence(Arc::clone(&coordinator))).abort_handle(),
         ];
 
-        Ok(Self {
-            audit: SampledAudit::new(config.times.audit_one_in),
-            coordinator,
-            budget: config.budget.clone(),
-            tasks,
-        })
+        let reader = CacheReader::new(Arc::clone(&coordinator), config);
+        Ok(Self { coordinator, reader, tasks })
     }
 
     fn backing_store(&self) -> &dyn BackingStore {
         &*self.coordinator.backing_store
-    }
-
-    /// Returns the cached payload for `key`, or `None` after a miss or a Redis error. A corrupt
-    /// payload is evicted and treated as a miss.
-    async fn look_up(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<CachePayload> {
-        let reply = connection.get(key).await;
-        let cached = self.coordinator.reconnector.check_reply(connection, reply)?;
-        let bytes = cached?;
-
-        let CachePayload { entry, store, epoch } = match CachePayload::decode(key, &bytes) {
-            Ok(payload) => payload,
-            Err(error) => {
-                self.coordinator.metrics.errors.increment(1);
-                tracing::debug!(%error, key = ?key, "a cached entry is unusable");
-                self.coordinator.background_ops.enqueue(CacheTask::Evict(key.clone()));
-                return None;
-            }
-        };
-
-        // If the memory budget is exhausted, treat this as a miss and let the backing store report
-        // the error.
-        let reserved = entry.map(|entry| reserve_for_entry(&self.budget, entry)).transpose();
-        Some(CachePayload { entry: reserved.ok()?, store, epoch })
-    }
-
-    async fn read_through(
-        &self,
-        connection: &Arc<CacheConnection>,
-        key: &Key,
-        projection: Projection,
-    ) -> Result<Option<Entry>, StoreError> {
-        let CacheCoordinator { lease, metrics, .. } = &*self.coordinator;
-        if !self.coordinator.has_valid_lease(connection) {
-            metrics.bypassed.increment(1);
-            return self.backing_store().read(key, projection, Consistency::Linearizable).await;
-        }
-
-        // `is_current` checks the lease again, because it may have expired while Redis replied.
-        if let Some(payload) = self.look_up(connection, key).await
-            && self.coordinator.is_current(&payload, connection)
-        {
-            metrics.hits.increment(1);
-            self.audit.sample(&self.coordinator, key, &payload);
-            return Ok(project(payload.entry, projection));
-        }
-
-        metrics.misses.increment(1);
-
-        // Read the epoch before requesting the token, and request the token before reading the
-        // entry. This ensures that a fill never claims a later epoch than the one in which its data
-        // was read. A read without the value cannot fill the cache.
-        let (Some(fill_lease), Projection::Full) = (lease.get(), projection) else {
-            return self.backing_store().read(key, projection, Consistency::Linearizable).await;
-        };
-
-        let token = self.token(connection, key).await;
-        let entry = self.backing_store().read(key, projection, Consistency::Linearizable).await?;
-        if let Some(token) = token {
-            self.fill(key, &fill_lease, entry.as_ref(), token);
-        }
-
-        Ok(entry)
-    }
-
-    /// Requests a token that permits filling `key`.
-    async fn token(&self, connection: &Arc<CacheConnection>, key: &Key) -> Option<String> {
-        if !connection.has_free_memory() {
-            self.coordinator.metrics.fills_rejected.increment(1);
-            return None;
-        }
-
-        let token = self.coordinator.ids.next();
-        let reply = connection.token(key, &token).await;
-        match self.coordinator.reconnector.check_reply(connection, reply)? {
-            ScriptReply::Done => Some(token),
-            ScriptReply::Rejected => {
-                self.coordinator.metrics.fills_rejected.increment(1);
-                None
-            }
-            ScriptReply::OtherInstance => {
-                self.coordinator.reconnector.disconnect(connection, super::REPLACED);
-                None
-            }
-        }
-    }
-
-    /// Queues the caching of an entry, or of the fact that `key` is missing. Large values are not
-    /// cached.
-    fn fill(&self, key: &Key, lease: &FenceLease, entry: Option<&Entry>, token: String) {
-        let mut found = None;
-        if let Some(entry) = entry {
-            let Some(value) = &entry.value else { return };
-            if value.len() > CACHE_VALUE_BYTES_MAX {
-                return;
-            }
-            found = Some((entry, value));
-        }
-
-        let expires_at = found.and_then(|(entry, _)| entry.header.expires_at);
-        let ttl = lease.cache_ttl(expires_at, BootInstant::now());
-        // The TTL is sent in whole milliseconds, and Redis rejects a TTL of zero.
-        if ttl < Duration::from_millis(1) {
-            return;
-        }
-
-        let payload = payload::encode(key, lease.fence.store, lease.fence.epoch, found);
-        let fill = CacheFill { key: key.clone(), payload, token, ttl };
-        self.coordinator.background_ops.enqueue(CacheTask::Fill(fill));
     }
 
     /// Protects the cache against a write of these keys.
@@ -221,13 +90,6 @@ impl CachedStore {
     }
 }
 
-fn project(entry: Option<Entry>, projection: Projection) -> Option<Entry> {
-    entry.map(|entry| match projection {
-        Projection::Full => entry,
-        Projection::Header => Entry { value: None, ..entry },
-    })
-}
-
 #[async_trait]
 impl Store for CachedStore {
     async fn read(
@@ -237,7 +99,7 @@ impl Store for CachedStore {
         consistency: Consistency,
     ) -> Result<Option<Entry>, StoreError> {
         if let Some(connection) = self.coordinator.reconnector.current() {
-            return self.read_through(&connection, key, projection).await;
+            return self.reader.read_through(&connection, key, projection).await;
         }
         self.coordinator.metrics.bypassed.increment(1);
         self.backing_store().read(key, projection, consistency).await

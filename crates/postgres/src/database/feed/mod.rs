@@ -32,13 +32,19 @@
 //! # Readers
 //!
 //! While a node has waiting readers, one task polls the log and keeps recent commits in memory
-//! (`tail.rs`). Readers that are further behind query the tables (`log.rs`).
+//! (`tail.rs`). Readers that are further behind query the tables (`page_reader.rs`).
 
+mod advance;
 mod log;
+mod logged_values;
+mod numbering_calls;
 mod page;
+mod page_reader;
 mod reader;
+mod recent_commits;
 mod segment;
 mod tail;
 mod trim;
+mod waiting_readers;
 
 pub(super) use self::{reader::ChangeFeed, trim::FeedTrimmer};

@@ -19,9 +19,16 @@ use kvstore_types::{
 };
 
 use super::{
-    log::MissingValue,
+    logged_values::MissingValue,
     segment::{Commit, CommitId, LoggedChange},
 };
+
+#[derive(PartialEq, Eq)]
+pub(super) enum PageSpace {
+    HasRoom,
+    /// The page ends before the last of the commits that were offered to it.
+    Full,
+}
 
 pub(super) struct FeedPageBuilder<'a> {
     query: &'a FeedQuery,
@@ -43,55 +50,67 @@ impl<'a> FeedPageBuilder<'a> {
         }
     }
 
-    /// Adds the matching changes of commits that directly follow `next`. Returns `false` if the
-    /// page filled up before the last of them.
-    pub(super) fn add(&mut self, commits: &[Commit]) -> Result<bool, StoreError> {
-        let prefix = &*self.query.prefix;
+    /// Adds the matching changes of commits that directly follow `next`.
+    pub(super) fn add(&mut self, commits: &[Commit]) -> Result<PageSpace, StoreError> {
         for commit in commits {
-            // The changes of a batch share a revision. A page contains all of them or none.
-            for batch in commit.changes.chunk_by(|left, right| left.revision() == right.revision())
-            {
-                // Skip the batches of this commit that an earlier page has returned.
-                let last_read_revision = self.next.changes;
-                let matching = batch.iter().filter(|change| {
-                    change.revision().0 > last_read_revision
-                        && change.event.key().as_str().starts_with(prefix)
-                });
-                let Some(first) = matching.clone().next() else { continue };
-
-                if self.is_full() {
-                    return Ok(false);
+            // The changes of a batch share a revision.
+            let batches =
+                commit.changes.chunk_by(|left, right| left.revision() == right.revision());
+            for batch in batches {
+                if self.add_batch(commit.id, batch)? == PageSpace::Full {
+                    return Ok(PageSpace::Full);
                 }
-
-                let is_reserved = self.reserve(matching.clone());
-                if !is_reserved {
-                    if self.changes.is_empty() {
-                        return Err(RejectionReason::MemoryFull.into());
-                    }
-                    return Ok(false);
-                }
-
-                self.next = commit.id.within(&self.next, first.revision());
-                self.changes.extend(matching.map(|change| (commit.id, change.clone())));
             }
 
             self.next = commit.id.cursor_after();
         }
-        Ok(true)
+        Ok(PageSpace::HasRoom)
+    }
+
+    /// Adds all matching changes of one batch, or none of them.
+    fn add_batch(
+        &mut self,
+        commit: CommitId,
+        batch: &[LoggedChange],
+    ) -> Result<PageSpace, StoreError> {
+        // An earlier page may have returned this batch already.
+        let last_read_revision = self.next.changes;
+        let prefix = &*self.query.prefix;
+        let matching = batch.iter().filter(|change| {
+            change.revision().0 > last_read_revision
+                && change.event.key().as_str().starts_with(prefix)
+        });
+        let Some(first) = matching.clone().next() else { return Ok(PageSpace::HasRoom) };
+
+        if self.is_full() {
+            return Ok(PageSpace::Full);
+        }
+
+        let is_reserved = self.reserve(matching.clone());
+        if !is_reserved {
+            if self.changes.is_empty() {
+                return Err(RejectionReason::MemoryFull.into());
+            }
+            return Ok(PageSpace::Full);
+        }
+
+        self.next = commit.within(&self.next, first.revision());
+        self.changes.extend(matching.map(|change| (commit, change.clone())));
+        Ok(PageSpace::HasRoom)
     }
 
     /// Returns the puts whose values must be read before the page is finished.
     pub(super) fn missing_values(&mut self) -> Vec<MissingValue<'_>> {
-        let query = self.query;
-        let missing = self.changes.iter_mut().filter(|(_, change)| needs_value(query, change));
+        let mut missing = Vec::new();
+        for (commit, change) in &mut self.changes {
+            if needs_value(self.query, change)
+                && let ChangeEvent::Put(entry) = &mut change.event
+                && entry.value.is_none()
+            {
+                missing.push(MissingValue { commit: *commit, entry });
+            }
+        }
         missing
-            .filter_map(|(commit, LoggedChange { event, .. })| match event {
-                ChangeEvent::Put(entry) if entry.value.is_none() => {
-                    Some(MissingValue { commit: *commit, entry })
-                }
-                _ => None,
-            })
-            .collect()
     }
 
     pub(super) fn finish(self) -> ReservedRead<FeedPage> {

@@ -1,84 +1,62 @@
-//! Defines `ChangeFeed`, which serves pages of changes from memory or from the tables, and waits for
-//! new ones.
+//! Defines `ChangeFeed`, which searches the change log for a reader and waits for new changes.
 //!
 //! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. A
-//! background task, the *tail*, makes these calls and keeps the recent commits in memory. A read
-//! therefore cannot conclude that there are no changes until a call that began after it has ended:
-//!
-//! - A read that does not wait requests such a call first, and starts in `ReadPhase::Finishing`.
-//! - A read that waits starts in `ReadPhase::Waiting`, and searches again whenever the tail finds
-//!   commits. At its deadline, it waits briefly for such a call and searches one last time.
-//!
-//! The number of a commit is its *position*. The `record` of a cursor is the position of the last
-//! commit that was read completely. A *segment* is a run of consecutive commits, and its `start` is
-//! the commit before the first one.
+//! background task, the *tail*, makes these calls. A read therefore cannot conclude that there are
+//! no changes until a call that began after the read has ended.
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_storage::{Budget, RejectionReason, ReservedRead, StoreError};
+use kvstore_storage::{ReservedRead, StoreError};
 use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit},
+    sync::watch,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{
-    page::FeedPageBuilder,
-    tail::{CallNumber, RecentChanges, RecentSegment},
+    numbering_calls::CallNumber,
+    page_reader::{PageRead, PageReader},
+    recent_commits::RecentCommits,
+    tail::LogTail,
 };
 use crate::database::{
     background::BackgroundTask,
-    limits::{
-        DATABASE_LOCK_MS_MAX, FEED_QUERIES_MAX, FEED_SEARCH_MS_MAX, FEED_STATEMENT_COMMITS_MAX,
-    },
+    limits::{DATABASE_LOCK_MS_MAX, FEED_SEARCH_MS_MAX},
     shared::PostgresState,
 };
 
 pub(in crate::database) struct ChangeFeed {
     shared: Arc<PostgresState>,
-    pub(super) tail: Arc<RecentChanges>,
+    pub(super) tail: Arc<LogTail>,
     task: BackgroundTask,
-    /// The memory budget for feed pages. It is half of the store's budget, so that stalled watchers
-    /// leave memory for other requests.
-    budget: Budget,
-    /// Limits the readers that query the tables, so that they cannot occupy the whole pool.
-    queries: Semaphore,
+    pages: PageReader,
 }
 
-/// A page, and whether the log has more commits to examine. The flag is only meaningful for a page
-/// without events.
-struct PageRead {
-    page: ReservedRead<FeedPage>,
-    has_more: bool,
+/// The progress of one read.
+struct FeedRead {
+    /// The query, whose cursor advances past the commits that have been examined.
+    query: FeedQuery,
+    started_at: Instant,
+    recent: watch::Receiver<RecentCommits>,
 }
 
-/// Whether a read that has found no changes may wait for some.
-enum ReadPhase {
-    Waiting,
-    /// The read ends as soon as it has reached the end of the log. `numbering` is the result of the
-    /// call that numbered the latest commits. Its error is reported only if the page is empty,
-    /// because the commits that were numbered before can still be served.
-    Finishing {
-        numbering: Result<(), StoreError>,
-    },
+enum SearchResult {
+    /// The read ends with this page.
+    Finished(ReservedRead<FeedPage>),
+    /// The search has reached the end of the log without a match, so this page is empty.
+    EndOfLog(ReservedRead<FeedPage>),
 }
 
 impl ChangeFeed {
     pub(in crate::database) fn start(shared: &Arc<PostgresState>) -> Self {
-        let tail = Arc::new(RecentChanges::new());
+        let tail = Arc::new(LogTail::new());
         let task = BackgroundTask::spawn({
             let tail = Arc::clone(&tail);
             let shared = Arc::clone(shared);
             async move { tail.run(&shared).await }
         });
 
-        Self {
-            shared: Arc::clone(shared),
-            tail,
-            task,
-            budget: shared.budget.sub_budget(shared.budget.limit() / 2),
-            queries: Semaphore::new(FEED_QUERIES_MAX),
-        }
+        Self { shared: Arc::clone(shared), tail, task, pages: PageReader::new(shared) }
     }
 
     pub(in crate::database) fn stop(&self) {
@@ -91,7 +69,7 @@ impl ChangeFeed {
     }
 
     pub(in crate::database) async fn end(&self) -> Result<FeedCursor, StoreError> {
-        let log_end = self.tail.end(self.tail.next_call()).await?;
+        let log_end = self.tail.end().await?;
         Ok(log_end.id.cursor_after())
     }
 
@@ -99,131 +77,82 @@ impl ChangeFeed {
     /// acknowledged before it began. A read that waits returns as soon as it has any change.
     pub(in crate::database) async fn read(
         &self,
-        mut query: FeedQuery,
+        query: FeedQuery,
         wait: Duration,
     ) -> Result<ReservedRead<FeedPage>, StoreError> {
         let started_at = Instant::now();
-        // `call` is the number of the next call to begin, and `tail.end(call)` waits for its end.
-        let call = self.tail.next_call();
+        let next_call = self.tail.calls.next_call();
         // The tail polls the log for new commits until this guard is dropped.
         let _polling_guard = if wait.is_zero() { None } else { Some(self.tail.follow(&query)) };
+        let mut read = FeedRead { query, started_at, recent: self.tail.recent.subscribe() };
 
-        let mut phase = if wait.is_zero() {
-            ReadPhase::Finishing { numbering: self.tail.end(call).await.map(drop) }
+        let numbering = if wait.is_zero() {
+            self.tail.calls.wait_for(next_call).await.map(drop)
         } else {
-            ReadPhase::Waiting
-        };
-
-        let mut recent = self.tail.recent.subscribe();
-        loop {
-            let is_stopped = recent.borrow_and_update().is_stopped;
-            let PageRead { page, has_more } = self.read_page(&query).await?;
-            query.after = page.value.next;
-
-            // A reader that is far behind may examine many commits without a match. After the time
-            // limit, that reader gets an empty page that advances its cursor.
-            let is_search_over =
-                has_more && started_at.elapsed() > Duration::from_millis(FEED_SEARCH_MS_MAX);
-            if !page.value.events.is_empty() || is_stopped || is_search_over {
+            if let Some(page) = self.wait_for_changes(&mut read, wait).await? {
                 return Ok(page);
             }
+            self.wait_briefly_for_call(next_call).await
+        };
 
-            if has_more {
-                continue;
-            }
-            if let ReadPhase::Finishing { numbering } = phase {
-                return numbering.map(|()| page);
+        // A failed call matters only for an empty page, because the commits that were numbered
+        // before can still be served.
+        match self.search(&mut read).await? {
+            SearchResult::Finished(page) => Ok(page),
+            SearchResult::EndOfLog(empty_page) => numbering.map(|()| empty_page),
+        }
+    }
+
+    /// Searches again whenever the tail finds commits. Returns `None` once `wait` is over.
+    async fn wait_for_changes(
+        &self,
+        read: &mut FeedRead,
+        wait: Duration,
+    ) -> Result<Option<ReservedRead<FeedPage>>, StoreError> {
+        loop {
+            if let SearchResult::Finished(page) = self.search(read).await? {
+                return Ok(Some(page));
             }
 
-            let deadline = started_at + wait;
-            let has_new_commits =
-                Instant::now() < deadline && timeout_at(deadline, recent.changed()).await.is_ok();
+            let deadline = read.started_at + wait;
+            let has_new_commits = Instant::now() < deadline
+                && timeout_at(deadline, read.recent.changed()).await.is_ok();
             if !has_new_commits {
-                phase = ReadPhase::Finishing { numbering: self.wait_for_numbering(call).await };
+                return Ok(None);
             }
         }
     }
 
     /// Waits briefly for a call of `kv_advance()`, which may not have finished yet if the reader's
     /// own wait was very short. A call that takes longer does not fail the read.
-    async fn wait_for_numbering(&self, call: CallNumber) -> Result<(), StoreError> {
-        match timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.end(call)).await {
+    async fn wait_briefly_for_call(&self, call: CallNumber) -> Result<(), StoreError> {
+        match timeout(Duration::from_millis(DATABASE_LOCK_MS_MAX), self.tail.calls.wait_for(call))
+            .await
+        {
             Ok(log_end) => log_end.map(drop),
             Err(_) => Ok(()),
         }
     }
 
-    /// Selects the changes first, and reads any missing values once memory has been reserved.
-    async fn read_page(&self, query: &FeedQuery) -> Result<PageRead, StoreError> {
-        self.check()?;
-        let (mut page, has_more) = match self.select_from_memory(query)? {
-            Some(page) => (page, false),
-            None => Box::pin(self.select_from_tables(query)).await?,
-        };
+    /// Reads pages until one has a matching change or the log ends.
+    async fn search(&self, read: &mut FeedRead) -> Result<SearchResult, StoreError> {
+        loop {
+            let is_stopped = read.recent.borrow_and_update().is_stopped;
+            let PageRead { page, has_more } = self.pages.read(&self.tail, &read.query).await?;
+            read.query.after = page.value.next;
 
-        let missing = page.missing_values();
-        if !missing.is_empty() {
-            let _permit = self.query_permit().await?;
-            Box::pin(self.shared.read_logged_values(missing)).await?;
-        }
-
-        Ok(PageRead { page: page.finish(), has_more })
-    }
-
-    /// Selects a page of changes from the recent commits in memory. Returns `None` if the cursor
-    /// does not point into those commits. Only the tables can tell whether such a cursor is valid.
-    fn select_from_memory<'a>(
-        &self,
-        query: &'a FeedQuery,
-    ) -> Result<Option<FeedPageBuilder<'a>>, StoreError> {
-        let segments: Vec<Arc<RecentSegment>> = {
-            let segments = &self.tail.recent.borrow().segments;
-            // The cursor points into the last segment that starts at or before it.
-            let started_count = segments
-                .partition_point(|recent| recent.segment.start.position <= query.after.record);
-            let Some(cursor_segment) = started_count.checked_sub(1) else {
-                return Ok(None);
-            };
-            segments.range(cursor_segment..).cloned().collect()
-        };
-
-        let mut page = FeedPageBuilder::new(query, &self.budget);
-        for recent in &segments {
-            let Some(commits) = recent.segment.after(&page.next) else { return Ok(None) };
-            if !recent.has_prefix(&query.prefix) {
-                page.next = recent.segment.end().cursor_after();
-                continue;
+            if !page.value.events.is_empty() || is_stopped {
+                return Ok(SearchResult::Finished(page));
+            }
+            if !has_more {
+                return Ok(SearchResult::EndOfLog(page));
             }
 
-            let has_added_all = page.add(commits)?;
-            if !has_added_all {
-                break;
+            // A reader that is far behind may examine many commits without a match. After the time
+            // limit, that reader gets an empty page that advances its cursor.
+            if read.started_at.elapsed() > Duration::from_millis(FEED_SEARCH_MS_MAX) {
+                return Ok(SearchResult::Finished(page));
             }
         }
-
-        Ok(Some(page))
-    }
-
-    /// Selects a page of changes from the tables, without their values. Also returns whether the
-    /// log continues after the commits that were examined.
-    async fn select_from_tables<'a>(
-        &self,
-        query: &'a FeedQuery,
-    ) -> Result<(FeedPageBuilder<'a>, bool), StoreError> {
-        let _permit = self.query_permit().await?;
-        let until = query.after.record.saturating_add(FEED_STATEMENT_COMMITS_MAX);
-        let no_value_prefixes = &[];
-        let segment = self.shared.read_segment(query, until, no_value_prefixes).await?;
-
-        let mut page = FeedPageBuilder::new(query, &self.budget);
-        let commits = segment.after(&query.after).ok_or(StoreError::Purged)?;
-        page.add(commits)?;
-        Ok((page, segment.end().position == until))
-    }
-
-    async fn query_permit(&self) -> Result<SemaphorePermit<'_>, RejectionReason> {
-        let wait = self.shared.pool.time_limits.queue_wait;
-        let permit = timeout(wait, self.queries.acquire()).await;
-        permit.ok().and_then(Result::ok).ok_or(RejectionReason::DatabaseBusy)
     }
 }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use kvstore_storage::{StoreError, metrics};
 use tokio_postgres::types::ToSql;
 
-use super::{reader::ChangeFeed, tail::RecentChanges};
+use super::{reader::ChangeFeed, tail::LogTail};
 use crate::database::{
     background::PeriodicJob,
     config::FeedRetention,
@@ -29,7 +29,7 @@ const HAS_MORE: usize = 1;
 
 pub(in crate::database) struct FeedTrimmer {
     shared: Arc<PostgresState>,
-    tail: Arc<RecentChanges>,
+    tail: Arc<LogTail>,
     retention: FeedRetention,
     rounds: u32,
     /// The position of the end of the log when it was last trimmed, or 0 if that trim did not
@@ -85,7 +85,7 @@ impl PeriodicJob for FeedTrimmer {
     const NAME: &str = "trim the change log";
 
     async fn run_round(&mut self) -> Result<(), StoreError> {
-        let end = match self.tail.end(self.tail.next_call()).await {
+        let end = match self.tail.end().await {
             Ok(log_end) => log_end.id.position,
             // The change feed is off.
             Err(StoreError::NotSupported(_)) => return Ok(()),

@@ -2,7 +2,10 @@
 
 use kvstore_types::{Condition, Item, Mutation, Ttl};
 
-use super::*;
+use super::{
+    BatchDecision::{Decided, Deferred},
+    *,
+};
 
 const NOW: Timestamp = Timestamp::from_micros(1_000_000_000);
 
@@ -89,7 +92,10 @@ fn no_op_batches_write_nothing() {
     let plan = CommitPlan::new(batches.iter(), &snapshot(&[], 2));
     assert!(plan.is_empty());
     assert!(
-        matches!(&plan.outcomes[..], [Some(Outcome::ConditionFailed(_)), Some(Outcome::Unchanged)]),
+        matches!(
+            &plan.outcomes[..],
+            [Decided(Outcome::ConditionFailed(_)), Decided(Outcome::Unchanged)]
+        ),
         "{:?}",
         plan.outcomes
     );
@@ -106,7 +112,7 @@ fn no_op_depending_on_both_group_and_snapshot_is_deferred() {
     assert!(
         matches!(
             &plan.outcomes[..],
-            [Some(Outcome::Applied(_)), None, Some(Outcome::ConditionFailed(_))]
+            [Decided(Outcome::Applied(_)), Deferred, Decided(Outcome::ConditionFailed(_))]
         ),
         "{:?}",
         plan.outcomes

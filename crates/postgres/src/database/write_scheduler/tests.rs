@@ -1,8 +1,9 @@
 //! Tests that bulk writes do not hold up small ones, and that no write starves.
 
-use kvstore_types::{Item, Mutation};
+use kvstore_types::{Item, Key, Mutation};
 
 use super::*;
+use crate::queued_write::WriteClaim;
 
 struct TestWrite(Arc<WriteBatch>, WriteClaim);
 

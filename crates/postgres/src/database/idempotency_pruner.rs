@@ -1,0 +1,54 @@
+//! Removes the idempotency records that are too old or exceed the size limit, for `sweep.rs`.
+
+use std::time::Duration;
+
+use kvstore_storage::{StoreError, limits::RECLAIM_ITEMS_MAX, metrics};
+use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
+
+use super::{
+    pool::retried,
+    reclaim::Backlog,
+    rows::{self, bigint, micros},
+    shared::PostgresState,
+};
+
+pub(super) struct IdempotencyPruner {
+    bytes_max: u64,
+    /// Records with this timestamp or an earlier one must be removed to stay within `bytes_max`.
+    size_cutoff: i64,
+}
+
+impl IdempotencyPruner {
+    pub(super) const fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, size_cutoff: i64::MIN }
+    }
+
+    /// Finds the records that exceed the size limit. This reads all records.
+    #[expect(clippy::cast_precision_loss, reason = "the size is far below 2^53")]
+    pub(super) async fn check_size(&mut self, shared: &PostgresState) -> Result<(), StoreError> {
+        let bytes_max = bigint(self.bytes_max);
+        let row = retried!(shared, pooled => pooled.query_one(&pooled.statements.idempotency_cutoff, &[&bytes_max]))?;
+
+        let newest_beyond_limit: Option<i64> = rows::column(&row, 0)?;
+        self.size_cutoff = newest_beyond_limit.unwrap_or(i64::MIN);
+
+        let total_bytes = rows::number(&row, 1)?;
+        metrics::publish(vec![("idempotency_bytes", total_bytes as f64)]);
+        Ok(())
+    }
+
+    /// Removes up to `RECLAIM_ITEMS_MAX` records.
+    pub(super) async fn prune(
+        &self,
+        shared: &PostgresState,
+        now: Timestamp,
+    ) -> Result<Backlog, StoreError> {
+        let retention = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS));
+        let age_cutoff = now.as_micros().saturating_sub(retention);
+        let cutoff = age_cutoff.max(self.size_cutoff);
+
+        let limit = bigint(RECLAIM_ITEMS_MAX as u64);
+        let removed = retried!(shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))?;
+        Ok(if bigint(removed) == limit { Backlog::MayRemain } else { Backlog::Empty })
+    }
+}
