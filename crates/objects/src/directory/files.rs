@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use object_store::{Error, Extensions, ListResult, ObjectMeta, PutPayload, Result, path::Path};
+use object_store::{Error, ObjectMeta, PutPayload, Result, path::Path};
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::{
@@ -57,7 +57,7 @@ impl ObjectFiles {
         let dir = self.root.join(STAGING);
         let staged = create_dir_if_missing(&dir).and_then(|()| NamedTempFile::new_in(&dir));
         let (file, path) = staged.map_err(|error| self.failure("write to", &error))?.into_parts();
-        self.was_used.store(true, Ordering::Relaxed);
+        self.record_used();
 
         // If this cleanup fails, the next upload retries it.
         let _ = remove_abandoned(&dir, &file);
@@ -99,39 +99,10 @@ impl ObjectFiles {
         let deleted = fs::remove_file(&path).and_then(|()| sync_directory(dir));
 
         match deleted {
-            Err(error) if !self.is_missing_object(&error) => {
-                Err(self.failure("delete from", &error))
-            }
-            _ => Ok(()),
+            Ok(()) => Ok(()),
+            Err(error) if self.is_missing_object(&error) => Ok(()),
+            Err(error) => Err(self.failure("delete from", &error)),
         }
-    }
-
-    /// Returns the objects under `prefix` whose names sort after `offset`, sorted by name.
-    pub(super) fn list(&self, prefix: &Path, offset: &Path) -> Result<Vec<ObjectMeta>> {
-        let mut objects = Vec::new();
-        let mut dirs = vec![prefix.clone()];
-        while let Some(dir) = dirs.pop() {
-            let level = self.read_directory(&dir, offset)?;
-            objects.extend(level.objects);
-            dirs.extend(level.common_prefixes);
-        }
-
-        objects.sort_by(|left, right| left.location.cmp(&right.location));
-        Ok(objects)
-    }
-
-    /// Returns the objects directly under `prefix` and the subdirectories that contain any objects.
-    pub(super) fn list_level(&self, prefix: &Path) -> Result<ListResult> {
-        let mut level = self.read_directory(prefix, &Path::default())?;
-        for dir in std::mem::take(&mut level.common_prefixes) {
-            if self.contains_object(&dir)? {
-                level.common_prefixes.push(dir);
-            }
-        }
-
-        level.common_prefixes.sort();
-        level.objects.sort_by(|left, right| left.location.cmp(&right.location));
-        Ok(level)
     }
 
     pub(super) fn failure(&self, action: &str, error: &io::Error) -> Error {
@@ -155,47 +126,17 @@ impl ObjectFiles {
         StorageFailure { kind, message }.into()
     }
 
-    fn path(&self, location: &Path) -> PathBuf {
+    pub(super) fn record_used(&self) {
+        self.was_used.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn path(&self, location: &Path) -> PathBuf {
         self.root.join(location.as_ref())
     }
 
     /// Returns whether an error means that only the object is missing, and not the whole root.
-    fn is_missing_object(&self, error: &io::Error) -> bool {
+    pub(super) fn is_missing_object(&self, error: &io::Error) -> bool {
         matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) && self.root.is_dir()
-    }
-
-    fn contains_object(&self, prefix: &Path) -> Result<bool> {
-        let level = self.read_directory(prefix, &Path::default())?;
-        if !level.objects.is_empty() {
-            return Ok(true);
-        }
-
-        for dir in &level.common_prefixes {
-            if self.contains_object(dir)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    fn read_directory(&self, prefix: &Path, offset: &Path) -> Result<ListResult> {
-        let mut level = ListResult {
-            common_prefixes: Vec::new(),
-            objects: Vec::new(),
-            extensions: Extensions::new(),
-        };
-        let read = fs::read_dir(self.path(prefix)).and_then(|mut entries| {
-            entries.try_for_each(|entry| add_to_listing(&mut level, prefix, offset, &entry?))
-        });
-
-        if !level.objects.is_empty() || !level.common_prefixes.is_empty() {
-            self.was_used.store(true, Ordering::Relaxed);
-        }
-
-        match read {
-            Err(error) if !self.is_missing_object(&error) => Err(self.failure("list", &error)),
-            _ => Ok(level),
-        }
     }
 }
 
@@ -241,43 +182,7 @@ fn open_regular_file(path: &FilePath, location: &Path) -> io::Result<(File, Obje
     Ok((file, meta))
 }
 
-/// Adds a subdirectory, or a file whose name sorts after `offset`, to a listing.
-fn add_to_listing(
-    level: &mut ListResult,
-    prefix: &Path,
-    offset: &Path,
-    entry: &fs::DirEntry,
-) -> io::Result<()> {
-    let name = entry.file_name();
-    let name = name.to_str().filter(|name| !name.starts_with('.') && *name != "lost+found");
-    let Some(location) = name.and_then(|name| Path::parse(format!("{prefix}/{name}")).ok()) else {
-        return Ok(());
-    };
-
-    // Skipping a file here saves reading its metadata, which is most of the cost of a listing.
-    let is_after_offset = location > *offset;
-    if !is_after_offset && entry.file_type()?.is_file() {
-        return Ok(());
-    }
-
-    // Follow symbolic links, because a subdirectory may have been moved to another disk.
-    let metadata = match fs::metadata(entry.path()) {
-        Ok(metadata) => metadata,
-        // The entry was deleted during the listing, or is a dangling link.
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(error),
-    };
-
-    // The shortcut above does not skip a symbolic link to a file, so the offset is tested again.
-    if metadata.is_dir() {
-        level.common_prefixes.push(location);
-    } else if metadata.is_file() && is_after_offset {
-        level.objects.push(object_meta(location, &metadata)?);
-    }
-    Ok(())
-}
-
-fn object_meta(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
+pub(super) fn object_meta(location: Path, metadata: &Metadata) -> io::Result<ObjectMeta> {
     Ok(ObjectMeta {
         location,
         last_modified: metadata.modified()?.into(),

@@ -6,6 +6,7 @@
 //! interrupted by a kill.
 
 mod files;
+mod listing;
 
 use std::{fmt, fs::File, ops::Range, os::unix::fs::FileExt, sync::Arc};
 

@@ -3,12 +3,17 @@
 //! region and credentials, and [`transport`], which enforces the timeouts.
 
 mod bucket;
+mod credential_source;
 mod credentials;
+mod diagnosis;
 mod encryption;
 mod endpoint;
 mod error_response;
+mod http_client;
 mod role_service;
+mod signature;
 mod signer;
+mod stall_detector;
 mod transport;
 
 use std::time::Duration;
