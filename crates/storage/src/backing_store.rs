@@ -70,7 +70,11 @@ pub trait CacheWriteGuard: Send + Sync {
 impl dyn CacheWriteGuard {
     /// Ends the guard if the outcome of the write is known.
     pub fn conclude<T>(self: Box<Self>, outcome: &Result<T, StoreError>) {
-        if outcome.as_ref().err().is_none_or(StoreError::is_not_applied) {
+        let is_known = match outcome {
+            Ok(_) => true,
+            Err(error) => error.is_not_applied(),
+        };
+        if is_known {
             self.end();
         }
     }

@@ -125,12 +125,13 @@ impl Budget {
             return false;
         }
 
-        let parent_acquired =
-            parent.as_ref().is_none_or(|parent| parent.try_acquire(bytes, is_small));
-        if !parent_acquired {
+        if let Some(parent) = parent
+            && !parent.try_acquire(bytes, is_small)
+        {
             used.fetch_sub(bytes, Ordering::AcqRel);
+            return false;
         }
-        parent_acquired
+        true
     }
 
     fn release(&self, bytes: u64) {

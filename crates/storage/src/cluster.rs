@@ -47,9 +47,10 @@ impl ClusterStatus {
     /// Returns the leader, if both the leader and a majority of the voters are reachable.
     #[must_use]
     pub fn leader(&self) -> Option<&MemberStatus> {
-        self.nodes.iter().find(|node| {
-            node.role == MemberRole::Leader && node.is_participating() && self.has_majority()
-        })
+        if !self.has_majority() {
+            return None;
+        }
+        self.nodes.iter().find(|node| node.role == MemberRole::Leader && node.is_participating())
     }
 
     #[must_use]

@@ -23,10 +23,12 @@ mod hold_time;
 pub mod job_health;
 pub mod limits;
 pub mod long_work;
+mod long_work_turns;
 mod maintenance;
 mod memory_plan;
 pub mod metrics;
 pub mod mutant;
+mod part_keys;
 pub mod permissions;
 mod position;
 mod private_dir;
@@ -36,7 +38,9 @@ mod snapshot;
 mod space_class;
 mod store;
 mod store_state;
+mod store_status;
 mod time_limits;
+mod value_memory;
 mod write_size;
 
 pub use archive::{
@@ -50,9 +54,10 @@ pub use backing_store::{
 pub use backup::{
     check_report::{CheckFinding, CheckObserver, CheckProgress, CheckSummary},
     checkpoint::Checkpoint,
-    collection::{BackupCollection, DatedBackup, NewBackup},
+    collection::{BackupCollection, DatedBackup},
     directory::{BackupDir, BackupError},
     location::{EnclosingDir, find_enclosing_dir},
+    new_backup::NewBackup,
     writer::publish_backup,
 };
 pub use budget::{Budget, Reservation, ReservedRead};
@@ -69,18 +74,16 @@ pub use hold_time::hold_time;
 pub use maintenance::Maintenance;
 pub use memory_plan::MemoryPlan;
 pub use metrics::describe_metrics;
+pub use part_keys::{PART_PREFIX, owner_record_of};
 pub use position::Position;
 pub use private_dir::{create_private_dir, remove_world_access};
 pub use rejection::{Rejection, RejectionClass, RejectionReason};
-pub use response_memory::{
-    ResponseReservation, ValueReservation, reserve_for_entry, reserve_for_patch,
-};
+pub use response_memory::ResponseReservation;
 pub use snapshot::StoreSnapshot;
 pub use space_class::SpaceClass;
-pub use store::{
-    CacheStatus, NO_CHANGE_FEED, PART_PREFIX, StartedRead, Store, StoreCapabilities, StoreStatus,
-    ValueVisitor, owner_record_of,
-};
+pub use store::{NO_CHANGE_FEED, StartedRead, Store, ValueVisitor};
 pub use store_state::StoreState;
+pub use store_status::{CacheStatus, StoreCapabilities, StoreStatus};
 pub use time_limits::TimeLimits;
+pub use value_memory::{ValueReservation, reserve_for_entry, reserve_for_patch};
 pub use write_size::WriteSize;

@@ -3,39 +3,18 @@
 //! therefore runs inside `block_in_place`, which hands the worker's other tasks to another thread.
 //!
 //! A *step* is one poll of the work's future, so a step ends whenever the work waits for anything.
-//! Each step needs a *turn*, and there is one turn for each core. More concurrent steps would not
-//! finish sooner, and every additional thread keeps memory in the allocator.
+//! Each step needs a *turn*, and there is one turn for each core (`long_work_turns.rs`).
 
-use std::{
-    cell::Cell,
-    future::poll_fn,
-    num::NonZero,
-    pin::pin,
-    sync::{Arc, LazyLock},
-    task::Poll,
-};
+use std::{future::poll_fn, pin::pin, task::Poll};
 
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::{Notify, Semaphore, SemaphorePermit},
-};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::long_work_turns::{LongStep, is_inside_step, next_turn};
 
 /// Processing a message of this size takes about a millisecond.
 pub const BYTES_MIN: usize = 256 << 10;
 /// Processing this many items, rows or arguments takes about a millisecond.
 pub const ITEMS_MIN: usize = 2_000;
-
-/// Holds one permit for each turn. Waiters use `try_acquire` and `TURN_ENDED` instead of `acquire`.
-/// The semaphore would assign a permit to a queued `acquire` future even if its task has stopped
-/// polling it, and no other step could then use that permit.
-static TURNS: LazyLock<Semaphore> =
-    LazyLock::new(|| Semaphore::new(std::thread::available_parallelism().map_or(1, NonZero::get)));
-static TURN_ENDED: Notify = Notify::const_new();
-
-thread_local! {
-    /// Whether this thread is running a step.
-    static HAS_TURN: Cell<bool> = const { Cell::new(false) };
-}
 
 /// Awaits `work`. `is_long` is called before each step. If it returns `true`, the step waits for a
 /// turn and then runs without stalling other tasks.
@@ -54,7 +33,7 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
         pending_turn = None;
 
         tokio::task::block_in_place(|| {
-            let _step = LongStep::begin(Turn(Some(permit)));
+            let _step = LongStep::begin(permit);
             work.as_mut().poll(context)
         })
     })
@@ -65,7 +44,7 @@ pub async fn run<T>(is_long: impl Fn() -> bool, work: impl Future<Output = T>) -
 fn can_begin_step() -> bool {
     // A nested call of `run` is part of the outer step. If it waited for a second turn, it could
     // wait forever for the turn that the outer step holds.
-    if HAS_TURN.get() {
+    if is_inside_step() {
         return false;
     }
 
@@ -73,66 +52,6 @@ fn can_begin_step() -> bool {
     // stall.
     Handle::try_current()
         .is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
-}
-
-async fn next_turn() -> SemaphorePermit<'static> {
-    loop {
-        // Subscribe first, so that a turn that ends directly after `try_acquire` is not missed.
-        let ended = TURN_ENDED.notified();
-        match TURNS.try_acquire() {
-            Ok(permit) => return permit,
-            Err(_) => ended.await,
-        }
-    }
-}
-
-/// The right to run one step. Dropping it lets the next step start.
-struct Turn(Option<SemaphorePermit<'static>>);
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        // Release the permit before waking the waiters, or they would find no free turn.
-        drop(self.0.take());
-        TURN_ENDED.notify_waiters();
-    }
-}
-
-/// A step that is running on this thread. It ends when it is dropped, even during a panic.
-struct LongStep {
-    _turn: Arc<Turn>,
-}
-
-impl LongStep {
-    /// Must be called inside `block_in_place`.
-    fn begin(turn: Turn) -> Self {
-        let turn = Arc::new(turn);
-        hold_until_handoff_starts(Arc::clone(&turn));
-
-        HAS_TURN.set(true);
-        Self { _turn: turn }
-    }
-}
-
-impl Drop for LongStep {
-    fn drop(&mut self) {
-        HAS_TURN.set(false);
-    }
-}
-
-/// Keeps a turn in use until the blocking pool has started the handoff of the current step.
-///
-/// On entry, `block_in_place` queues a handoff: a job that takes over the worker's other tasks. The
-/// blocking pool starts a new thread for that job unless a thread is idle. A short step can end
-/// before the new thread runs. If the turn were free by then, the next step would again find no
-/// idle thread and start yet another. A burst of uploads can start dozens of threads in this way,
-/// whose allocator pages exceed the memory budget.
-///
-/// This function therefore queues a second job, which only drops its share of the turn. By default,
-/// the pool starts jobs in the order in which they were queued, so the second job runs after the
-/// handoff has started. Tokio does not guarantee that order, but another order could only cause
-/// more threads, not a wrong result.
-fn hold_until_handoff_starts(turn: Arc<Turn>) {
-    tokio::task::spawn_blocking(move || drop(turn));
 }
 
 #[cfg(test)]

@@ -36,12 +36,15 @@ pub fn check(
         return Ok(());
     }
 
-    let denied = if is_denied(root, purpose) {
-        Some(root.to_owned())
-    } else {
-        names.into_iter().find_map(|name| find_denied(&root.join(name), purpose))
-    };
-    denied.map_or(Ok(()), |file| Err(permission_error(root, file)))
+    if is_denied(root, purpose) {
+        return Err(permission_error(root, root.to_owned()));
+    }
+    for name in names {
+        if let Some(file) = find_denied(&root.join(name), purpose) {
+            return Err(permission_error(root, file));
+        }
+    }
+    Ok(())
 }
 
 fn find_denied(path: &Path, purpose: AccessPurpose) -> Option<PathBuf> {
@@ -58,11 +61,11 @@ fn find_denied(path: &Path, purpose: AccessPurpose) -> Option<PathBuf> {
 }
 
 fn is_denied(path: &Path, purpose: AccessPurpose) -> bool {
-    let access = match (path.is_dir(), purpose) {
-        (false, _) => Access::READ_OK,
-        (true, AccessPurpose::Read) => Access::READ_OK | Access::EXEC_OK,
-        (true, AccessPurpose::Serve) => Access::READ_OK | Access::EXEC_OK | Access::WRITE_OK,
+    let directory_access = match purpose {
+        AccessPurpose::Read => Access::READ_OK | Access::EXEC_OK,
+        AccessPurpose::Serve => Access::READ_OK | Access::EXEC_OK | Access::WRITE_OK,
     };
+    let access = if path.is_dir() { directory_access } else { Access::READ_OK };
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(Errno::ACCESS)
 }
 

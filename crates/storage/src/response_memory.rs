@@ -5,9 +5,8 @@
 //! `attach` shrinks it to the response plus one output chunk, which stays reserved until the
 //! response has been sent. For example, a value of 1 MiB reserves 2 MiB and keeps 1 MiB + 64 KiB.
 
-use bytes::Bytes;
 use kvstore_types::{
-    Entry, Key, Patch, Value,
+    Key,
     limits::{INLINE_VALUE_BYTES_MAX, ITEM_OVERHEAD_BYTES, PAGE_BYTES_MAX},
 };
 
@@ -123,7 +122,7 @@ impl ResponseReservation {
 
 /// Shrinks a reservation to what a response needs until it is sent, which is its own size plus one
 /// output chunk.
-fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
+pub(crate) fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
     let output_chunk = bytes.min(CHUNK_BYTES);
     let needed = bytes + output_chunk;
 
@@ -135,58 +134,6 @@ fn shrink_for_sending(reservation: &mut Reservation, bytes: u64) {
 /// Returns the maximum size of one reservation. A value that needs more memory reserves only this
 /// much. The budget is rarely completely free, so without this cap a very large value could never
 /// be read.
-fn reservation_max(budget: &Budget) -> u64 {
+pub(crate) fn reservation_max(budget: &Budget) -> u64 {
     budget.limit() / 4 * 3
-}
-
-/// The memory reservation for a single value, made before the value is read. Values up to 4 KiB
-/// have no reservation, because tracking them would cost more than it saves.
-pub struct ValueReservation(Option<Reservation>);
-
-impl ValueReservation {
-    /// Reserves memory for a value. The access document, which stores the tokens, is exempt, so
-    /// that slow clients that exhaust the budget cannot prevent a node from checking tokens.
-    pub fn reserve(budget: &Budget, key: &Key, value_len: u64) -> Result<Self, EngineError> {
-        if value_len <= INLINE_VALUE_BYTES_MAX as u64 || key.is_of_access_document() {
-            return Ok(Self(None));
-        }
-
-        // The value is in memory twice while it is copied out of the storage engine.
-        let needed = (value_len * 2).min(reservation_max(budget));
-        let reservation = budget.reserve(needed).ok_or(EngineError::OutOfMemory)?;
-        Ok(Self(Some(reservation)))
-    }
-
-    /// Attaches the reservation to `value`, so that it is released once the value has been sent.
-    pub fn attach(self, value: Bytes) -> Bytes {
-        let Some(mut reservation) = self.0 else { return value };
-        shrink_for_sending(&mut reservation, value.len() as u64);
-        reservation.attach(value)
-    }
-}
-
-/// Reserves memory for an entry that has already been read. This serves backends that cannot report
-/// the size of a value in advance.
-pub fn reserve_for_entry(budget: &Budget, mut entry: Entry) -> Result<Entry, EngineError> {
-    if let Some(value) = entry.value.take() {
-        let reservation = ValueReservation::reserve(budget, &entry.key, value.len() as u64)?;
-        entry.value = Some(reservation.attach(value));
-    }
-    Ok(entry)
-}
-
-/// Reserves the memory needed to apply `patch` to `value`. The reservation is released when the
-/// returned value is dropped.
-pub fn reserve_for_patch(
-    budget: &Budget,
-    patch: &Patch,
-    value: Value,
-) -> Result<Value, EngineError> {
-    let bytes = patch.memory_bytes(value.len() as u64);
-    if bytes == 0 {
-        return Ok(value);
-    }
-
-    let reservation = budget.reserve(bytes).ok_or(EngineError::OutOfMemory)?;
-    Ok(value.keeping(reservation))
 }

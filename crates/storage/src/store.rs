@@ -11,7 +11,7 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClusterNode, ClusterStatus, Maintenance, SpaceClass, StoreSnapshot, StoreState,
+    ClusterNode, Maintenance, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus,
     budget::ReservedRead, error::StoreError,
 };
 
@@ -82,20 +82,14 @@ pub trait Store: Send + Sync + 'static {
         if keys.len() > 1
             && let Ok(entries) = self.read_many(&keys, consistency).await
         {
-            // The binding keeps the memory reserved until all values have been visited.
-            let ReservedRead { value: entries, reservation: _reservation } = entries;
-            for entry in entries {
-                let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
-                if !wants_more {
-                    break;
-                }
-            }
-        } else {
-            // If reading several keys failed, it is unknown which key caused the error. Reading
-            // only the first key makes progress, or returns an error that belongs to that key.
-            let entry = self.read(first, Projection::Full, consistency).await?;
-            visit(entry.and_then(Entry::into_value).as_ref());
+            visit_all(entries, visit);
+            return Ok(());
         }
+
+        // If reading several keys failed, it is unknown which key caused the error. Reading only the
+        // first key makes progress, or returns an error that belongs to that key.
+        let entry = self.read(first, Projection::Full, consistency).await?;
+        visit(entry.and_then(Entry::into_value).as_ref());
         Ok(())
     }
 
@@ -247,6 +241,16 @@ pub trait Store: Send + Sync + 'static {
     }
 }
 
+/// Passes each value to `visit` until it returns `false`. The memory stays reserved meanwhile.
+fn visit_all(entries: ReservedRead<Vec<Option<Entry>>>, visit: &mut ValueVisitor<'_>) {
+    for entry in entries.value {
+        let wants_more = visit(entry.and_then(Entry::into_value).as_ref());
+        if !wants_more {
+            break;
+        }
+    }
+}
+
 /// These call the [`ClusterNode`] methods of the same name, and treat any other store as a leader.
 impl dyn Store {
     pub fn is_follower(&self) -> bool {
@@ -264,63 +268,4 @@ impl dyn Store {
     pub fn may_collect_garbage(&self) -> bool {
         self.cluster().is_none_or(ClusterNode::may_collect_garbage)
     }
-}
-
-/// Guarantees that only some stores provide.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StoreCapabilities {
-    /// Revisions and timestamps follow commit order across the whole store, not only per key. A
-    /// revision then identifies everything that a reader has seen, and the timestamp of a write
-    /// advances the store clock for all keys.
-    pub store_wide_order: bool,
-    /// Multi-key reads and pages come from one snapshot (contract clauses C1, C4, C5 and C9).
-    /// Without this guarantee, each entry is still complete and as recent as C4 requires. However,
-    /// a read may see part of a batch that is being committed. A write that changes nothing, such
-    /// as one whose condition fails, may also be evaluated against such a partial state.
-    pub common_snapshot: bool,
-}
-
-/// The prefix of the hidden entries of collections. A change feed may omit their changes.
-pub const PART_PREFIX: &str = "\u{10ffff}\u{10ffff}kv-part:";
-
-/// For a page or an element of a collection, returns the hidden key whose value is the key of that
-/// collection. The service's `part_keys.rs` defines these names. After the prefix, a page is named
-/// `tID.N` and its owner record `oID`, where `ID` identifies the collection's tree.
-#[must_use]
-pub fn owner_record_of(part: &str) -> Option<String> {
-    let id_and_number = part.strip_prefix(PART_PREFIX)?.strip_prefix('t')?;
-    let (tree_id, _) = id_and_number.split_once('.')?;
-    Some(format!("{PART_PREFIX}o{tree_id}"))
-}
-
-#[derive(Debug, Clone)]
-pub struct StoreStatus {
-    /// The name of the backend: `embedded`, `memory` or `postgres`.
-    pub backend: &'static str,
-    pub state: StoreState,
-    /// If the store serves reads but rejects writes, the reason and how to fix it.
-    pub problem: Option<String>,
-    /// Corrupt data that does not stop writes, and what to do about it.
-    pub damage: Option<String>,
-    pub applied: Revision,
-    /// The free space on the data disk, if the store uses a local disk.
-    pub disk_free_bytes: Option<u64>,
-    /// The size of the data on disk, if it is known.
-    pub disk_used_bytes: Option<u64>,
-    /// How far the store clock is ahead of this machine's system clock, or behind it if negative.
-    pub clock_ahead_micros: i64,
-    /// The status of the cache in front of the store, if there is one.
-    pub cache: Option<CacheStatus>,
-    /// The status of the cluster, if the store is replicated.
-    pub cluster: Option<ClusterStatus>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CacheStatus {
-    /// The name of the cache backend, which is `redis`.
-    pub backend: &'static str,
-    /// `on`, `closed` (the cache is reachable, but its entries are not being used) or `off`.
-    pub state: &'static str,
-    /// The latency of the most recent request to the cache.
-    pub latency: Option<Duration>,
 }

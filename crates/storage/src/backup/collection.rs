@@ -12,32 +12,21 @@
 use std::{
     cmp::Reverse,
     fs::{self, DirBuilder},
-    io::{self, Read},
+    io,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
-use jiff::{civil::DateTime, tz::Offset};
-use kvstore_types::{
-    Revision, Timestamp,
-    backup::{BackupFile, MANIFEST, Manifest},
-};
-use rustix::fs::statvfs;
+use kvstore_types::{Revision, Timestamp, backup::MANIFEST};
 
 use super::{
     directory::{BackupDir, BackupError},
     location::{EnclosingDir, find_enclosing_dir},
-    writer::{publish_backup, write_entries},
+    names::{self, PARTIAL, PUBLISHED},
+    new_backup::NewBackup,
+    removal::remove,
 };
 use crate::dir_entries::quote_names;
-
-/// The extension of a backup that is being written or removed.
-const PARTIAL: &str = "partial";
-/// A backup that has been published under its final name has no extension.
-const PUBLISHED: &str = "";
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// The number of digits of the store's identity in a backup name.
-const STORE_DIGITS: usize = 8;
 
 #[derive(Debug, Clone)]
 pub struct BackupCollection {
@@ -94,8 +83,9 @@ impl BackupCollection {
     pub fn describe_other_stores(&self) -> Option<String> {
         // If the directory is unreadable, the next backup reports the error.
         let names = fs::read_dir(&self.dir).ok()?.flatten().map(|file| file.file_name());
-        let others =
-            names.filter(|name| name.to_str().is_some_and(|name| self.is_of_other_store(name)));
+        let others = names.filter(|name| {
+            name.to_str().is_some_and(|name| names::is_of_other_store(&self.identity, name))
+        });
         let names = quote_names(others.collect())?;
 
         Some(format!(
@@ -140,25 +130,7 @@ impl BackupCollection {
     /// # Errors
     /// Fails if an old backup or a leftover cannot be removed. The others are still removed.
     pub fn remove_old(&self, keep: usize, newest: &Path) -> Result<usize, BackupError> {
-        let complete_backups = self.complete_backups()?;
-        let others =
-            complete_backups.iter().map(|backup| &*backup.path).filter(|path| *path != newest);
-        // `newest` counts toward `keep`.
-        let others_to_keep = keep.saturating_sub(1);
-        let kept: Vec<_> = others.take(others_to_keep).chain([newest]).collect();
-
-        // The cutoff is the start time of the newest complete backup that is not kept.
-        let surplus =
-            complete_backups.iter().filter(|backup| !kept.contains(&backup.path.as_path()));
-        let cutoff = surplus.map(|backup| backup.started_at).max();
-
-        // List the directory again to include incomplete backups. They do not count toward `keep`,
-        // but are removed if they started at or before the cutoff.
-        let mut obsolete = self.list(PUBLISHED)?;
-        obsolete.retain(|dir| {
-            let is_old = cutoff.is_some_and(|cutoff| dir.started_at <= cutoff);
-            is_old && !kept.contains(&dir.path.as_path())
-        });
+        let mut obsolete = self.surplus_backups(keep, newest)?;
         obsolete.extend(self.list(PARTIAL)?);
 
         // Attempt every removal before reporting the first failure.
@@ -167,6 +139,27 @@ impl BackupCollection {
             result?;
         }
         Ok(obsolete.len())
+    }
+
+    /// Returns the complete backups beyond the newest `keep`. Incomplete backups do not count toward
+    /// `keep`, but are included if they are at least as old as one of those.
+    fn surplus_backups(&self, keep: usize, newest: &Path) -> Result<Vec<ListedDir>, BackupError> {
+        let mut others = self.complete_backups()?;
+        others.retain(|backup| backup.path != newest);
+
+        // `newest` counts toward `keep`.
+        let kept_count = keep.saturating_sub(1).min(others.len());
+        let (kept, surplus) = others.split_at(kept_count);
+
+        let mut listed = self.list(PUBLISHED)?;
+        let Some(cutoff) = surplus.iter().map(|backup| backup.started_at).max() else {
+            return Ok(Vec::new());
+        };
+        listed.retain(|dir| {
+            let is_kept = dir.path == newest || kept.iter().any(|backup| backup.path == dir.path);
+            dir.started_at <= cutoff && !is_kept
+        });
+        Ok(listed)
     }
 
     fn unusable(&self, reason: &str) -> BackupError {
@@ -216,7 +209,9 @@ impl BackupCollection {
 
             // The directory may also contain other files, and the backups of other stores.
             let stem = path.file_stem().and_then(|stem| stem.to_str());
-            let Some(started_at) = stem.and_then(|stem| self.parse(stem)) else { continue };
+            let Some(started_at) = stem.and_then(|stem| names::parse(&self.identity, stem)) else {
+                continue;
+            };
 
             let has_extension = path.extension().unwrap_or_default() == extension;
             if has_extension && file.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -226,149 +221,23 @@ impl BackupCollection {
         Ok(found)
     }
 
-    /// Returns whether `name` is the name of a backup, but not of one of this store.
-    fn is_of_other_store(&self, name: &str) -> bool {
-        let Some((_, name_identity)) = name.rsplit_once('-') else { return false };
-        if name_identity.starts_with(self.identity_prefix()) {
-            return false;
-        }
-
-        // Parse the name as the store that it refers to would.
-        let other_collection = Self::new(&self.dir, name_identity);
-        other_collection.parse(name.trim_end_matches(".partial")).is_some()
-    }
-
     /// Returns the final path for a backup that starts `now`. If that path exists, the time in its
     /// name is advanced to the next free second.
     fn unused_path(&self, now: Timestamp) -> Result<PathBuf, BackupError> {
         let mut started_at = now;
         loop {
-            let path = self.dir.join(self.name(started_at)?);
+            let name = names::format(&self.identity, started_at).ok_or_else(|| {
+                self.unusable(
+                    "the current time is not a valid date for a backup name; check the clock",
+                )
+            })?;
+            let path = self.dir.join(name);
             if !path.exists() {
                 return Ok(path);
             }
             started_at = started_at.plus_seconds(1);
         }
     }
-
-    fn name(&self, started_at: Timestamp) -> Result<String, BackupError> {
-        let time = jiff::Timestamp::from_second(started_at.whole_seconds()).map_err(|_| {
-            self.unusable("the current time is not a valid date for a backup name; check the clock")
-        })?;
-
-        let time = Offset::UTC.to_datetime(time).strftime(TIME_FORMAT);
-        Ok(format!("kvstore-{time}-{}", self.identity_prefix()))
-    }
-
-    /// Returns the start time in the name of one of this store's backups, or `None` for any other
-    /// name.
-    fn parse(&self, name: &str) -> Option<Timestamp> {
-        let time = name
-            .strip_prefix("kvstore-")?
-            .strip_suffix(self.identity_prefix())?
-            .strip_suffix('-')?;
-        let time = Offset::UTC.to_timestamp(DateTime::strptime(TIME_FORMAT, time).ok()?).ok()?;
-        Some(Timestamp::from_micros(time.as_microsecond()))
-    }
-
-    /// Returns the digits that identify the store in a name. A shorter identity is used whole.
-    fn identity_prefix(&self) -> &str {
-        self.identity.get(..STORE_DIGITS).unwrap_or(&self.identity)
-    }
-}
-
-/// Removes a backup, and logs a failure.
-fn remove(path: &Path) -> Result<(), BackupError> {
-    if let Err(error) = rename_and_remove(path) {
-        tracing::warn!(path = %path.display(), %error, "failed to remove an old or incomplete \
-            backup; delete it manually");
-        return Err(BackupError::Remove { path: path.to_owned(), source: error });
-    }
-    Ok(())
-}
-
-/// The backup is renamed first, so that a partially removed backup cannot be mistaken for a
-/// complete one.
-fn rename_and_remove(path: &Path) -> io::Result<()> {
-    let partial = path.with_extension(PARTIAL);
-    if partial != path {
-        fs::rename(path, &partial)?;
-    }
-    fs::remove_dir_all(&partial)
-}
-
-/// A backup that is being written. It is deleted on drop unless it has been finished.
-#[derive(Debug)]
-pub struct NewBackup {
-    partial: PathBuf,
-    target: PathBuf,
-}
-
-impl NewBackup {
-    /// Returns the temporary path that the backup has until it is finished.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.partial
-    }
-
-    /// Writes the manifest, the data files and the checksum file. `open` returns the contents of a
-    /// data file. `on_chunk` is called with the size of each chunk and can abort the backup by
-    /// returning an error. At least `min_free_bytes` are left free, because the store may use the
-    /// same disk.
-    pub fn write<R: Read>(
-        &self,
-        manifest: &Manifest,
-        min_free_bytes: u64,
-        open: impl Fn(&BackupFile) -> io::Result<R>,
-        on_chunk: &mut dyn FnMut(u64) -> io::Result<()>,
-    ) -> Result<(), BackupError> {
-        let mut remaining = manifest.bytes();
-        self.check_free_space(remaining, min_free_bytes)
-            .map_err(|source| BackupError::Write { path: self.partial.clone(), source })?;
-
-        write_entries(&self.partial, manifest, open, &mut |written| {
-            remaining = remaining.saturating_sub(written);
-            // Check again after each chunk, because other processes also write to the disk.
-            self.check_free_space(remaining, min_free_bytes)?;
-            on_chunk(written)
-        })
-    }
-
-    fn check_free_space(&self, remaining: u64, min_free_bytes: u64) -> io::Result<()> {
-        let disk = statvfs(&self.partial)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        if free >= remaining.saturating_add(min_free_bytes) {
-            return Ok(());
-        }
-
-        let free = mib_rounded_up(free);
-        let remaining = mib_rounded_up(remaining);
-        let min_free = mib_rounded_up(min_free_bytes);
-        let reason = format!(
-            "its disk has {free} MiB free, but the backup needs another {remaining} MiB and \
-             {min_free} MiB must stay free"
-        );
-        Err(io::Error::new(io::ErrorKind::StorageFull, reason))
-    }
-
-    /// Renames the backup to its final name and returns its path.
-    pub fn finish(self) -> Result<PathBuf, BackupError> {
-        publish_backup(&self.partial, &self.target)
-            .map_err(|source| BackupError::Write { path: self.target.clone(), source })?;
-        Ok(self.target.clone())
-    }
-}
-
-impl Drop for NewBackup {
-    fn drop(&mut self) {
-        if self.partial.exists() {
-            let _ = remove(&self.partial);
-        }
-    }
-}
-
-const fn mib_rounded_up(bytes: u64) -> u64 {
-    bytes.div_ceil(1 << 20)
 }
 
 #[cfg(test)]

@@ -7,4 +7,7 @@ mod chunk;
 pub(crate) mod collection;
 pub(crate) mod directory;
 pub(crate) mod location;
+mod names;
+pub(crate) mod new_backup;
+mod removal;
 pub(crate) mod writer;

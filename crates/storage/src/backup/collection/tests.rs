@@ -1,6 +1,6 @@
 //! Tests for listing and pruning timestamped backups.
 
-use kvstore_types::backup::FOLDER;
+use kvstore_types::backup::{BackupFile, FOLDER, Manifest};
 use tempfile::TempDir;
 
 use super::*;
