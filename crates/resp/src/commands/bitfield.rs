@@ -1,17 +1,20 @@
-//! `BITFIELD` and `BITFIELD_RO`, which read and write integers at bit offsets in a string. Bit 0 is
-//! the most significant bit of the first byte.
+//! `BITFIELD` and `BITFIELD_RO`, which read and write integers at bit offsets in a string, and
+//! `GETBIT` and `SETBIT`.
 
 use bytes::Bytes;
 use kvstore_service::Permission;
 
-use super::values::{edited_string, padded_copy, read_string};
+use super::{
+    bit_integer::Bitfield,
+    values::{edited_string, padded_copy, read_string},
+};
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{
         arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},
     },
-    limits::{BIT_OFFSET_MAX, INLINE_PADDING_BYTES_MAX},
+    limits::INLINE_PADDING_BYTES_MAX,
     protocol::{numbers::integer, reply::Reply},
 };
 
@@ -34,9 +37,7 @@ pub(super) fn bitfield_ro(context: &mut CommandContext<'_>, arguments: &[Bytes])
 pub(super) fn single_bit(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, offset], value) = split(arguments)?;
 
-    // Only `BITFIELD` accepts an offset such as `#2`. An empty offset fails with the right error.
-    let offset: &[u8] = if offset.starts_with(b"#") { b"" } else { offset };
-    let field = Bitfield::parse(b"u1", offset)?;
+    let field = Bitfield::parse_single_bit(offset)?;
     let action = match value.first().map(|value| integer(value)) {
         None => BitfieldAction::Get,
         Some(Some(bit @ (0 | 1))) => BitfieldAction::Set(bit),
@@ -120,10 +121,6 @@ fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<BitfieldOperation>, C
     Ok(operations)
 }
 
-fn parse_unsigned(digits: &[u8]) -> Option<usize> {
-    usize::try_from(integer(digits)?).ok()
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum BitfieldAction {
     Get,
@@ -186,99 +183,5 @@ impl BitfieldOperation {
 
         let is_set = matches!(self.action, BitfieldAction::Set(_));
         Reply::Integer(if is_set { previous } else { field.read(bytes) })
-    }
-}
-
-/// The position and encoding of an integer in a string.
-#[derive(Debug, Clone, Copy)]
-struct Bitfield {
-    offset: usize,
-    /// The number of bits, which is at most 64 for a signed field and 63 for an unsigned one.
-    width: usize,
-    is_signed: bool,
-}
-
-impl Bitfield {
-    /// Parses an encoding such as `i16`, and an offset. An offset that starts with `#` counts
-    /// fields instead of bits.
-    fn parse(encoding: &[u8], offset: &[u8]) -> Result<Self, CommandError> {
-        let encoding = encoding.split_first().map(|(sign, width)| (*sign, parse_unsigned(width)));
-        let (is_signed, width) = match encoding {
-            Some((b'i', Some(width @ 1..=64))) => (true, width),
-            Some((b'u', Some(width @ 1..=63))) => (false, width),
-            _ => {
-                return Err(CommandError::text(
-                    "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not \
-                     supported but i64 is.",
-                ));
-            }
-        };
-
-        let offset = match offset {
-            [b'#', index @ ..] => parse_unsigned(index).and_then(|index| index.checked_mul(width)),
-            _ => parse_unsigned(offset),
-        };
-        offset
-            .filter(|offset| *offset <= BIT_OFFSET_MAX)
-            .map(|offset| Self { offset, width, is_signed })
-            .ok_or(CommandError::text("ERR bit offset is not an integer or out of range"))
-    }
-
-    /// Returns the length of the shortest string that contains the field.
-    const fn end_byte(self) -> usize {
-        (self.offset + self.width).div_ceil(8)
-    }
-
-    /// Returns the smallest and the largest number that fit in the field.
-    const fn range(self) -> (i64, i64) {
-        if self.is_signed {
-            (i64::MIN >> (64 - self.width), i64::MAX >> (64 - self.width))
-        } else {
-            (0, i64::MAX >> (63 - self.width))
-        }
-    }
-
-    /// Converts the argument of `SET` for the overflow check. As in Redis, some negative numbers
-    /// count as too large instead of too small, so `OVERFLOW SAT SET u8 0 -1` stores 255. This
-    /// applies to every negative number for an unsigned field. For a signed field, it applies only
-    /// if `max - number` overflows an `i64`, as it does for `i64::MIN` in an `i8` field.
-    fn widen(self, number: i64) -> i128 {
-        let (min, max) = self.range();
-        if number >= min {
-            return number.into();
-        }
-
-        let distance_overflows = max.checked_sub(number).is_none();
-        if !self.is_signed || distance_overflows {
-            number.cast_unsigned().into()
-        } else {
-            number.into()
-        }
-    }
-
-    /// Returns the byte index and the mask of each bit, starting with the most significant one.
-    fn bits(self) -> impl DoubleEndedIterator<Item = (usize, u8)> {
-        (self.offset..self.offset + self.width).map(|bit| (bit / 8, 0x80 >> (bit % 8)))
-    }
-
-    /// Reads the field. Bits after the end of the string count as zeros.
-    fn read(self, bytes: &[u8]) -> i64 {
-        let number = self.bits().fold(0, |number: i64, (index, mask)| {
-            number << 1 | i64::from(bytes.get(index).is_some_and(|byte| byte & mask != 0))
-        });
-
-        // Shifting the field to the top and back extends its sign.
-        let unused = 64 - self.width;
-        if self.is_signed { number << unused >> unused } else { number }
-    }
-
-    /// Writes as many of the number's low bits as fit in the field. The caller has already padded
-    /// the string to [`Self::end_byte`].
-    fn write(self, bytes: &mut [u8], number: i128) {
-        for (shift, (index, mask)) in self.bits().rev().enumerate() {
-            if let Some(byte) = bytes.get_mut(index) {
-                *byte = if (number >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };
-            }
-        }
     }
 }

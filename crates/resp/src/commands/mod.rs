@@ -18,39 +18,72 @@
 //!
 //! The number that a row passes to `counters`, 1 or -1, says whether the command adds or subtracts.
 
+mod bit_integer;
 mod bitfield;
 mod bitmaps;
 mod client;
+mod collection_scan;
 mod collections;
+mod command_info;
+mod config;
 mod counters;
+mod counts;
+mod expiration;
 mod expiry;
+mod field_access;
+mod field_access_options;
+mod field_expire_options;
 mod field_options;
 mod field_ttls;
+mod flush;
 mod groups;
 mod hash_access;
+mod hash_editor;
+mod hash_listings;
+mod hash_lookups;
+mod hash_reader;
 mod hashes;
 mod hyperloglogs;
 mod info;
 mod info_constants;
+mod key_pages;
 mod keys;
+mod list_pops;
+mod list_search;
 mod lists;
 mod matching_names;
+mod multi_pop;
 mod other_clients;
 mod publish;
+mod random_sample;
+mod range_replies;
+mod ranks;
 mod reply_limit;
 mod scan;
+mod scan_options;
+mod script_admin;
 mod scripts;
 mod server;
+mod set_algebra;
+mod set_options;
 mod sets;
 mod slow_log;
+mod sorted_add;
 mod sorted_algebra;
+mod sorted_bounds;
+mod sorted_combination;
+mod sorted_range_options;
 mod sorted_ranges;
 mod sorted_sets;
 mod stream_ids;
 mod stream_options;
+mod stream_ranges;
 pub(crate) mod stream_reads;
 mod streams;
+mod string_puts;
+mod string_ranges;
 mod strings;
+mod timeouts;
 mod values;
 
 use std::sync::LazyLock;
@@ -60,20 +93,18 @@ use kvstore_service::{MemberUse, ReadRequirement};
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{
-    collections::{
-        Direction::{Forward, Reverse},
-        PopMode,
-    },
     lists::{
         IfMissing,
         ListEnd::{Left, Right},
     },
+    multi_pop::PopMode,
+    ranks::Direction::{Forward, Reverse},
     sorted_algebra::{
-        SetOperator::{Diff, Inter, Union},
         SetOutput::{Card, Members, Store},
         combine,
     },
-    sorted_ranges::RangeBy,
+    sorted_bounds::RangeBy,
+    sorted_combination::SetOperator::{Diff, Inter, Union},
     stream_reads::{ReadCommand, StreamRead},
 };
 use crate::{
@@ -88,7 +119,7 @@ use crate::{
     protocol::reply::Reply,
 };
 
-pub(crate) use self::{info::KeyCounts, scan::flushed_databases};
+pub(crate) use self::{flush::flushed_databases, info::KeyCounts};
 
 pub(crate) static COMMAND_TABLE: LazyLock<CommandTable> =
     LazyLock::new(|| CommandTable::new(SPECS));
@@ -115,23 +146,23 @@ macro_rules! commands {
 const SPECS: &[CommandSpec] = commands! {
     "get"           2 Get      First    Bytes   [Lookup] strings::get;
     "set"          -3 Write    First    Bytes   [] strings::set,
-        needs: strings::set_needs, puts: strings::set_puts;
+        needs: set_options::set_needs, puts: string_puts::set_puts;
     "setex"         4 Write    First    Nothing [] strings::setex,
-        puts: |arguments, now, put| strings::expiring_put(expiry::EX, arguments, now, put);
+        puts: |arguments, now, put| string_puts::expiring_put(expiration::EX, arguments, now, put);
     "psetex"        4 Write    First    Nothing [] strings::psetex,
-        puts: |arguments, now, put| strings::expiring_put(expiry::PX, arguments, now, put);
+        puts: |arguments, now, put| string_puts::expiring_put(expiration::PX, arguments, now, put);
     "setnx"         3 Write    First    Header  [] strings::setnx;
     "getset"        3 Write    First    Bytes   [] strings::getset;
     "getdel"        2 Write    First    Bytes   [OnlyRemoves] strings::getdel;
     "getex"        -2 Write    First    Bytes   [] strings::getex;
     "mget"         -2 Read     All      Bytes   [Lookup] strings::mget;
-    "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: strings::mset_puts;
+    "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: string_puts::mset_puts;
     "msetnx"       -3 Write    Pairs    Header  [] strings::msetnx;
-    "append"        3 Write    First    Value   [] strings::append;
+    "append"        3 Write    First    Value   [] string_ranges::append;
     "strlen"        2 Read     First    Bytes   [] strings::strlen;
-    "getrange"      4 Read     First    Bytes   [] strings::getrange;
-    "substr"        4 Read     First    Bytes   [] strings::getrange;
-    "setrange"      4 Write    First    Value   [] strings::setrange, steps: strings::setrange_steps;
+    "getrange"      4 Read     First    Bytes   [] string_ranges::getrange;
+    "substr"        4 Read     First    Bytes   [] string_ranges::getrange;
+    "setrange"      4 Write    First    Value   [] string_ranges::setrange, steps: string_ranges::setrange_steps;
     "incr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
         patch: |arguments, _| counters::patch(1, arguments);
     "decr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
@@ -166,19 +197,19 @@ const SPECS: &[CommandSpec] = commands! {
     "keys"          2 Listing  None     Nothing [] scan::keys;
     "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;
     "dbsize"        1 Listing  None     Nothing [] scan::dbsize;
-    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] scan::flushdb;
-    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] scan::flushall;
+    "flushdb"      -1 Flush    None     Nothing [NodeLocal OnlyRemoves] flush::flushdb;
+    "flushall"     -1 Flush    None     Nothing [AllDatabases NodeLocal OnlyRemoves] flush::flushall;
 
-    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiry::EX, arguments),
-        patch: |arguments, now| expiry::patch(expiry::EX, arguments, now);
-    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiry::PX, arguments),
-        patch: |arguments, now| expiry::patch(expiry::PX, arguments, now);
-    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiry::EXAT, arguments);
-    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiry::PXAT, arguments);
-    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EX, arguments);
-    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PX, arguments);
-    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::EXAT, arguments);
-    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiry::PXAT, arguments);
+    "expire"       -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expire", expiration::EX, arguments),
+        patch: |arguments, now| expiry::patch(expiration::EX, arguments, now);
+    "pexpire"      -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpire", expiration::PX, arguments),
+        patch: |arguments, now| expiry::patch(expiration::PX, arguments, now);
+    "expireat"     -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "expireat", expiration::EXAT, arguments);
+    "pexpireat"    -3 Write    First    Bytes   [IgnoresValue] |context, arguments| expiry::expire(context, "pexpireat", expiration::PXAT, arguments);
+    "ttl"           2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::EX, arguments);
+    "pttl"          2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::PX, arguments);
+    "expiretime"    2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::EXAT, arguments);
+    "pexpiretime"   2 Read     First    Header  [IgnoresValue] |context, arguments| expiry::ttl(context, expiration::PXAT, arguments);
     "persist"       2 Write    First    Bytes   [IgnoresValue] expiry::persist;
 
     "hset"         -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hset", arguments),
@@ -186,72 +217,72 @@ const SPECS: &[CommandSpec] = commands! {
     "hmset"        -4 Write    First    Value   [Hash] |context, arguments| hashes::hset(context, "hmset", arguments).map(|_| Reply::OK),
         member: (1, MemberUse::Edit);
     "hsetnx"        4 Write    First    Value   [Hash] hashes::hsetnx, member: (1, MemberUse::Edit);
-    "hget"          3 Read     First    Value   [Hash] hashes::hget, member: (1, MemberUse::Read);
-    "hmget"        -3 Read     First    Value   [Hash] hashes::hmget;
-    "hgetall"       2 Read     First    Value   [Hash] hashes::hgetall;
+    "hget"          3 Read     First    Value   [Hash] hash_lookups::hget, member: (1, MemberUse::Read);
+    "hmget"        -3 Read     First    Value   [Hash] hash_lookups::hmget;
+    "hgetall"       2 Read     First    Value   [Hash] hash_listings::hgetall;
     "hdel"         -3 Write    First    Value   [Hash OnlyRemoves] hashes::hdel, member: (1, MemberUse::Edit);
-    "hexists"       3 Read     First    Value   [Hash] hashes::hexists, member: (1, MemberUse::Lookup);
-    "hlen"          2 Read     First    Value   [Hash] hashes::hlen;
-    "hkeys"         2 Read     First    Value   [Hash] hashes::hkeys;
-    "hvals"         2 Read     First    Value   [Hash] hashes::hvals;
-    "hstrlen"       3 Read     First    Value   [Hash] hashes::hstrlen;
-    "hrandfield"   -2 Read     First    Value   [Hash] hashes::hrandfield, steps: sets::srandmember_steps;
+    "hexists"       3 Read     First    Value   [Hash] hash_lookups::hexists, member: (1, MemberUse::Lookup);
+    "hlen"          2 Read     First    Value   [Hash] hash_lookups::hlen;
+    "hkeys"         2 Read     First    Value   [Hash] hash_listings::hkeys;
+    "hvals"         2 Read     First    Value   [Hash] hash_listings::hvals;
+    "hstrlen"       3 Read     First    Value   [Hash] hash_lookups::hstrlen;
+    "hrandfield"   -2 Read     First    Value   [Hash] hash_listings::hrandfield, steps: sets::srandmember_steps;
     "hincrby"       4 Write    First    Value   [Hash] hashes::hincrby, member: (1, MemberUse::Edit);
     "hincrbyfloat"  4 Write    First    Value   [Hash] hashes::hincrbyfloat, member: (1, MemberUse::Edit);
-    "hscan"        -3 Read     First    Value   [Hash] hashes::hscan,
-        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
+    "hscan"        -3 Read     First    Value   [Hash] hash_listings::hscan,
+        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
 
-    "hexpire"      -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpire", expiry::EX, arguments),
+    "hexpire"      -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpire", expiration::EX, arguments),
         member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hpexpire"     -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpire", expiry::PX, arguments),
+    "hpexpire"     -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpire", expiration::PX, arguments),
         member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hexpireat"    -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpireat", expiry::EXAT, arguments),
+    "hexpireat"    -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hexpireat", expiration::EXAT, arguments),
         member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hpexpireat"   -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpireat", expiry::PXAT, arguments),
+    "hpexpireat"   -6 Write    First    Value   [Hash] |context, arguments| field_ttls::hexpire(context, "hpexpireat", expiration::PXAT, arguments),
         member: (4, MemberUse::Edit), steps: field_ttls::move_steps;
-    "httl"         -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::EX, arguments),
+    "httl"         -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::EX, arguments),
         member: (3, MemberUse::Lookup);
-    "hpttl"        -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::PX, arguments),
+    "hpttl"        -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::PX, arguments),
         member: (3, MemberUse::Lookup);
-    "hexpiretime"  -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::EXAT, arguments),
+    "hexpiretime"  -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::EXAT, arguments),
         member: (3, MemberUse::Lookup);
-    "hpexpiretime" -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiry::PXAT, arguments),
+    "hpexpiretime" -5 Read     First    Value   [Hash] |context, arguments| field_ttls::httl(context, expiration::PXAT, arguments),
         member: (3, MemberUse::Lookup);
     "hpersist"     -5 Write    First    Value   [Hash] field_ttls::hpersist,
         member: (3, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hsetex"       -6 Write    First    Value   [Hash] field_ttls::hsetex,
+    "hsetex"       -6 Write    First    Value   [Hash] field_access::hsetex,
         member: (5, MemberUse::Edit), steps: field_ttls::move_steps;
-    "hgetex"       -5 Write    First    Value   [Hash] field_ttls::hgetex,
+    "hgetex"       -5 Write    First    Value   [Hash] field_access::hgetex,
         member: (5, MemberUse::Read), steps: field_ttls::move_steps;
-    "hgetdel"      -5 Write    First    Value   [Hash OnlyRemoves] field_ttls::hgetdel, member: (3, MemberUse::Read);
+    "hgetdel"      -5 Write    First    Value   [Hash OnlyRemoves] field_access::hgetdel, member: (3, MemberUse::Read);
 
     "lpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Create, arguments);
     "rpush"            -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Create, arguments);
     "lpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Left, IfMissing::Skip, arguments);
     "rpushx"           -3 Write    First        Value [] |context, arguments| lists::push(context, Right, IfMissing::Skip, arguments);
-    "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Left, arguments);
-    "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| lists::pop(context, Right, arguments);
+    "lpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| list_pops::pop(context, Left, arguments);
+    "rpop"             -2 Write    First        Value [OnlyRemoves] |context, arguments| list_pops::pop(context, Right, arguments);
     "llen"              2 Read     First        Value [] |context, arguments| collections::length(context, List, arguments);
     "lindex"            3 Read     First        Value [] lists::lindex;
     "lrange"            4 Read     First        Value [] lists::lrange;
-    "lpos"             -3 Read     First        Value [] lists::lpos;
+    "lpos"             -3 Read     First        Value [] list_search::lpos;
     "lset"              4 Write    First        Value [] lists::lset;
-    "linsert"           5 Write    First        Value [] lists::linsert;
-    "lrem"              4 Write    First        Value [OnlyRemoves] lists::lrem;
+    "linsert"           5 Write    First        Value [] list_search::linsert;
+    "lrem"              4 Write    First        Value [OnlyRemoves] list_search::lrem;
     "ltrim"             4 Write    First        Value [RemovesRange OnlyRemoves] lists::ltrim;
-    "lmove"             5 Write    FirstTwo     Value [] lists::lmove;
-    "rpoplpush"         3 Write    FirstTwo     Value [] lists::rpoplpush;
-    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, PopMode::Immediate, arguments);
-    "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Left, arguments),
-        waits: |arguments| collections::wait(List, arguments.last());
-    "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| lists::blocking_pop(context, Right, arguments),
-        waits: |arguments| collections::wait(List, arguments.last());
-    "blmove"            6 Blocking FirstTwo     Value [] lists::lmove,
-        waits: |arguments| collections::wait(List, arguments.last());
-    "brpoplpush"        4 Blocking FirstTwo     Value [] lists::rpoplpush,
-        waits: |arguments| collections::wait(List, arguments.last());
-    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| lists::multi_pop(context, PopMode::Blocking, arguments),
-        waits: |arguments| collections::wait(List, arguments.first());
+    "lmove"             5 Write    FirstTwo     Value [] list_pops::lmove;
+    "rpoplpush"         3 Write    FirstTwo     Value [] list_pops::rpoplpush;
+    "lmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| list_pops::multi_pop(context, PopMode::Immediate, arguments);
+    "blpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| list_pops::blocking_pop(context, Left, arguments),
+        waits: |arguments| timeouts::wait(List, arguments.last());
+    "brpop"            -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| list_pops::blocking_pop(context, Right, arguments),
+        waits: |arguments| timeouts::wait(List, arguments.last());
+    "blmove"            6 Blocking FirstTwo     Value [] list_pops::lmove,
+        waits: |arguments| timeouts::wait(List, arguments.last());
+    "brpoplpush"        4 Blocking FirstTwo     Value [] list_pops::rpoplpush,
+        waits: |arguments| timeouts::wait(List, arguments.last());
+    "blmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| list_pops::multi_pop(context, PopMode::Blocking, arguments),
+        waits: |arguments| timeouts::wait(List, arguments.first());
 
     "sadd"             -3 Write    First        Value [] sets::sadd, member: (1, MemberUse::Lookup);
     "srem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, Set, arguments),
@@ -262,20 +293,20 @@ const SPECS: &[CommandSpec] = commands! {
     "spop"             -2 Write    First        Value [OnlyRemoves] sets::spop;
     "srandmember"      -2 Read     First        Value [] sets::srandmember, steps: sets::srandmember_steps;
     "smove"             4 Write    FirstTwo     Value [] sets::smove;
-    "sunion"           -2 Read     All          Value [] sets::sunion;
-    "sinter"           -2 Read     All          Value [] sets::sinter;
-    "sdiff"            -2 Read     All          Value [] sets::sdiff;
-    "sunionstore"      -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sunion, arguments);
-    "sinterstore"      -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sinter, arguments);
-    "sdiffstore"       -3 Write    All          Value [] |context, arguments| sets::store_result(context, sets::sdiff, arguments);
-    "sintercard"       -3 Read     CountedFirst Value [] sets::sintercard;
-    "smembers"          2 Read     First        Value [] sets::sunion;
-    "sscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, Set, arguments),
-        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
+    "sunion"           -2 Read     All          Value [] set_algebra::sunion;
+    "sinter"           -2 Read     All          Value [] set_algebra::sinter;
+    "sdiff"            -2 Read     All          Value [] set_algebra::sdiff;
+    "sunionstore"      -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sunion, arguments);
+    "sinterstore"      -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sinter, arguments);
+    "sdiffstore"       -3 Write    All          Value [] |context, arguments| set_algebra::store_result(context, set_algebra::sdiff, arguments);
+    "sintercard"       -3 Read     CountedFirst Value [] set_algebra::sintercard;
+    "smembers"          2 Read     First        Value [] set_algebra::sunion;
+    "sscan"            -3 Read     First        Value [] |context, arguments| collection_scan::scan(context, Set, arguments),
+        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
 
-    "zadd"             -4 Write    First        Value [] sorted_sets::zadd,
+    "zadd"             -4 Write    First        Value [] sorted_add::zadd,
         member: (2, MemberUse::Edit);
-    "zincrby"           4 Write    First        Value [] sorted_sets::zincrby,
+    "zincrby"           4 Write    First        Value [] sorted_add::zincrby,
         member: (2, MemberUse::Edit);
     "zrem"             -3 Write    First        Value [OnlyRemoves] |context, arguments| collections::remove_members(context, SortedSet, arguments),
         member: (1, MemberUse::Edit);
@@ -286,14 +317,14 @@ const SPECS: &[CommandSpec] = commands! {
         member: (1, MemberUse::Edit);
     "zrevrank"         -3 Read     First        Value [] |context, arguments| sorted_sets::zrank(context, Reverse, arguments),
         member: (1, MemberUse::Edit);
-    "zscan"            -3 Read     First        Value [] |context, arguments| collections::scan(context, SortedSet, arguments),
-        steps: collections::scan_steps, is_slow: collections::has_long_pattern;
+    "zscan"            -3 Read     First        Value [] |context, arguments| collection_scan::scan(context, SortedSet, arguments),
+        steps: collection_scan::scan_steps, is_slow: collection_scan::has_long_pattern;
     "zpopmin"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Forward, arguments);
     "zpopmax"          -2 Write    First        Value [OnlyRemoves] |context, arguments| sorted_sets::zpop(context, Reverse, arguments);
     "bzpopmin"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Forward, arguments),
-        waits: |arguments| collections::wait(SortedSet, arguments.last());
+        waits: |arguments| timeouts::wait(SortedSet, arguments.last());
     "bzpopmax"         -3 Blocking AllButLast   Value [OnlyRemoves] |context, arguments| sorted_sets::bzpop(context, Reverse, arguments),
-        waits: |arguments| collections::wait(SortedSet, arguments.last());
+        waits: |arguments| timeouts::wait(SortedSet, arguments.last());
     "zcount"            4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Score, arguments);
     "zlexcount"         4 Read     First        Value [] |context, arguments| sorted_ranges::zcount(context, RangeBy::Member, arguments);
     "zrange"           -4 Read     First        Value [] sorted_ranges::zrange;
@@ -309,7 +340,7 @@ const SPECS: &[CommandSpec] = commands! {
     "zrandmember"      -2 Read     First        Value [] sorted_sets::zrandmember, steps: sets::srandmember_steps;
     "zmpop"            -4 Write    CountedFirst Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Immediate, arguments);
     "bzmpop"           -5 Blocking Counted      Value [OnlyRemoves] |context, arguments| sorted_sets::multi_pop(context, PopMode::Blocking, arguments),
-        waits: |arguments| collections::wait(SortedSet, arguments.first());
+        waits: |arguments| timeouts::wait(SortedSet, arguments.first());
     "zunion"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zunion", (Union, Members), arguments);
     "zunionstore"      -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zunionstore", (Union, Store), arguments);
     "zinter"           -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zinter", (Inter, Members), arguments);
@@ -323,16 +354,16 @@ const SPECS: &[CommandSpec] = commands! {
     "xsetid"           -3 Write    First        Value [] streams::xsetid;
     "xdel"             -3 Write    First        Value [OnlyRemoves] streams::xdel;
     "xlen"              2 Read     First        Value [] |context, arguments| collections::length(context, Stream, arguments);
-    "xrange"           -4 Read     First        Value [] |context, arguments| streams::xrange(context, Forward, arguments);
-    "xrevrange"        -4 Read     First        Value [] |context, arguments| streams::xrange(context, Reverse, arguments);
-    "xread"            -4 Blocking Streams      Value [] streams::xread,
+    "xrange"           -4 Read     First        Value [] |context, arguments| stream_ranges::xrange(context, Forward, arguments);
+    "xrevrange"        -4 Read     First        Value [] |context, arguments| stream_ranges::xrange(context, Reverse, arguments);
+    "xread"            -4 Blocking Streams      Value [] stream_ranges::xread,
         waits: |arguments| StreamRead::parse(arguments, ReadCommand::Read).ok()?.wait();
     "xreadgroup"       -7 Blocking GroupStreams Value [] groups::read::xreadgroup,
         waits: |arguments| StreamRead::parse(arguments, ReadCommand::ReadGroup).ok()?.wait();
     "xack"             -4 Write    First        Value [OnlyRemoves] groups::read::xack;
     "xclaim"           -6 Write    First        Value [] groups::claim::xclaim;
     "xautoclaim"       -6 Write    First        Value [] groups::claim::xautoclaim;
-    "xpending"         -3 Read     First        Value [] groups::info::xpending;
+    "xpending"         -3 Read     First        Value [] groups::pending::xpending;
     "xgroup"           -2 Write    Second       Value [] groups::admin::xgroup, subcommands: &groups::admin::XGROUP,
         only_removes: groups::admin::only_removes;
     "xinfo"            -2 Read     Second       Value [] groups::info::xinfo, subcommands: &groups::info::XINFO;
@@ -347,7 +378,7 @@ const SPECS: &[CommandSpec] = commands! {
     "evalsha"      -3 Script   Counted  Value   [] scripts::evalsha, with_source: "eval";
     "eval_ro"      -3 Script   Counted  Value   [] scripts::eval_ro;
     "evalsha_ro"   -3 Script   Counted  Value   [] scripts::evalsha_ro, with_source: "eval_ro";
-    "script"       -2 Script   None     Nothing [NodeLocal] scripts::script, subcommands: &scripts::SCRIPT;
+    "script"       -2 Script   None     Nothing [NodeLocal] script_admin::script, subcommands: &script_admin::SCRIPT;
 
     "subscribe"    -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(Channel);
     "unsubscribe"  -1 Mode     None     Nothing [] not_in_transaction, action: Action::Unsubscribe(Channel);
@@ -380,8 +411,8 @@ const SPECS: &[CommandSpec] = commands! {
     "monitor"       1 Mode     None     Nothing [] not_in_transaction, action: Action::Monitor;
     "slowlog"      -2 Plain    None     Nothing [NodeLocal Status] slow_log::slowlog, subcommands: &slow_log::SLOWLOG;
     "memory"       -2 Read     Second   Header  [] info::memory, subcommands: &info::MEMORY;
-    "command"      -1 Plain    None     Nothing [NodeLocal] server::command, subcommands: &server::COMMAND;
-    "config"       -2 Session  None     Nothing [] server::config, subcommands: &server::CONFIG;
+    "command"      -1 Plain    None     Nothing [NodeLocal] command_info::command, subcommands: &command_info::COMMAND;
+    "config"       -2 Session  None     Nothing [] config::config, subcommands: &config::CONFIG;
     "cluster"      -2 Session  None     Nothing [] |_, _| Err(CommandError::text("ERR This instance has cluster support disabled"));
 };
 

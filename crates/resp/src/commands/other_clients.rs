@@ -38,15 +38,12 @@ pub(super) fn list(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
 }
 
 pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> CommandResult {
-    // The old form has only an address, and the new form has only pairs of a filter and its value.
-    let (pairs, unpaired) = options.as_chunks();
-    let address = unpaired.first();
-    if !pairs.is_empty() && address.is_some() {
-        return Err(SYNTAX);
-    }
-    let KillOptions { mut filter, skips_caller } = KillOptions::parse(address, pairs)?;
+    let KillOptions { mut filter, skips_caller } = match options {
+        [address] => KillOptions::for_address(address),
+        _ => KillOptions::parse(options)?,
+    };
 
-    // The caller's own connection must first send the reply.
+    // The caller's own connection is not interrupted, because it must first send the reply.
     let id = context.client.id;
     let kills_caller =
         !skips_caller && context.node.find_clients(&filter).iter().any(|client| client.id == id);
@@ -58,7 +55,8 @@ pub(super) fn kill(context: &mut CommandContext<'_>, options: &[Bytes]) -> Comma
         killed += 1;
     }
 
-    let is_old_form = address.is_some();
+    // The old form, which has only an address, replies with a status instead of a count.
+    let is_old_form = options.len() == 1;
     if !is_old_form {
         return Ok(Reply::count(killed));
     }
@@ -89,11 +87,16 @@ struct KillOptions {
 }
 
 impl KillOptions {
-    /// Parses either the old form, which is only an address, or pairs of a filter and its value.
-    fn parse(address: Option<&Bytes>, pairs: &[[Bytes; 2]]) -> Result<Self, CommandError> {
-        let mut filter =
-            ClientFilter { address: address.map(lossy_text), ..ClientFilter::default() };
-        let mut skips_caller = address.is_none();
+    fn for_address(address: &Bytes) -> Self {
+        let filter = ClientFilter { address: Some(lossy_text(address)), ..ClientFilter::default() };
+        Self { filter, skips_caller: false }
+    }
+
+    /// Parses pairs of a filter and its value.
+    fn parse(options: &[Bytes]) -> Result<Self, CommandError> {
+        let (pairs, []) = options.as_chunks() else { return Err(SYNTAX) };
+        let mut filter = ClientFilter::default();
+        let mut skips_caller = true;
 
         for [name, value] in pairs {
             match (keyword(name).as_str(), keyword(value).as_str()) {

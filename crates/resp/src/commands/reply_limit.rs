@@ -6,11 +6,14 @@
 //! number of elements or the time run out, but never before the first element of a key. The *reply
 //! budget* is the memory that all replies on this node share.
 
-use std::{ops::Range, time::Instant};
+use std::{
+    ops::{ControlFlow, Range},
+    time::Instant,
+};
 
 use kvstore_service::{Collection, Element};
 
-use super::collections::{Direction, PopMode, replies_while};
+use super::{multi_pop::PopMode, range_replies::replies_while, ranks::Direction};
 use crate::{
     error::CommandError,
     handler::command::CommandContext,
@@ -86,7 +89,7 @@ impl ReplyLimit {
             self.is_new_key = false;
             self.bytes_left = self.bytes_left.saturating_sub(bytes);
             self.elements_left = self.elements_left.saturating_sub(1);
-            Ok(!self.is_reached())
+            Ok(if self.is_reached() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })
     }
 

@@ -1,4 +1,4 @@
-//! `EVAL` and related commands.
+//! `EVAL` and its variants.
 //!
 //! A transaction can start on an *async worker*, where it must not block or run for long. There,
 //! `require_thread` fails, and the transaction is rolled back and runs again on a blocking thread.
@@ -10,103 +10,41 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use kvstore_service::Permission;
 
-use super::scan::is_flush_mode;
 use crate::{
     error::CommandError,
     handler::{
-        arguments::{keyword, parse_integer, split},
+        arguments::{parse_integer, split},
         command::{CommandContext, CommandResult},
-        subcommands::Subcommands,
     },
     limits::SCRIPT_RUNS_ON_THREAD,
-    lua,
-    lua::ScriptAccess,
+    lua::{self, ScriptAccess},
     node::{
-        peer_message::{self, FIND_SCRIPT, FLUSH_SCRIPTS, LOAD_SCRIPT},
+        peer_message::{self, FIND_SCRIPT},
         script_cache::CompiledScript,
     },
-    protocol::reply::Reply,
 };
-
-/// An arity counts all words of a call, including `SCRIPT` and the subcommand. As in Redis, a
-/// negative arity is a minimum, so -3 means at least three words.
-pub(super) const SCRIPT: Subcommands =
-    Subcommands { command: "script", arities: &[("load", 3), ("exists", -3), ("flush", -2)] };
 
 /// The length of a SHA-1 digest in hexadecimal.
 const DIGEST_CHARS: usize = 40;
 
-/// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
-fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
-    let caller = context.view.caller();
-    let permission =
-        if caller.has(Permission::Write) { Permission::Write } else { Permission::Read };
-    Ok(caller.check(permission)?)
-}
-
-/// Checks the permission for a command that affects all clients, which a token that is limited to
-/// some keys must not run.
-pub(super) fn check_server_permission(
-    context: &CommandContext<'_>,
-    command: &str,
-) -> Result<(), CommandError> {
-    let caller = context.view.caller();
-    // The empty prefix covers all keys.
-    let writes_all_keys =
-        caller.prefixes(Permission::Write).is_ok_and(|prefixes| prefixes.contains(&""));
-    if caller.has(Permission::Admin) || writes_all_keys {
-        return Ok(());
-    }
-
-    Err(format!(
-        "NOPERM {command} requires a token with the admin permission, or with the write \
-         permission for all keys",
-    )
-    .into())
-}
-
-/// Compiles a script unless it is cached.
-fn compile(
-    context: &mut CommandContext<'_>,
-    source: &[u8],
-) -> Result<Arc<CompiledScript>, CommandError> {
-    let sha = lua::sha1_hex(source);
-    if let Some(script) = context.node.scripts.lock().get(&sha) {
-        return Ok(script);
-    }
-
-    context.view.require_thread()?;
-    let script = lua::compile(source)?;
-    context.node.scripts.lock().insert_evaluated(&script);
-    Ok(script)
-}
-
-/// Like `compile`, for a script that clients will name by its digest.
-fn load(
-    context: &mut CommandContext<'_>,
-    source: &[u8],
-) -> Result<Arc<CompiledScript>, CommandError> {
-    let script = compile(context, source)?;
-    context.node.scripts.lock().insert_loaded(&script);
-    Ok(script)
-}
-
-/// Looks for a script in this node's cache, and then in those of the other cluster nodes.
-fn find(context: &mut CommandContext<'_>, sha: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
-    // One extra byte is enough to keep a longer argument from matching a digest.
-    let sha = sha.get(..=DIGEST_CHARS).unwrap_or(sha);
-    let sha = std::str::from_utf8(sha).unwrap_or_default().to_ascii_lowercase();
-    if let Some(script) = context.node.scripts.lock().get(&sha) {
-        return Ok(script);
-    }
-
-    context.check_deadline()?;
-    let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
-    let missing = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
-    load(context, sources.first().ok_or(missing)?)
-}
-
+/// Returns the script for the first argument of a command, which is its source or its digest.
 type ScriptLookup = fn(&mut CommandContext<'_>, &[u8]) -> Result<Arc<CompiledScript>, CommandError>;
+
+pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, compile, ScriptAccess::Write, arguments)
+}
+
+pub(super) fn evalsha(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, find, ScriptAccess::Write, arguments)
+}
+
+pub(super) fn eval_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, compile, ScriptAccess::Read, arguments)
+}
+
+pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
+    run(context, find, ScriptAccess::Read, arguments)
+}
 
 fn run(
     context: &mut CommandContext<'_>,
@@ -161,59 +99,54 @@ fn move_to_thread_if_needed(
     Ok(())
 }
 
-pub(super) fn eval(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, compile, ScriptAccess::Write, arguments)
+/// Rejects a token that cannot access any keys, so that it cannot occupy the script threads.
+pub(super) fn check_permission(context: &CommandContext<'_>) -> Result<(), CommandError> {
+    let caller = context.view.caller();
+    let permission =
+        if caller.has(Permission::Write) { Permission::Write } else { Permission::Read };
+    Ok(caller.check(permission)?)
 }
 
-pub(super) fn evalsha(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, find, ScriptAccess::Write, arguments)
-}
-
-pub(super) fn eval_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, compile, ScriptAccess::Read, arguments)
-}
-
-pub(super) fn evalsha_ro(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    run(context, find, ScriptAccess::Read, arguments)
-}
-
-pub(super) fn script(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([subcommand], arguments) = split(arguments)?;
-    if keyword(subcommand) == "flush" {
-        check_server_permission(context, "SCRIPT FLUSH")?;
-    } else {
-        check_permission(context)?;
+/// Compiles a script unless it is cached.
+fn compile(
+    context: &mut CommandContext<'_>,
+    source: &[u8],
+) -> Result<Arc<CompiledScript>, CommandError> {
+    let sha = lua::sha1_hex(source);
+    if let Some(script) = context.node.scripts.lock().get(&sha) {
+        return Ok(script);
     }
 
-    match (keyword(subcommand).as_str(), arguments) {
-        ("load", [text]) => {
-            let sha = load(context, text)?.sha.clone();
-            // The script must remain available if this node fails.
-            context.view.broadcast(|| peer_message::encode(LOAD_SCRIPT, text))?;
-            Ok(Reply::bulk(sha))
-        }
-        ("exists", [_, ..]) => {
-            let replies = arguments.iter().map(|sha| script_exists(context, sha));
-            replies.collect::<Result<_, _>>().map(Reply::Array)
-        }
-        ("flush", mode) if is_flush_mode(mode) => {
-            // Clearing the cache cannot be undone. Move to a blocking thread first, because a later
-            // move would roll back the transaction and run it again.
-            context.view.require_thread()?;
-            context.view.broadcast(|| peer_message::encode(FLUSH_SCRIPTS, &[]))?;
-            context.node.scripts.lock().clear();
-            Ok(Reply::OK)
-        }
-        ("flush", _) => Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-        // `other` replies to `HELP`, and rejects an unknown subcommand or a wrong arity.
-        _ => SCRIPT.other(subcommand, arguments.len()),
-    }
+    context.view.require_thread()?;
+    let script = lua::compile(source)?;
+    context.node.scripts.lock().insert_evaluated(&script);
+    Ok(script)
 }
 
-fn script_exists(context: &mut CommandContext<'_>, sha: &[u8]) -> CommandResult {
-    match find(context, sha) {
-        Ok(_) => Ok(true.into()),
-        Err(CommandError::Text(_)) => Ok(false.into()),
-        Err(error) => Err(error),
+/// Like `compile`, for a script that clients will name by its digest.
+pub(super) fn load(
+    context: &mut CommandContext<'_>,
+    source: &[u8],
+) -> Result<Arc<CompiledScript>, CommandError> {
+    let script = compile(context, source)?;
+    context.node.scripts.lock().insert_loaded(&script);
+    Ok(script)
+}
+
+/// Looks for a script in this node's cache, and then in those of the other cluster nodes.
+pub(super) fn find(
+    context: &mut CommandContext<'_>,
+    sha: &[u8],
+) -> Result<Arc<CompiledScript>, CommandError> {
+    // One extra byte is enough to keep a longer argument from matching a digest.
+    let sha = sha.get(..=DIGEST_CHARS).unwrap_or(sha);
+    let sha = std::str::from_utf8(sha).unwrap_or_default().to_ascii_lowercase();
+    if let Some(script) = context.node.scripts.lock().get(&sha) {
+        return Ok(script);
     }
+
+    context.check_deadline()?;
+    let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
+    let missing = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
+    load(context, sources.first().ok_or(missing)?)
 }

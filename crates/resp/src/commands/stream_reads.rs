@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvstore_types::CollectionKind::Stream;
 
-use super::collections::parse_millis;
+use super::timeouts::parse_millis;
 use crate::{
     error::{CommandError, SYNTAX},
     handler::{

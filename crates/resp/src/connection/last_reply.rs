@@ -67,12 +67,7 @@ impl RespConnection<'_> {
         }
 
         // A client that sends more without these replies has not finished its pipeline.
-        if !self.socket.input.is_empty() {
-            return;
-        }
-        let more_input = poll_fn(|cx| self.socket.poll_receive(cx));
-        let is_silent = tokio::time::timeout(PIPELINE_PAUSE, more_input).await.is_err();
-        if !is_silent {
+        if !self.stays_silent().await {
             return;
         }
 
@@ -83,5 +78,14 @@ impl RespConnection<'_> {
         self.socket.stream.cork();
         self.report_unavailable();
         self.is_closing = true;
+    }
+
+    async fn stays_silent(&mut self) -> bool {
+        if !self.socket.input.is_empty() {
+            return false;
+        }
+
+        let more_input = poll_fn(|cx| self.socket.poll_receive(cx));
+        tokio::time::timeout(PIPELINE_PAUSE, more_input).await.is_err()
     }
 }

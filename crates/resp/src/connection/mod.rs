@@ -19,6 +19,7 @@ pub(crate) mod monitor_lines;
 pub(crate) mod multi;
 pub(crate) mod pipeline;
 mod pipeline_tracker;
+mod preview;
 mod protocol_errors;
 mod release;
 mod replies;

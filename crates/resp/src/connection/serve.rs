@@ -4,7 +4,7 @@
 use std::{
     future::poll_fn,
     io,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{Arc, atomic::Ordering},
     task::Poll,
     time::Instant,
@@ -27,7 +27,7 @@ use crate::{
     },
     error::CommandError,
     limits::PIPELINE_PAUSE,
-    node::client::ClientSettings,
+    node::{client::ClientSettings, client_activity::ClientActivity},
     server::RespServer,
 };
 
@@ -114,25 +114,17 @@ impl ListenerProtocol for RespServer {
         let tracker = RequestTracker::new(&permit);
         let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
+            // Only a main loop that ends with `Ok` has last replies to wait for.
             {
                 let activity = Arc::clone(&connection.client.activity);
-                let state = &tracker.state;
-                let mut serving = pin!(connection.serve(&tracker, closer));
-                // `CLIENT KILL` must also end a connection that is stuck in a command or a reply.
-                let mut unless_killed = poll_fn(move |cx| {
-                    if activity.is_killed() {
-                        state.report_drop(DropReason::Killed);
-                        return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-                    }
-                    serving.as_mut().poll(cx)
-                });
+                let serving = pin!(connection.serve(&tracker, closer));
+                let mut serving = unless_killed(serving, activity, &tracker);
 
-                // The last argument is called when the drain starts. It does nothing, because the
-                // main loop checks `closer` itself.
+                // The callback for the start of a shutdown does nothing, because the main loop
+                // checks `closer` itself.
                 let CloseReason::Protocol(Ok(())) =
-                    closer.drive(&permit, &tracker, &mut unless_killed, |_| ()).await
+                    closer.drive(&permit, &tracker, &mut serving, |_| ()).await
                 else {
-                    // Only a main loop that ends with `Ok` has last replies to wait for.
                     return;
                 };
             }
@@ -163,4 +155,19 @@ impl ListenerProtocol for RespServer {
     fn stop_waiting(&self) {
         self.node.service.stop_watchers();
     }
+}
+
+/// Lets `CLIENT KILL` end a main loop, even one that is stuck in a command or a reply.
+fn unless_killed(
+    mut serving: Pin<&mut impl Future<Output = io::Result<()>>>,
+    activity: Arc<ClientActivity>,
+    tracker: &RequestTracker,
+) -> impl Future<Output = io::Result<()>> + Unpin {
+    poll_fn(move |cx| {
+        if activity.is_killed() {
+            tracker.state.report_drop(DropReason::Killed);
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
+        serving.as_mut().poll(cx)
+    })
 }

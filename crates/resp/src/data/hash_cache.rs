@@ -1,53 +1,25 @@
-//! Caches the hashes that the commands of a transaction or pipeline have parsed. Without this
-//! cache, N commands on one hash would parse and serialize it N times.
+//! Caches the hashes that the commands of a transaction or pipeline have parsed from JSON objects.
+//! Without this cache, N commands on one hash would parse and serialize it N times.
 //!
-//! The *view* (`TransactionView`) holds the transaction's reads and its uncommitted writes. The
-//! view is always up to date on whether a hash exists and when it expires, but the value in the
-//! view may be older than the cached one. The caller must write the changes back to the view before
-//! any other command uses the value and before the commit.
-//!
-//! A small hash is stored as one JSON object. If it is large when it is written back (see
-//! `is_large`), it is converted to a *paged* hash, whose fields are spread over several entries.
-//! A paged hash is a `Collection`, which this cache does not hold. A hash of any size also becomes
-//! a collection when one of its fields gets a TTL.
+//! The *view* holds the transaction's reads and its uncommitted writes. It is always up to date on
+//! whether a hash exists and when it expires, but its value may be older than the cached one. The
+//! caller must write the changes back before any other command uses the value, and before the
+//! commit.
 
 use foldhash::HashMap;
-use kvstore_service::{
-    Budget, Collection, Permission, RejectionReason, Reservation, TransactionValue,
-    TransactionView, ViewError,
+use kvstore_service::{Budget, TransactionView};
+use kvstore_types::{Key, Projection};
+
+use crate::{
+    data::{
+        hash::RedisHash,
+        open_hash::{HashGrowth, OpenHash},
+    },
+    error::CommandError,
 };
-use kvstore_types::{CollectionKind, Key, Projection, limits::HASH_CONVERTED_FIELDS_MAX};
-
-use crate::{data::hash::RedisHash, error::CommandError, limits::DEFERRED_FIELDS_MAX};
-
-/// Smaller hashes are parsed and written by each command, which is cheaper than caching them.
-const CACHED_BYTES_MIN: usize = 512;
-
-const NOT_ONLY_STRINGS: CommandError = CommandError::text(
-    "ERR this hash has JSON values that are not plain strings, so its fields cannot get a TTL; \
-     overwrite those values with HSET first",
-);
 
 #[derive(Default)]
 pub(crate) struct HashCache(HashMap<Key, OpenHash>);
-
-/// A hash that was taken out of the cache for one command.
-#[derive(Default)]
-pub(crate) struct OpenHash {
-    pub(crate) hash: RedisHash,
-    /// The length of the JSON object in the view, or 0 if the key is missing or holds a collection.
-    pub(crate) stored_bytes: usize,
-    /// An upper bound on the number of bytes that the unwritten changes add to `stored_bytes`.
-    growth_bytes: usize,
-    reservation: Option<Reservation>,
-}
-
-/// The number of bytes that a command can add to a stored hash, and the limit on its size.
-#[derive(Clone, Copy)]
-pub(crate) struct HashGrowth {
-    pub(crate) added_bytes_max: usize,
-    pub(crate) value_bytes_max: usize,
-}
 
 impl HashCache {
     pub(crate) fn is_empty(&self) -> bool {
@@ -63,22 +35,24 @@ impl HashCache {
         key: &Key,
     ) -> Result<OpenHash, CommandError> {
         let content = view.get(key, Projection::Full)?;
-        match (content, self.0.remove(key)) {
-            (None, _) => Ok(OpenHash::default()),
-            (Some(_), Some(cached)) => Ok(cached),
-            (Some(content), None) => match OpenHash::parse(&content, budget) {
-                // The other cached hashes may be using the memory that this hash needs.
-                Err(error) if error.is_retryable() && !self.is_empty() => {
-                    self.evict_all(view)?;
-                    OpenHash::parse(&content, budget)
-                }
-                parsed => parsed,
-            },
+        let cached = self.0.remove(key);
+        let Some(content) = content else { return Ok(OpenHash::default()) };
+        if let Some(cached) = cached {
+            return Ok(cached);
+        }
+
+        match OpenHash::parse(&content, budget) {
+            // The other cached hashes may be using the memory that this hash needs.
+            Err(error) if error.is_retryable() && !self.is_empty() => {
+                self.evict_all(view)?;
+                OpenHash::parse(&content, budget)
+            }
+            parsed => parsed,
         }
     }
 
     pub(crate) fn put_back(&mut self, key: Key, open: OpenHash) {
-        if open.stored_bytes >= CACHED_BYTES_MIN {
+        if open.is_worth_caching() {
             self.0.insert(key, open);
         }
     }
@@ -127,7 +101,7 @@ impl HashCache {
 
         // Forget the hashes that have become collections. Commands change those without this cache,
         // so a cached copy would be outdated if the hash became a JSON object again.
-        self.0.retain(|_, open| open.stored_bytes > 0);
+        self.0.retain(|_, open| open.is_stored_as_json());
         result
     }
 
@@ -154,198 +128,4 @@ impl HashCache {
     pub(crate) fn discard(&mut self) {
         self.0.clear();
     }
-}
-
-impl OpenHash {
-    fn parse(content: &TransactionValue, budget: &Budget) -> Result<Self, CommandError> {
-        let mut reservation = None;
-        let hash =
-            RedisHash::parse(content, &mut |bytes| reserve(&mut reservation, budget, bytes))?;
-
-        let stored_bytes = content.bytes.len();
-        if stored_bytes >= CACHED_BYTES_MIN {
-            reserve(&mut reservation, budget, hash.memory_bytes())?;
-        }
-        Ok(Self { hash, stored_bytes, growth_bytes: 0, reservation })
-    }
-
-    /// Returns whether the changes of the next command can stay in the cache. If so, this reserves
-    /// memory for them and adds them to `growth_bytes`.
-    fn try_defer_write(
-        &mut self,
-        view: &TransactionView,
-        budget: &Budget,
-        growth: HashGrowth,
-    ) -> bool {
-        // Only a write converts a hash to a paged hash. If a long pipeline deferred all its writes,
-        // it could add more fields than one transaction can convert. A hash that has become large
-        // is therefore written once it has `DEFERRED_FIELDS_MAX` fields. The size of the changed
-        // JSON is unknown until then, so the memory of the parsed hash estimates the growth.
-        let estimated_bytes = self.stored_bytes + self.hash.memory_bytes();
-        let has_become_large =
-            is_large(view, estimated_bytes) && !is_large(view, self.stored_bytes);
-        let is_conversion_due = self.hash.len() >= DEFERRED_FIELDS_MAX && has_become_large;
-        if self.stored_bytes < CACHED_BYTES_MIN || is_conversion_due {
-            return false;
-        }
-
-        let growth_bytes = self.growth_bytes + growth.added_bytes_max;
-        if self.stored_bytes + growth_bytes > growth.value_bytes_max {
-            return false;
-        }
-
-        let memory_bytes = self.hash.memory_bytes() + growth.added_bytes_max;
-        let is_reserved = reserve(&mut self.reservation, budget, memory_bytes).is_ok();
-        if is_reserved {
-            self.growth_bytes = growth_bytes;
-        }
-        is_reserved
-    }
-
-    /// Writes the changes only if the key still exists, because setting a TTL in the past deletes
-    /// the key without notifying the cache.
-    fn write_if_present(
-        &mut self,
-        view: &mut TransactionView,
-        key: &Key,
-    ) -> Result<(), CommandError> {
-        if self.hash.is_changed && view.contains(key, Permission::Write)? {
-            self.write(view, key)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Writes the changes to the view. If no fields remain, deletes the key.
-    fn write(&mut self, view: &mut TransactionView, key: &Key) -> Result<(), CommandError> {
-        if !self.hash.is_changed {
-            return Ok(());
-        }
-
-        self.stored_bytes = if self.hash.len() == 0 {
-            view.delete(key)?;
-            0
-        } else {
-            self.write_fields(view, key)?
-        };
-
-        self.hash.is_changed = false;
-        self.growth_bytes = 0;
-        Ok(())
-    }
-
-    /// Stores a hash that has fields. Returns the length of the JSON object, or 0 if the hash has
-    /// been converted to a paged hash. A large hash that cannot be converted stays a JSON object.
-    fn write_fields(&self, view: &mut TransactionView, key: &Key) -> Result<usize, CommandError> {
-        let json = self.hash.to_json();
-        let ttl = view.expiry_before_write(key)?.ttl();
-        let length = json.len();
-
-        if is_large(view, length) {
-            let converted = self.write_paged(view, key, |_, _| Ok(()))?;
-            if converted.is_some() {
-                return Ok(0);
-            }
-        }
-
-        view.put_edited_json(key, json, ttl)?;
-        Ok(length)
-    }
-
-    /// Stores the hash as a paged hash, after applying `edit`. Returns `None` and changes nothing
-    /// if it must stay a JSON object.
-    pub(crate) fn write_paged<T>(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
-    ) -> Result<Option<T>, CommandError> {
-        // The limit on fields applies only to a hash that was already large when it was stored. A
-        // hash that has just become large is bounded by the limit on the arguments of a command.
-        let was_stored_large = is_large(view, self.stored_bytes);
-        let is_too_long = was_stored_large && self.hash.len() > HASH_CONVERTED_FIELDS_MAX;
-        if is_too_long
-            || !view.can_afford(self.hash.len(), self.stored_bytes)
-            || !view.supports_collections()
-            || !self.hash.has_only_strings()
-        {
-            return Ok(None);
-        }
-
-        let ttl = view.expiry_before_write(key)?.ttl();
-        let paged = Collection::empty(key.clone(), CollectionKind::Hash, ttl);
-        match self.convert(view, paged, edit) {
-            // The JSON object may still fit into the transaction.
-            Err(CommandError::Rejected(error)) if needs_too_much(&error) => Ok(None),
-            result => result.map(Some),
-        }
-    }
-
-    /// Stores the hash as a collection, after `edit` has given some of its fields a TTL.
-    pub(crate) fn write_with_field_ttls<T>(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
-    ) -> Result<T, CommandError> {
-        if self.hash.len() > HASH_CONVERTED_FIELDS_MAX {
-            let text = format!(
-                "ERR this hash is stored as one JSON object with more than \
-                 {HASH_CONVERTED_FIELDS_MAX} fields, so they cannot get a TTL; split the hash"
-            );
-            return Err(CommandError::over_limit("fields of a converted hash", text));
-        }
-        if !self.hash.has_only_strings() {
-            return Err(NOT_ONLY_STRINGS);
-        }
-
-        let ttl = view.expiry_before_write(key)?.ttl();
-        self.convert(view, Collection::empty_with_field_ttls(key.clone(), ttl), edit)
-    }
-
-    /// Copies the fields into an empty collection, applies `edit` and saves it. Changes nothing if
-    /// any step fails.
-    fn convert<T>(
-        &self,
-        view: &mut TransactionView,
-        mut collection: Collection,
-        edit: impl FnOnce(&mut Collection, &mut TransactionView) -> Result<T, CommandError>,
-    ) -> Result<T, CommandError> {
-        view.atomically(|view| {
-            for [field, value] in self.hash.pairs() {
-                collection.append_field(view, &field.bytes(), &value.bytes())?;
-            }
-
-            let result = edit(&mut collection, view)?;
-            collection.save(view)?;
-            Ok(result)
-        })
-    }
-}
-
-/// Returns whether a transaction has failed because it exceeds a limit on its size.
-const fn needs_too_much(error: &ViewError) -> bool {
-    match error {
-        ViewError::Service(error) => error.is_too_large_to_read(),
-        error => matches!(error, ViewError::TooManyKeys | ViewError::TooManyBytes(_)),
-    }
-}
-
-/// Returns whether a hash of this size should be paged.
-pub(crate) const fn is_large(view: &TransactionView, bytes: usize) -> bool {
-    let limit = view.collections().hash_document_bytes_max;
-    limit > 0 && bytes > limit
-}
-
-/// Reserves memory for a hash. The reservation is capped at a third of the budget even if the hash
-/// needs more, so that any stored hash can be used on an idle server.
-fn reserve(
-    reservation: &mut Option<Reservation>,
-    budget: &Budget,
-    bytes: usize,
-) -> Result<(), CommandError> {
-    let is_reserved = reservation
-        .get_or_insert_with(|| budget.empty_reservation())
-        .resize((bytes as u64).min(budget.limit() / 3));
-    if is_reserved { Ok(()) } else { Err(RejectionReason::MemoryFull.into()) }
 }

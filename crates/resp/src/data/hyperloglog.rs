@@ -8,11 +8,11 @@
 //! sparse   00nnnnnn: n + 1 zeros; 01nnnnnn nnnnnnnn: n + 1 zeros; 1vvvvvnn: n + 1 times v + 1
 //! ```
 
-use crate::error::CommandError;
+use crate::{
+    data::hyperloglog_estimate::{INDEX_BITS, RANK_MAX, REGISTERS, estimate_count},
+    error::CommandError,
+};
 
-const INDEX_BITS: u32 = 14;
-const REGISTERS: usize = 1 << INDEX_BITS;
-const RANK_MAX: usize = 64 - INDEX_BITS as usize + 1;
 const SEED: u64 = 0xadc8_3b19;
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
@@ -72,8 +72,7 @@ impl HyperLogLog {
         is_changed
     }
 
-    /// Computes the improved raw estimate from Otmar Ertl's "New cardinality estimation algorithms
-    /// for HyperLogLog sketches" (2017), which Redis also uses.
+    /// Estimates the number of distinct elements.
     pub(crate) fn count(&self) -> u64 {
         // A stored dense counter can have ranks above the maximum, which are not counted.
         let mut histogram = [0_u32; RANK_MAX + 1];
@@ -83,14 +82,7 @@ impl HyperLogLog {
             }
         }
 
-        // The names `m` and `z` are those of the paper. `empty` and `full` count the registers with
-        // rank 0 and the highest rank. The fold weights the count of each rank k with 2^-k.
-        let m = REGISTERS as f64;
-        let [empty, ref middle @ .., full] = histogram.map(f64::from);
-        let z = middle.iter().rfold(m * tau((m - full) / m), |z, count| (z + count) / 2.0);
-        let z = z + m * sigma(empty / m);
-        let alpha = 0.5 / std::f64::consts::LN_2;
-        (alpha * m * m / z).round() as u64
+        estimate_count(histogram)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -182,21 +174,4 @@ impl HyperLogLog {
 
 fn header(encoding: u8) -> Vec<u8> {
     [&b"HYLL"[..], &[encoding, 0, 0, 0], &COUNT_OUTDATED.to_le_bytes()].concat()
-}
-
-/// The paper's correction for empty registers. The series converges long before 64 terms.
-fn sigma(x: f64) -> f64 {
-    let powers = std::iter::successors(Some(x * x), |power| Some(power * power));
-    if x < 1.0 {
-        powers.zip(0..64).fold(x, |sum, (power, k)| sum + power * 2_f64.powi(k))
-    } else {
-        f64::INFINITY
-    }
-}
-
-/// The paper's correction for full registers.
-fn tau(x: f64) -> f64 {
-    let roots = std::iter::successors(Some(x.sqrt()), |root| Some(root.sqrt()));
-    let terms = roots.zip(1..64).map(|(root, k)| (1.0 - root).powi(2) * 0.5_f64.powi(k));
-    terms.fold(1.0 - x, |sum, term| sum - term) / 3.0
 }

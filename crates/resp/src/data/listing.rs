@@ -72,9 +72,9 @@ impl KeyListing {
 
         // Drop prefixes that belong to another database. They contain no visible keys, and skipping
         // that database would move the cursor out of their range.
-        prefixes.retain(|prefix| {
-            database.is_none_or(|database| DatabaseNumber::containing(prefix) == database)
-        });
+        if let Some(database) = database {
+            prefixes.retain(|prefix| DatabaseNumber::containing(prefix) == database);
+        }
 
         // In sorted order, a prefix is followed by all the prefixes that it covers.
         prefixes.sort_unstable();
@@ -82,11 +82,9 @@ impl KeyListing {
 
         // Keep only the prefixes that contain the cursor or follow it. The cursor has passed the
         // others.
-        prefixes.retain(|prefix| {
-            after.as_ref().is_none_or(|after| {
-                after.as_str().starts_with(prefix) || after.as_str() < prefix.as_str()
-            })
-        });
+        if let Some(after) = after.as_ref().map(Key::as_str) {
+            prefixes.retain(|prefix| after.starts_with(prefix) || after < prefix.as_str());
+        }
 
         prefixes.reverse();
         Ok(Self { database, prefixes, after, includes_bare_prefix: false })
@@ -118,12 +116,7 @@ impl KeyListing {
             return Ok(());
         };
 
-        // If the page has ended in another database, skip the rest of that database's keys.
-        let owner = DatabaseNumber::containing(next.as_str());
-        let is_foreign = self.database.is_some_and(|database| database != owner);
-        let after =
-            if is_foreign { last_key_with_prefix(owner.prefix()).unwrap_or(next) } else { next };
-
+        let after = self.skip_other_database(next);
         let is_in_range =
             self.prefixes.last().is_some_and(|prefix| after.as_str().starts_with(prefix));
         let has_advanced = self.after.as_ref().is_none_or(|previous| after > *previous);
@@ -135,6 +128,16 @@ impl KeyListing {
 
         self.after = Some(after);
         Ok(())
+    }
+
+    /// If a key belongs to another database than the listed one, returns that database's last
+    /// possible key. Otherwise returns the key itself.
+    fn skip_other_database(&self, key: Key) -> Key {
+        let owner = DatabaseNumber::containing(key.as_str());
+        match self.database {
+            Some(listed) if listed != owner => last_key_with_prefix(owner.prefix()).unwrap_or(key),
+            _ => key,
+        }
     }
 
     /// Returns the key after which a later listing resumes, or `None` at the end.

@@ -21,7 +21,7 @@ use crate::{
     data::databases::DatabaseNumber,
     execution::{
         operation::{Operation, Operations},
-        response_codec::{INVALID, put_list, take_list},
+        reply_codec::{INVALID, put_list, take_list},
         transaction_plan::TransactionPlan,
     },
     handler::{call::CommandCall, run_state::CommandOrigin},

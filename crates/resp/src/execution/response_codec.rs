@@ -1,38 +1,28 @@
-//! The encoding of the leader's response to a forwarded transaction. The details of its errors come
-//! last, where earlier versions ignore them.
+//! The encoding of the leader's response to a forwarded transaction. A response has three parts:
 //!
-//! ```text
-//! response   outcome byte, an error (FAILED) or a list of results (COMMITTED), details
-//! result     1 and a reply, or 0 and an error
-//! error      whether it is retryable, whether it may succeed individually, text
-//! details    for each error in order: whether it is ordinary, reason code
-//! ```
+//! 1. One byte identifies the outcome.
+//! 2. An error follows after `FAILED`, and a list of results after `COMMITTED`. A result is 1 and a
+//!    reply, or 0 and an error.
+//! 3. The details of all errors come last (see `error_codec.rs`).
 //!
-//! An *ordinary* error is a `CommandError::Text`, which affects only its own command.
-//!
-//! A *removal batch* removes one part of a large range from a collection. If the removal is
-//! incomplete, the response has a second result, which is an array with no or two indexes (see
-//! `RemovalBatch`).
+//! If a transaction has removed only part of a large range, the response has one more result. It is
+//! an array with the start and stop indexes for the next part, or an empty array if the command
+//! takes no indexes.
 
 use bytes::Bytes;
 use kvstore_service::RejectionReason;
-use kvstore_types::{
-    DecodeError, Receipt,
-    encoding::{Reader as _, Writer as _},
-};
+use kvstore_types::{DecodeError, Receipt, encoding::Reader as _};
 
 use crate::{
-    error::{CommandError, RemoteError},
     execution::{
+        error_codec::{put_error, take_error, with_details},
         fallback::{Obstacle, TransactionOutcome},
         operation::CommandResults,
+        reply_codec::{INVALID, put_list, put_reply, take_list, take_reply},
     },
     handler::command::CommandResult,
-    limits::TABLE_DEPTH_MAX,
-    protocol::reply::{Reply, decode_strings},
+    protocol::reply::Reply,
 };
-
-pub(super) const INVALID: DecodeError = DecodeError::OutOfRange;
 
 /// The first byte of a response, which identifies its outcome.
 const SCRIPT_MISSING: u8 = 0;
@@ -41,12 +31,8 @@ const FAILED: u8 = 2;
 const COMMITTED: u8 = 3;
 
 impl TransactionOutcome {
-    /// Encodes the response. Returns `None` if the leader declines the request, which leaves the
-    /// transaction to the *origin*, the node that the client is connected to.
-    ///
-    /// An `Obstacle` is the reason why nothing was applied. The leader declines a transaction that
-    /// must run on its origin, and a pipeline that contains a flush. A pipeline whose values are
-    /// too large to be read together has no outcome byte of its own, and is sent as a conflict.
+    /// Encodes the response. Returns `None` if the leader declines the request, so that the follower
+    /// runs the transaction itself.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
         let mut details = Vec::new();
@@ -54,6 +40,7 @@ impl TransactionOutcome {
         match self {
             Self::NotApplied(Obstacle::NeedsOrigin | Obstacle::Flush) => return None,
             Self::NotApplied(Obstacle::ScriptMissing) => out.push(SCRIPT_MISSING),
+            // `LargeValues` has no outcome byte of its own.
             Self::NotApplied(Obstacle::Conflict | Obstacle::LargeValues) => out.push(CONFLICT),
             Self::Failed(error) if error.is_unavailable() => return None,
             Self::Failed(error) => {
@@ -65,8 +52,6 @@ impl TransactionOutcome {
                 put_results(&mut out, &mut details, done.results.iter().collect());
             }
             Self::PartlyRemoved(done, indexes) => {
-                // The start and stop indexes for the next removal batch are sent as one more
-                // result. The array is empty if the command takes no indexes.
                 let indexes = indexes.iter().flatten().copied().map(Reply::Integer);
                 let extra = Ok(Reply::Array(indexes.collect()));
                 out.push(COMMITTED);
@@ -131,7 +116,7 @@ fn put_results(out: &mut Vec<u8>, details: &mut Vec<u8>, results: Vec<&CommandRe
 fn take_results(body: &Bytes, rest: &mut &[u8]) -> Result<CommandResults, DecodeError> {
     let results = take_list(rest, |rest| {
         let is_ok = rest.take_u8()? != 0;
-        if is_ok { take_reply(body, rest, 0).map(Ok) } else { take_error(rest).map(Err) }
+        if is_ok { take_reply(body, rest).map(Ok) } else { take_error(rest).map(Err) }
     })?;
 
     // The details follow the last result, so the errors can only be completed in a second pass.
@@ -153,141 +138,10 @@ fn take_failure(rest: &mut &[u8]) -> Result<TransactionOutcome, DecodeError> {
     Ok(error.into())
 }
 
-fn put_error(out: &mut Vec<u8>, details: &mut Vec<u8>, error: &CommandError) {
-    out.extend([u8::from(error.is_retryable()), error.may_succeed_individually().into()]);
-    out.put_bytes(error.clone().into_text().as_bytes());
-    details.push(matches!(error, CommandError::Text(_)).into());
-    details.put_bytes(error.reason().map_or("", RejectionReason::code).as_bytes());
-}
-
-fn take_error(rest: &mut &[u8]) -> Result<RemoteError, DecodeError> {
-    let [is_retryable, may_succeed_individually] = rest.take_array()?.map(|flag| flag != 0);
-    let text = String::from_utf8_lossy(rest.take_bytes()?).into_owned();
-    // Only an earlier version responds if the outcome is unknown.
-    let is_outcome_unknown = text.starts_with("UNKNOWN ");
-    let reason = None;
-    Ok(RemoteError { text, is_retryable, may_succeed_individually, is_outcome_unknown, reason })
-}
-
-/// Completes an error with its details: whether it is an ordinary error, and its reason code.
-fn with_details(mut error: RemoteError, details: &mut &[u8]) -> CommandError {
-    let sent_is_ordinary = details.take_u8().map(|flag| flag != 0);
-    let sent_code = details.take_bytes().ok();
-
-    // An earlier version sends no details, but ends the text of a rejection with "(reason code)".
-    let code_in_text = error.text.strip_suffix(')').and_then(|text| text.rsplit('(').next());
-    let code = sent_code.or(code_in_text.map(str::as_bytes));
-    error.reason =
-        RejectionReason::ALL.iter().copied().find(|reason| Some(reason.code().as_bytes()) == code);
-
-    // Without details, infer the kind of error. A `Text` error has no reason code, and never
-    // reports that its command may succeed individually.
-    let looks_ordinary = error.reason.is_none() && !error.may_succeed_individually;
-    if sent_is_ordinary.unwrap_or(looks_ordinary) {
-        return error.text.into();
-    }
-    CommandError::Remote(Box::new(error))
-}
-
-/// Encodes a reply without choosing a protocol version. A tag byte is followed by a list of replies
-/// or by length-prefixed bytes. The punctuation tags are those of RESP3, and the letters stand for
-/// the variants that RESP3 lacks.
-fn put_reply(out: &mut Vec<u8>, reply: &Reply) {
-    let (tag, items) = match reply {
-        Reply::Array(items) => (b'*', items),
-        Reply::Set(items) => (b'~', items),
-        Reply::Map(items) => (b'%', items),
-        Reply::Push(items) => (b'>', items),
-        Reply::Pairs(items) => (b'p', items),
-        Reply::PairMap(items) => (b'm', items),
-        Reply::Strings(_, encoded) => return put_reply(out, &decode_strings(encoded)),
-        scalar => return put_scalar(out, scalar),
-    };
-    out.push(tag);
-    put_list(out, items, put_reply);
-}
-
-/// This is not inlined, so that the recursion needs less stack.
-#[inline(never)]
-fn put_scalar(out: &mut Vec<u8>, reply: &Reply) {
-    let (tag, bytes): (u8, &[u8]) = match reply {
-        Reply::Status(text) => (b'+', text),
-        Reply::Error(text) => (b'-', text),
-        Reply::Bulk(bytes) => (b'$', bytes),
-        Reply::BigNumber(digits) => (b'(', digits),
-        Reply::Verbatim(format, text) => (b'=', &[format, &**text].concat()),
-        Reply::Integer(number) => (b':', &number.to_le_bytes()),
-        Reply::Double(number) => (b',', &number.to_le_bytes()),
-        Reply::NullArray => (b'n', &[]),
-        _ => (b'_', &[]),
-    };
-    out.push(tag);
-    out.put_bytes(bytes);
-}
-
-fn take_reply(body: &Bytes, rest: &mut &[u8], depth: usize) -> Result<Reply, DecodeError> {
-    let tag = rest.take_u8()?;
-    // This bounds the recursion, and leaves room above the deepest table that a script may return.
-    if depth > 2 * TABLE_DEPTH_MAX {
-        return Err(INVALID);
-    }
-
-    let aggregate = match tag {
-        b'*' => Reply::Array,
-        b'~' => Reply::Set,
-        b'%' => Reply::Map,
-        b'>' => Reply::Push,
-        b'p' => Reply::Pairs,
-        b'm' => Reply::PairMap,
-        _ => return decode_scalar(tag, body.slice_ref(rest.take_bytes()?)),
-    };
-    take_list(rest, |rest| take_reply(body, rest, depth + 1)).map(aggregate)
-}
-
-#[inline(never)]
-fn decode_scalar(tag: u8, bytes: Bytes) -> Result<Reply, DecodeError> {
-    let mut fields = &bytes[..];
-    Ok(match tag {
-        b'+' => Reply::Status(bytes),
-        b'-' => Reply::Error(bytes),
-        b'$' => Reply::Bulk(bytes),
-        b'(' => Reply::BigNumber(bytes),
-        b'=' => Reply::Verbatim(fields.take_array()?, bytes.slice_ref(fields)),
-        b':' => Reply::Integer(i64::from_le_bytes(fields.take_array()?)),
-        b',' => Reply::Double(f64::from_le_bytes(fields.take_array()?)),
-        b'n' => Reply::NullArray,
-        b'_' => Reply::Null,
-        _ => return Err(INVALID),
-    })
-}
-
-pub(super) fn put_list<T>(
-    out: &mut Vec<u8>,
-    items: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
-    mut put: impl FnMut(&mut Vec<u8>, T),
-) {
-    let items = items.into_iter();
-
-    out.put_varint(items.len() as u64);
-    for item in items {
-        put(out, item);
-    }
-}
-
-pub(super) fn take_list<'a, T>(
-    rest: &mut &'a [u8],
-    mut take: impl FnMut(&mut &'a [u8]) -> Result<T, DecodeError>,
-) -> Result<Vec<T>, DecodeError> {
-    let mut items = Vec::new();
-    for _ in 0..rest.take_varint()? {
-        items.push(take(rest)?);
-    }
-    Ok(items)
-}
-
 #[cfg(test)]
 mod tests {
     use super::{TransactionOutcome::*, *};
+    use crate::error::CommandError;
 
     /// Sends an error as the only result, without this many bytes at the end.
     fn forward(error: CommandError, omitted: usize) -> CommandError {

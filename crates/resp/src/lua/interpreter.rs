@@ -1,16 +1,10 @@
 //! A Luau interpreter with the Redis library. It runs one script at a time within a quota, and
 //! executes commands through a callback.
 //!
-//! The *runner* is a Lua function from `library.luau` that calls the script. A script can fail in
-//! three ways, which `run` tells apart:
-//!
-//! - The script raises an error. The runner returns that error as a value.
-//! - A command fails with a *fatal* error, which the script must not catch. The callback records
-//!   that error outside the interpreter.
-//! - The runner itself fails, because the script has run out of time or memory or needs a thread.
-//!
-//! `ScriptQuota::enforce` runs Lua code under a hard memory limit. `ScriptQuota::suspend` lifts
-//! that limit while a native function, which is written in Rust, runs.
+//! The *runner* is a Lua function from `library.luau` that calls the script and returns the
+//! script's own errors as values. `ScriptQuota::enforce` runs Lua code under a hard memory limit,
+//! and `ScriptQuota::suspend` lifts that limit while a *native* function, which is written in Rust,
+//! runs.
 
 use std::{
     cell::{Cell, RefCell},
@@ -20,7 +14,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use kvstore_service::Budget;
 use mlua::{
     Function, IntoLuaMulti, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
@@ -28,18 +21,18 @@ use mlua::{
 };
 
 use super::{
-    codec_error::LuaCodecError,
-    convert::{LuaValueExporter, to_lua},
-    json_decode::decode,
-    json_encode::encode,
-    msgpack_decode::unpack,
-    msgpack_encode::pack,
+    codec_functions::{
+        SharedQuota, json_decode_function, json_encode_function, pack_function, unpack_function,
+    },
+    convert::to_lua,
+    export::LuaValueExporter,
+    loaded_scripts::LoadedScripts,
     quota::{ELEMENT_BYTES, ScriptQuota},
 };
 use crate::{
     error::{CommandError, TIMED_OUT, display_bytes},
     handler::command::CommandResult,
-    limits::{LOADED_SCRIPTS_BYTES_MAX, TABLE_DEPTH_MAX},
+    limits::TABLE_DEPTH_MAX,
     node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
@@ -49,12 +42,6 @@ static LIBRARY: LazyLock<[Vec<u8>; 3]> = LazyLock::new(|| {
     [include_str!("interruptible.luau"), include_str!("struct.luau"), include_str!("library.luau")]
         .map(|source| Compiler::new().compile(source).unwrap_or_default())
 });
-
-/// Even a tiny function needs some memory, so each loaded script counts as at least this size.
-const LOADED_SCRIPT_BYTES_MIN: usize = LOADED_SCRIPTS_BYTES_MAX / 64;
-
-/// The quota of the running script, which the interpreter shares with its native functions.
-type SharedQuota = Rc<Cell<ScriptQuota>>;
 
 type CommandCallback<'a> = dyn FnMut(&Lua, &Table, usize) -> mlua::Result<Value> + 'a;
 
@@ -97,31 +84,6 @@ pub(super) struct Interpreter {
     lua: Lua,
 }
 
-/// The recently run scripts.
-#[derive(Default)]
-struct LoadedScripts {
-    /// The functions, keyed by the SHA-1 digest of their source.
-    functions: HashMap<String, Function>,
-    /// The total size of their bytecode.
-    bytes: usize,
-}
-
-impl LoadedScripts {
-    /// Remembers a script unless it is too large. If there is no room, all others are forgotten.
-    fn insert(&mut self, invocation: &ScriptInvocation<'_>, function: &Function) {
-        let size = invocation.bytecode.len().max(LOADED_SCRIPT_BYTES_MIN);
-        if self.bytes + size > LOADED_SCRIPTS_BYTES_MAX {
-            self.functions.clear();
-            self.bytes = 0;
-        }
-
-        if size <= LOADED_SCRIPTS_BYTES_MAX {
-            self.functions.insert(invocation.sha.to_owned(), function.clone());
-            self.bytes += size;
-        }
-    }
-}
-
 impl Interpreter {
     pub(super) fn new(version: RedisVersion) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE
@@ -159,10 +121,10 @@ impl Interpreter {
         host: ScriptHost<'_>,
     ) -> Result<Reply, ScriptInterruption> {
         self.quota.set(quota);
-        let mut fatal = None;
-        let result = self.call(invocation, host, &mut fatal);
+        let mut commands = CommandRunner { host, quota, fatal_error: None };
+        let result = self.call(invocation, &mut commands);
 
-        if let Some(error) = fatal {
+        if let Some(error) = commands.fatal_error {
             return Err(ScriptInterruption::Failed(error));
         }
         if let Ok(answer) = result {
@@ -178,12 +140,11 @@ impl Interpreter {
         Err(recorded_cause.unwrap_or(ScriptInterruption::OutOfMemory))
     }
 
-    /// Returns the script as a function. Loading a large script takes about as long as running it,
-    /// and a function can be reused because its environment is read-only.
+    /// Returns the script as a function.
     fn load(&self, invocation: &ScriptInvocation<'_>) -> mlua::Result<Function> {
         let mut loaded = self.loaded.borrow_mut();
-        if let Some(function) = loaded.functions.get(invocation.sha) {
-            return Ok(function.clone());
+        if let Some(function) = loaded.get(invocation.sha) {
+            return Ok(function);
         }
 
         let chunk = self.lua.load(invocation.bytecode).set_mode(ChunkMode::Binary);
@@ -191,23 +152,18 @@ impl Interpreter {
         let function =
             chunk.set_name("@user_script").set_environment(environment).into_function()?;
 
-        loaded.insert(invocation, &function);
+        loaded.insert(invocation.sha, invocation.bytecode.len(), &function);
         Ok(function)
     }
 
     /// Calls the script. The inner result is the script's reply or its own error, and the outer
     /// error means that the script was stopped.
-    ///
-    /// If a command is rejected or hits a limit, the error is stored in `fatal` and the script is
-    /// aborted. This prevents the script from catching the error with `pcall` and continuing as if
-    /// the command's key did not exist.
     fn call(
         &self,
         invocation: &ScriptInvocation<'_>,
-        host: ScriptHost<'_>,
-        fatal: &mut Option<CommandError>,
+        commands: &mut CommandRunner<'_>,
     ) -> mlua::Result<CommandResult> {
-        let ScriptHost { call, command_bytes_max, budget } = host;
+        let budget = commands.host.budget;
         let lua = &self.lua;
         let quota = self.quota.get();
 
@@ -216,29 +172,16 @@ impl Interpreter {
         let values = create_list(lua, quota, invocation.values)?;
         let inputs = (script, keys, values);
 
-        let mut command = |lua: &Lua, arguments: &Table, count: usize| {
-            let mut exporter = LuaValueExporter::new(quota, budget);
-            let arguments = exporter.arguments(arguments, count, command_bytes_max);
-            match arguments.and_then(|arguments| call(&arguments)) {
-                Ok(reply) => to_lua(lua, quota, reply),
-                Err(error @ CommandError::Text(_)) => to_lua(lua, quota, error.into_reply()),
-                Err(error) => {
-                    *fatal = Some(error);
-                    Err(mlua::Error::runtime("the command was rejected"))
-                }
-            }
-        };
+        let command: &mut CommandCallback<'_> =
+            &mut |lua, arguments, count| commands.run(lua, arguments, count);
 
         // The runner returns `true` with the script's result, `false` with the text and the line of
         // the script's own error, or nil after a fatal error.
         let (has_succeeded, result, line): (Option<bool>, Value, Option<i64>) =
-            COMMAND.set(&mut command, || quota.enforce(lua, || self.runner.call(inputs)))?;
+            COMMAND.set(command, || quota.enforce(lua, || self.runner.call(inputs)))?;
 
         match (has_succeeded, &result) {
-            (Some(true), _) => {
-                let depth = 0;
-                Ok(LuaValueExporter::new(quota, budget).reply(&result, depth))
-            }
+            (Some(true), _) => Ok(LuaValueExporter::new(quota, budget).reply(&result)),
             (Some(false), Value::String(text)) => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
@@ -247,6 +190,30 @@ impl Interpreter {
                 Ok(Err(text.into()))
             }
             _ => Err(mlua::Error::runtime("the script was stopped")),
+        }
+    }
+}
+
+/// Runs the commands of one script.
+struct CommandRunner<'a> {
+    host: ScriptHost<'a>,
+    quota: ScriptQuota,
+    /// The error of a command that was rejected or hit a limit. It is kept outside the interpreter,
+    /// so that the script cannot catch it with `pcall` and continue as if a key did not exist.
+    fatal_error: Option<CommandError>,
+}
+
+impl CommandRunner<'_> {
+    fn run(&mut self, lua: &Lua, arguments: &Table, count: usize) -> mlua::Result<Value> {
+        let mut exporter = LuaValueExporter::new(self.quota, self.host.budget);
+        let arguments = exporter.arguments(arguments, count, self.host.command_bytes_max);
+        match arguments.and_then(|arguments| (self.host.call)(&arguments)) {
+            Ok(reply) => to_lua(lua, self.quota, reply),
+            Err(error @ CommandError::Text(_)) => to_lua(lua, self.quota, error.into_reply()),
+            Err(error) => {
+                self.fatal_error = Some(error);
+                Err(mlua::Error::runtime("the command was rejected"))
+            }
         }
     }
 }
@@ -295,40 +262,6 @@ fn log_function(lua: &Lua) -> mlua::Result<Function> {
     lua.create_function(|_, text: LuaString| {
         tracing::debug!(text = ?display_bytes(&text.as_bytes()), "log message from a script");
         Ok(())
-    })
-}
-
-fn json_encode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, arguments: (Value, usize, bool)| {
-        let (value, depth_max, allows_invalid_numbers) = arguments;
-        ScriptQuota::suspend(lua, || {
-            let json = encode(lua, quota.get(), &value, depth_max, allows_invalid_numbers);
-            LuaCodecError::into_lua(lua, json)
-        })
-    })
-}
-
-fn json_decode_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, (json, depth_max): (LuaString, usize)| {
-        ScriptQuota::suspend(lua, || {
-            let value = decode(lua, quota.get(), &json.as_bytes(), depth_max);
-            LuaCodecError::into_lua(lua, value)
-        })
-    })
-}
-
-fn pack_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, (values, count): (Table, u32)| {
-        ScriptQuota::suspend(lua, || pack(lua, quota.get(), &values, count))
-    })
-}
-
-fn unpack_function(lua: &Lua, quota: SharedQuota) -> mlua::Result<Function> {
-    lua.create_function(move |lua, (input, limit, offset): (LuaString, f64, f64)| {
-        ScriptQuota::suspend(lua, || {
-            let results = unpack(lua, quota.get(), &input.as_bytes(), limit as i64, offset as i64);
-            LuaCodecError::into_lua(lua, results)
-        })
     })
 }
 

@@ -1,126 +1,51 @@
-//! Runs Lua scripts with Luau. This module compiles scripts, keeps one interpreter per thread, and
-//! enforces the time and memory limits. A script runs inside a transaction, so any failure rolls it
-//! back. It calls commands only through the command table in its context.
+//! Runs Lua scripts with Luau. This module keeps one interpreter per thread, and enforces the time
+//! and memory limits. A script runs inside a transaction, so any failure rolls it back. It calls
+//! commands only through the command table in its context.
 
 mod codec_error;
+mod codec_functions;
+mod compile;
 mod convert;
+mod export;
 mod interpreter;
 mod json_decode;
 mod json_encode;
+mod json_lexer;
+mod loaded_scripts;
 mod msgpack_decode;
 mod msgpack_encode;
+mod msgpack_values;
 mod quota;
 
-use std::{cell::RefCell, sync::Arc};
+use std::cell::RefCell;
 
 use bytes::Bytes;
-use mlua::chunk::Compiler;
 
 use self::{
     interpreter::{Interpreter, ScriptHost, ScriptInterruption},
     quota::ScriptQuota,
 };
 use crate::{
-    error::{CommandError, display_bytes},
+    error::CommandError,
     handler::{
         command::{CommandContext, CommandResult, CommandSpec},
         properties::CommandKind,
     },
-    limits::{SCRIPT_BYTES_MAX, SCRIPT_HEAPS_BYTES},
-    node::{redis_version::RedisVersion, script_cache::CompiledScript},
+    limits::SCRIPT_HEAPS_BYTES,
+    node::redis_version::RedisVersion,
     protocol::reply::Reply,
 };
 
-pub(crate) use self::interpreter::{ScriptInvocation, sha1_hex};
-
-/// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to
-/// its own limit.
-const COMPILER_STACK_BYTES: usize = 64 << 20;
+pub(crate) use self::{
+    compile::compile,
+    interpreter::{ScriptInvocation, sha1_hex},
+};
 
 /// Whether a script may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScriptAccess {
     Read,
     Write,
-}
-
-/// Compiles a client's source code. Bytecode is never accepted from a client, because Luau does not
-/// validate it.
-pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError> {
-    if source.len() > SCRIPT_BYTES_MAX {
-        let message = format!("ERR script must not exceed {SCRIPT_BYTES_MAX} bytes");
-        return Err(CommandError::over_limit("script size", message));
-    }
-
-    let (shebang, body) = split_shebang(source);
-    let is_read_only = has_no_writes_flag(shebang)?;
-    let bytecode = compile_on_large_stack(body)?;
-
-    Ok(Arc::new(CompiledScript {
-        sha: sha1_hex(source),
-        source: Bytes::copy_from_slice(source),
-        uses_node: false.into(),
-        bytecode: bytecode.into(),
-        is_read_only,
-        runs_on_thread: 0.into(),
-    }))
-}
-
-/// Splits a script into its shebang line, which is empty if there is none, and its body.
-fn split_shebang(source: &[u8]) -> (&[u8], &[u8]) {
-    if !source.starts_with(b"#!") {
-        return (&[], source);
-    }
-    source.split_at(memchr::memchr(b'\n', source).unwrap_or(source.len()))
-}
-
-fn compile_on_large_stack(body: &[u8]) -> Result<Vec<u8>, CommandError> {
-    let compiled = std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
-        let handle =
-            thread.spawn_scoped(scope, || Compiler::new().compile(body).map_err(error_text));
-        handle.ok()?.join().ok()
-    });
-
-    let compiled =
-        compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))?;
-    compiled.map_err(|message| {
-        format!("ERR Error compiling script (new function): user_script:{message}").into()
-    })
-}
-
-fn error_text(error: mlua::Error) -> String {
-    if let mlua::Error::SyntaxError { message, .. } = error { message } else { error.to_string() }
-}
-
-/// Parses a shebang line such as `#!lua flags=no-writes`.
-fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
-    let mut words = shebang.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-    if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
-        let engine = display_bytes(engine);
-        return Err(format!("ERR Unexpected engine in script shebang: {engine}").into());
-    }
-
-    let mut is_read_only = false;
-    for option in words {
-        let flags = option
-            .strip_prefix(b"flags=")
-            .ok_or_else(|| format!("ERR Unknown lua shebang option: {}", display_bytes(option)))?;
-        for flag in flags.split(|byte| *byte == b',') {
-            match flag {
-                b"no-writes" => is_read_only = true,
-                b"" | b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
-                // Upstash's flag for locking only the declared keys, which kvstore always does.
-                b"allow-key-locking" => {}
-                _ => {
-                    let flag = display_bytes(flag);
-                    return Err(format!("ERR Unexpected flag in script shebang: {flag}").into());
-                }
-            }
-        }
-    }
-
-    Ok(is_read_only)
 }
 
 thread_local! {

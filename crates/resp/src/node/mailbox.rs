@@ -1,18 +1,11 @@
 //! The queue of messages waiting to be sent to one connection, and the limits at which a slow
-//! subscriber is disconnected.
+//! subscriber is disconnected. Messages are added in *delivery rounds*, one for each page of the
+//! store's change feed.
 //!
-//! The reply to a subscriber's `PING` or `UNSUBSCRIBE` must follow the messages that were published
-//! before it. Such a command adds a *barrier*, behind which all further replies wait. The
-//! connection has *passed* the barrier once it has sent those messages and then the waiting
-//! replies.
-//!
-//! The confirmation of a `SUBSCRIBE` can be one of the waiting replies, and must precede the
-//! subscription's messages. Those messages are therefore *held back*, and so is everything after
-//! them in the queue. For example, a message whose route has `barriers == 2` stays queued until the
-//! connection has passed two barriers.
-//!
-//! Published messages arrive through the store's change feed. A *delivery round* adds the messages
-//! of one page of that feed.
+//! A subscription's messages must follow its confirmation. That confirmation can be delayed by
+//! *barriers*, which keep a connection's replies behind earlier messages
+//! (`connection/barriers.rs`). Until the connection has passed those barriers, the subscription's
+//! messages are *held back*, and so is everything after them in the queue.
 
 use std::{
     collections::VecDeque,
@@ -52,7 +45,17 @@ pub(crate) struct PubSubMessage {
 }
 
 /// A message with the subscription that it matched.
-type MailboxEntry = (Arc<MessageRoute>, Arc<PubSubMessage>);
+struct MailboxEntry {
+    route: Arc<MessageRoute>,
+    message: Arc<PubSubMessage>,
+}
+
+impl MailboxEntry {
+    /// Returns whether the confirmation of the subscription has yet to be sent.
+    fn is_held_back(&self, passed_barriers: u64) -> bool {
+        self.route.barriers > passed_barriers
+    }
+}
 
 /// The subscription through which a message arrives.
 pub(crate) struct MessageRoute {
@@ -105,8 +108,8 @@ impl Mailbox {
     /// Returns the next message, unless it must wait for the confirmation of its subscription.
     pub(crate) fn take(&self, passed_barriers: u64) -> Result<Option<Reply>, MissedMessage> {
         let mut queue = self.queue.lock();
-        let Some((route, message)) =
-            queue.entries.pop_front_if(|(route, _)| route.barriers <= passed_barriers)
+        let Some(MailboxEntry { route, message }) =
+            queue.entries.pop_front_if(|entry| !entry.is_held_back(passed_barriers))
         else {
             return if queue.has_missed_message { Err(MissedMessage) } else { Ok(None) };
         };
@@ -128,12 +131,12 @@ impl Mailbox {
     /// for the barrier of the first command, so the queue `[b, a]` must become `[a, b]`.
     pub(crate) fn release_cancelled(&self, passed_barriers: u64) {
         let entries = &mut self.queue.lock().entries;
-        let first_held = entries.iter().position(|(route, _)| route.barriers > passed_barriers);
+        let first_held = entries.iter().position(|entry| entry.is_held_back(passed_barriers));
         let Some(first_held) = first_held else { return };
 
         // `false` sorts first, and the stable sort keeps each subscription's messages in order.
         let (_, held) = entries.make_contiguous().split_at_mut(first_held);
-        held.sort_by_key(|(route, _)| !route.is_cancelled.load(Ordering::Relaxed));
+        held.sort_by_key(|entry| !entry.route.is_cancelled.load(Ordering::Relaxed));
     }
 
     /// Adds a message, unless its subscription is canceled. That flag is read under the queue's
@@ -152,19 +155,13 @@ impl Mailbox {
         let is_slow = starts_round && queue.bytes >= limit;
         queue.round = round;
 
-        if is_slow {
-            drop(queue);
-            return self.fail(DropReason::SubscriberBacklog);
-        }
-
-        let reserved = queue.meter.add(&self.budget, ENTRY_BYTES);
-        if reserved.is_err() {
+        if is_slow || queue.meter.add(&self.budget, ENTRY_BYTES).is_err() {
             drop(queue);
             return self.fail(DropReason::SubscriberBacklog);
         }
 
         queue.bytes += message.reservation.bytes();
-        queue.entries.push_back((route, message));
+        queue.entries.push_back(MailboxEntry { route, message });
         self.wakeup.notify_one();
     }
 

@@ -3,6 +3,8 @@
 pub(crate) mod channels;
 pub(crate) mod client;
 pub(crate) mod client_activity;
+mod client_list;
+mod cursor_numbers;
 pub(crate) mod event_flags;
 pub(crate) mod keyspace;
 mod keyspace_events;

@@ -26,18 +26,11 @@ use kvstore_types::{Key, Timestamp};
 
 use crate::{
     limits::{CONNECTION_CURSORS_MAX, OPEN_CURSORS_BYTES_MAX, OPEN_CURSORS_MAX, SPARE_CURSORS_MAX},
-    node::lru_cache::LruCache,
+    node::{
+        cursor_numbers::{age_of_marked, cursor_range, is_marked},
+        lru_cache::LruCache,
+    },
 };
-
-/// Cursors stay below this value so that JavaScript and Lua do not lose precision.
-const CURSOR_LIMIT: u64 = 100_000_000_000_000;
-/// A marked cursor is this number, plus its time in ticks times `MARKED_PER_TICK`, plus a random
-/// number. A tick lasts 100 ms, and the ticks wrap around after 11 days. For example,
-/// `FIRST_MARKED + 7_000_123` was issued in tick 7 with the random number 123.
-const FIRST_MARKED: u64 = CURSOR_LIMIT - TICKS * MARKED_PER_TICK;
-const MARKED_PER_TICK: u64 = 1_000_000;
-const TICKS: u64 = 10_000_000;
-const TICK_MICROS: u64 = 100_000;
 
 /// The size that is passed to `LruCache::insert` for the caches that limit only their number of
 /// entries. Only `open` also limits its bytes.
@@ -86,7 +79,7 @@ impl ScanCursors {
             return Some(ScanPosition::default());
         }
 
-        let is_marked = (FIRST_MARKED..CURSOR_LIMIT).contains(&cursor);
+        let is_marked = is_marked(cursor);
         if let Some(key) = self.resolve(cursor) {
             return Some(ScanPosition { after: Some(key), has_restarted: is_marked });
         }
@@ -126,14 +119,7 @@ impl ScanCursors {
     }
 
     fn unused_cursor(&mut self, marked_at: Option<Timestamp>) -> u64 {
-        let range = match marked_at {
-            Some(now) => {
-                let start = FIRST_MARKED + tick(now) * MARKED_PER_TICK;
-                start..start + MARKED_PER_TICK
-            }
-            None => 1..FIRST_MARKED,
-        };
-
+        let range = cursor_range(marked_at);
         loop {
             let cursor = rand::random_range(range.clone());
             if self.open.get(&cursor).or(self.spare.get(&cursor)).is_none() {
@@ -149,17 +135,6 @@ impl ScanCursors {
         }
         self.spare.get(&cursor)
     }
-}
-
-/// Returns the age of a marked cursor, rounded up to whole ticks.
-const fn age_of_marked(cursor: u64, now: Timestamp) -> Duration {
-    let issued_tick = (cursor - FIRST_MARKED) / MARKED_PER_TICK;
-    let age_ticks = (tick(now) + TICKS - issued_tick) % TICKS;
-    Duration::from_micros((age_ticks + 1) * TICK_MICROS)
-}
-
-const fn tick(time: Timestamp) -> u64 {
-    time.as_micros().unsigned_abs() / TICK_MICROS % TICKS
 }
 
 #[cfg(test)]

@@ -14,20 +14,10 @@ use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
 use crate::node::{
-    channels::Channels,
-    client::{ClientFilter, ClientSettings},
-    client_activity::Interruption,
-    keyspace::Keyspace,
-    memory_shares::MemoryShares,
-    metrics::CommandMetrics,
-    monitors::Monitors,
-    outage::OutageMonitor,
-    scan_cursors::ScanCursors,
-    script_cache::ScriptCache,
-    unique_time::UniqueTime,
-    unsupported::UnsupportedCommands,
-    wait_queues::WaitQueues,
-    watch_counts::WatchCounts,
+    channels::Channels, client::ClientSettings, keyspace::Keyspace, memory_shares::MemoryShares,
+    metrics::CommandMetrics, monitors::Monitors, outage::OutageMonitor, scan_cursors::ScanCursors,
+    script_cache::ScriptCache, unique_time::UniqueTime, unsupported::UnsupportedCommands,
+    wait_queues::WaitQueues, watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -152,51 +142,5 @@ impl RespNode {
         for client in self.clients.lock().values() {
             client.activity.wake();
         }
-    }
-
-    /// Returns this node's lines of `CLIENT LIST`.
-    pub(crate) fn list_clients(&self, filter: &ClientFilter) -> String {
-        self.find_clients(filter).iter().map(|client| client.info_line(self.address)).collect()
-    }
-
-    /// Returns the number of this node's connections that were affected.
-    pub(crate) fn interrupt_clients(&self, filter: &ClientFilter, how: Interruption) -> usize {
-        let mut affected = 0;
-        for client in self.find_clients(filter) {
-            if client.activity.interrupt(how) {
-                affected += 1;
-            }
-        }
-        affected
-    }
-
-    /// Returns the connections that are not killed and match every field that the filter sets.
-    ///
-    /// `user` is the name of a connection's token. `listed_user` is the name that `CLIENT LIST`
-    /// shows, which is `default` for a connection with the root token or without a token.
-    pub(crate) fn find_clients(&self, filter: &ClientFilter) -> Vec<Arc<ClientSettings>> {
-        let ClientFilter {
-            user,
-            is_subscriber,
-            ids,
-            except_id,
-            address,
-            listed_user,
-            age_seconds_min,
-        } = filter;
-        let subscribers = self.channels.subscriber_ids();
-
-        let clients = self.clients.lock();
-        let found = clients.values().filter(|client| {
-            user.as_ref().is_none_or(|user| client.user == *user)
-                && is_subscriber.is_none_or(|wanted| subscribers.contains(&client.id) == wanted)
-                && ids.as_ref().is_none_or(|ids| ids.contains(&client.id.cast_signed()))
-                && *except_id != Some(client.id)
-                && address.as_deref().is_none_or(|address| client.address() == address)
-                && listed_user.as_deref().is_none_or(|user| client.listed_user() == user)
-                && age_seconds_min.is_none_or(|age| client.age_seconds() >= age)
-                && !client.activity.is_killed()
-        });
-        found.cloned().collect()
     }
 }

@@ -6,7 +6,10 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use crate::{limits::LINE_BYTES_MAX, protocol::numbers::integer};
+use crate::{
+    limits::LINE_BYTES_MAX,
+    protocol::{inline_words::split_words, numbers::integer},
+};
 
 /// The maximum size of a length line. A length has a sign and at most 19 digits.
 const LENGTH_LINE_BYTES_MAX: usize = 24;
@@ -32,11 +35,14 @@ pub(crate) enum ProtocolError {
 }
 
 pub(crate) type ArgumentRanges = SmallVec<[Range<usize>; 12]>;
+/// `Ok(None)` means that more input is needed.
 type ParseResult<T> = Result<Option<T>, ProtocolError>;
 
 /// The parser state of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct RespParser(Option<Box<PartialArray>>);
+pub(crate) struct RespParser {
+    incomplete: Option<Box<PartialArray>>,
+}
 
 /// A partially received array. Its offsets are relative to its first byte.
 #[derive(Debug)]
@@ -90,12 +96,12 @@ impl RespParser {
         limits: CommandLimits,
         arguments: &mut ArgumentRanges,
     ) -> ParseResult<usize> {
-        if let Some(mut incomplete) = self.0.take() {
+        if let Some(mut incomplete) = self.incomplete.take() {
             let end =
                 parse_bulk_strings(input, &mut incomplete.next, limits, &mut incomplete.arguments)?;
             match end {
                 Some(_) => arguments.append(&mut incomplete.arguments),
-                None => self.0 = Some(incomplete),
+                None => self.incomplete = Some(incomplete),
             }
             return Ok(end);
         }
@@ -117,7 +123,7 @@ impl RespParser {
         let end = parse_bulk_strings(input, &mut next, limits, arguments)?;
         if end.is_none() {
             let arguments = arguments.drain(before..).collect();
-            self.0 = Some(Box::new(PartialArray { arguments, next }));
+            self.incomplete = Some(Box::new(PartialArray { arguments, next }));
         }
         Ok(end)
     }
@@ -227,7 +233,11 @@ fn inline(
             Err(malformed("too big inline request"))
         };
     };
-    let words = split_inline_command(input.get(..end).unwrap_or_default().trim_ascii_end())?;
+    let line = input.get(..end).unwrap_or_default().trim_ascii_end();
+    if is_http(line) {
+        return Err(ProtocolError::Http);
+    }
+    let words = split_words(line).ok_or_else(|| malformed("unbalanced quotes in request"))?;
 
     // The unquoted arguments fit in place, because they are never longer than the quoted ones.
     let mut at = 0;
@@ -241,102 +251,12 @@ fn inline(
     Ok(Some(end + 1))
 }
 
-/// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`.
-fn split_inline_command(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
-    if is_http(line) {
-        return Err(ProtocolError::Http);
-    }
-
-    let mut words = Vec::new();
-    let mut rest = line.trim_ascii_start();
-    while !rest.is_empty() {
-        let (word, after) = word(rest).ok_or_else(|| malformed("unbalanced quotes in request"))?;
-        words.push(word);
-        rest = after.trim_ascii_start();
-    }
-    Ok(words)
-}
-
 fn is_http(line: &[u8]) -> bool {
     let name = line.split(u8::is_ascii_whitespace).next().unwrap_or_default();
     line.ends_with(b" HTTP/1.1")
         || line.ends_with(b" HTTP/1.0")
         || name.eq_ignore_ascii_case(b"post")
         || name.eq_ignore_ascii_case(b"host:")
-}
-
-/// Returns the first word without its quotes, and the rest of the line. Returns `None` if a quote
-/// is not closed, or if the word continues after it.
-fn word(line: &[u8]) -> Option<(Vec<u8>, &[u8])> {
-    let plain_end =
-        line.iter().position(|byte| byte.is_ascii_whitespace() || matches!(byte, b'"' | b'\''));
-    let (plain, after_plain) = line.split_at(plain_end.unwrap_or(line.len()));
-    let mut word = plain.to_vec();
-
-    let [quote @ (b'"' | b'\''), quoted @ ..] = after_plain else {
-        return Some((word, after_plain));
-    };
-    let after_quotes = unquote(quoted, *quote, &mut word)?;
-
-    let ends_word = after_quotes.first().is_none_or(u8::is_ascii_whitespace);
-    ends_word.then_some((word, after_quotes))
-}
-
-/// Appends the text up to the closing `quote` to `word`, and returns the text after that quote.
-/// Returns `None` if the quote is not closed.
-fn unquote<'a>(mut text: &'a [u8], quote: u8, word: &mut Vec<u8>) -> Option<&'a [u8]> {
-    loop {
-        if let Some(after_quote) = text.strip_prefix(&[quote]) {
-            return Some(after_quote);
-        }
-
-        let (byte, after_byte) =
-            if quote == b'"' { double_quoted_byte(text)? } else { single_quoted_byte(text)? };
-        word.push(byte);
-        text = after_byte;
-    }
-}
-
-/// Splits off one byte or escape sequence, such as `\n` or `\x41`.
-fn double_quoted_byte(text: &[u8]) -> Option<(u8, &[u8])> {
-    if let [b'\\', b'x', high, low, after @ ..] = text
-        && let Some(byte) = hex_byte(*high, *low)
-    {
-        return Some((byte, after));
-    }
-
-    match text {
-        [b'\\', escaped, after @ ..] => Some((unescape(*escaped), after)),
-        [byte, after @ ..] => Some((*byte, after)),
-        [] => None,
-    }
-}
-
-/// Splits off one byte or `\'`, which is the only escape sequence inside single quotes.
-const fn single_quoted_byte(text: &[u8]) -> Option<(u8, &[u8])> {
-    match text {
-        [b'\\', b'\'', after @ ..] => Some((b'\'', after)),
-        [byte, after @ ..] => Some((*byte, after)),
-        [] => None,
-    }
-}
-
-fn hex_byte(high: u8, low: u8) -> Option<u8> {
-    let high = char::from(high).to_digit(16)?;
-    let low = char::from(low).to_digit(16)?;
-    u8::try_from(high << 4 | low).ok()
-}
-
-/// Returns the byte that a backslash and `escaped` stand for.
-const fn unescape(escaped: u8) -> u8 {
-    match escaped {
-        b'n' => b'\n',
-        b'r' => b'\r',
-        b't' => b'\t',
-        b'b' => 0x08,
-        b'a' => 0x07,
-        other => other,
-    }
 }
 
 #[cfg(test)]

@@ -55,32 +55,35 @@ pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
 
         let existing = stream.groups(context.view).group(name)?;
-        if existing.is_none() && !matches!(action.as_str(), "create" | "destroy") {
-            return Err(no_such_group(key, name));
-        }
-
-        match (action.as_str(), existing, after_name) {
-            ("destroy", None, _) => Ok(false.into()),
-            ("destroy", Some(group), _) => {
-                stream.groups(context.view).delete_group(group)?;
-                Ok(true.into())
-            }
-            ("create" | "setid", existing, [id, ..])
-                if after_name.len() <= POSITION_ARGUMENTS_MAX =>
-            {
-                let id = parse_position(stream, &action, id)?;
-                if action == "create" && existing.is_some() {
+        match action.as_str() {
+            "create" => {
+                let id = parse_position(stream, subcommand, after_name)?;
+                if existing.is_some() {
                     return Err(CommandError::text("BUSYGROUP Consumer Group name already exists"));
                 }
                 set_position(context, stream, name, id, options.entries_read)
             }
-            ("createconsumer", Some(group), [consumer]) => {
-                create_consumer(context, stream, &group, consumer)
+            "destroy" => {
+                let Some(group) = existing else { return Ok(false.into()) };
+                stream.groups(context.view).delete_group(group)?;
+                Ok(true.into())
             }
-            ("delconsumer", Some(group), [consumer]) => {
-                delete_consumer(context, stream, group, consumer)
+            action => {
+                let group = existing.ok_or_else(|| no_such_group(key, name))?;
+                match (action, after_name) {
+                    ("setid", _) => {
+                        let id = parse_position(stream, subcommand, after_name)?;
+                        set_position(context, stream, name, id, options.entries_read)
+                    }
+                    ("createconsumer", [consumer]) => {
+                        create_consumer(context, stream, &group, consumer)
+                    }
+                    ("delconsumer", [consumer]) => {
+                        delete_consumer(context, stream, group, consumer)
+                    }
+                    _ => Err(subcommand_syntax("XGROUP", subcommand)),
+                }
             }
-            _ => Err(subcommand_syntax("XGROUP", subcommand)),
         }
     })
 }
@@ -123,13 +126,23 @@ fn parse_entries_read(argument: &[u8]) -> Result<Option<u64>, CommandError> {
     }
 }
 
-/// Parses the ID after which a group continues to read.
-fn parse_position(stream: &Collection, action: &str, id: &[u8]) -> Result<u128, CommandError> {
-    match (id, action) {
-        (b"$", _) => Ok(stream.last_id()),
-        (b"-", "setid") => Ok(0),
-        (b"+", "setid") => Ok(u128::MAX),
-        _ => parse_id(id),
+/// Parses the ID after which a group continues to read, which is the first of `arguments`.
+fn parse_position(
+    stream: &Collection,
+    subcommand: &[u8],
+    arguments: &[Bytes],
+) -> Result<u128, CommandError> {
+    let id = match arguments {
+        [id, ..] if arguments.len() <= POSITION_ARGUMENTS_MAX => id,
+        _ => return Err(subcommand_syntax("XGROUP", subcommand)),
+    };
+
+    let is_setid = subcommand.eq_ignore_ascii_case(b"setid");
+    match &**id {
+        b"$" => Ok(stream.last_id()),
+        b"-" if is_setid => Ok(0),
+        b"+" if is_setid => Ok(u128::MAX),
+        id => parse_id(id),
     }
 }
 

@@ -4,8 +4,10 @@ use bytes::Bytes;
 use kvstore_types::CollectionKind::Stream;
 
 use super::{
-    common::{PendingScan, find_group},
-    delivery::{ClaimOptions, ClaimOutcome, Delivery, ID_REPLY_BYTES},
+    common::find_group,
+    delivery::Delivery,
+    pending_scan::PendingScan,
+    transfer::{ClaimOptions, ClaimOutcome, ID_REPLY_BYTES},
 };
 use crate::{
     commands::{
@@ -59,8 +61,7 @@ pub(crate) fn xautoclaim(context: &mut CommandContext<'_>, arguments: &[Bytes]) 
         let group = find_group(context, stream, [key, group], NO_ERROR_SUFFIX)?;
         let mut delivery = Delivery::new(context, stream, group, consumer)?;
 
-        let mut deleted = Vec::new();
-        let next = request.claim_entries(context, &mut delivery, &mut deleted)?;
+        let AutoClaimProgress { next, deleted } = request.claim_entries(context, &mut delivery)?;
 
         let claimed = Reply::Array(delivery.finish(context)?);
         Ok(Reply::Array(vec![id_reply(next), claimed, Reply::Array(deleted)]))
@@ -131,6 +132,13 @@ fn unrecognized_option(option: &[u8]) -> CommandError {
     format!("ERR Unrecognized XCLAIM option '{}'", display_bytes(option)).into()
 }
 
+struct AutoClaimProgress {
+    /// The ID at which the next call continues, or 0 at the end of the pending entries.
+    next: u128,
+    /// The IDs of the pending entries that have been deleted from the stream.
+    deleted: Vec<Reply>,
+}
+
 /// The arguments of `XAUTOCLAIM` after the consumer.
 struct AutoClaimRequest {
     start: u128,
@@ -165,14 +173,13 @@ impl AutoClaimRequest {
         Ok(Self { start, count, claim })
     }
 
-    /// Claims the pending entries that are idle, and adds the IDs of deleted ones to `deleted`.
-    /// Returns the ID at which the next call continues, or 0 at the end of the pending entries.
+    /// Claims the pending entries that are idle.
     fn claim_entries(
         &mut self,
         context: &mut CommandContext<'_>,
         delivery: &mut Delivery<'_>,
-        deleted: &mut Vec<Reply>,
-    ) -> Result<u128, CommandError> {
+    ) -> Result<AutoClaimProgress, CommandError> {
+        let mut deleted = Vec::new();
         let mut scan = PendingScan::new(Some(self.start));
         let mut attempts_left = self.count * AUTOCLAIM_ATTEMPTS_FACTOR;
 
@@ -181,7 +188,7 @@ impl AutoClaimRequest {
         while let Some(entry) = delivery.next_pending(context, &mut scan)? {
             let reported = (delivery.reply_len() + deleted.len()) as u64;
             if attempts_left == 0 || reported == self.count {
-                return Ok(entry.id);
+                return Ok(AutoClaimProgress { next: entry.id, deleted });
             }
             attempts_left -= 1;
 
@@ -191,10 +198,12 @@ impl AutoClaimRequest {
                     context.charge(ID_REPLY_BYTES)?;
                     deleted.push(id_reply(entry.id));
                 }
-                ClaimOutcome::ReplyFull => return Ok(entry.id),
+                ClaimOutcome::ReplyFull => {
+                    return Ok(AutoClaimProgress { next: entry.id, deleted });
+                }
             }
         }
 
-        Ok(0)
+        Ok(AutoClaimProgress { next: 0, deleted })
     }
 }

@@ -1,22 +1,25 @@
-//! `XPENDING` and `XINFO`, which describe a stream and its groups.
+//! Implements `XINFO`, which describes a stream and its groups.
 
 use bytes::Bytes;
-use kvstore_service::{Collection, Consumer, ConsumerGroup};
+use kvstore_service::{Collection, ConsumerGroup};
 use kvstore_types::CollectionKind::Stream;
 
-use super::common::{
-    PendingScan, entries_up_to, find_group, first_id, no_such_group, now, subcommand_syntax,
+use super::{
+    common::{no_such_group, now, subcommand_syntax},
+    consumer_rows::{charged, consumer_details, consumer_rows, consumer_summary, pending_rows},
+    entry_numbers::{entries_up_to, first_id},
 };
 use crate::{
     commands::{
-        collections::{
+        collections::open,
+        ranks::{
             Direction::{self, Forward, Reverse},
-            open, take,
+            take,
         },
-        stream_ids::{parse_end_bound, parse_start_bound},
-        streams::{entries, id_reply},
+        stream_ranges::entries,
+        streams::id_reply,
     },
-    error::{CommandError, NO_KEY, SYNTAX},
+    error::{CommandError, NO_KEY},
     handler::{
         arguments::{keyword, parse_integer, split},
         command::{CommandContext, CommandResult},
@@ -31,53 +34,6 @@ pub(crate) const XINFO: Subcommands =
 
 /// The default `COUNT` of `XINFO STREAM FULL`.
 const FULL_COUNT: u64 = 10;
-/// `XPENDING` appends nothing to the `NOGROUP` error of `find_group`.
-const NO_ERROR_SUFFIX: &str = "";
-
-pub(crate) fn xpending(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([key, group], options) = split(arguments)?;
-    if options.is_empty() {
-        return pending_summary(context, key, group);
-    }
-    let query = PendingQuery::parse(options)?;
-
-    let stream = &mut open(context, key, Stream)?;
-    let mut group = find_group(context, stream, [key, group], NO_ERROR_SUFFIX)?;
-    let mut consumer = None;
-    if let Some(name) = query.consumer {
-        consumer = stream.groups(context.view).consumer(&group, name)?;
-        if consumer.is_none() {
-            return Ok(Reply::Array(Vec::new()));
-        }
-    }
-
-    pending_in_range(context, stream, &mut group, consumer.as_mut(), &query)
-}
-
-/// Lists the pending entries that match a query, of one consumer or else of the whole group.
-fn pending_in_range(
-    context: &mut CommandContext<'_>,
-    stream: &mut Collection,
-    group: &mut ConsumerGroup,
-    mut consumer: Option<&mut Consumer>,
-    query: &PendingQuery<'_>,
-) -> CommandResult {
-    let mut rows = Vec::new();
-    let mut scan = PendingScan::new(Some(query.start));
-    while rows.len() < query.count
-        && let Some(entry) = scan.next(context, stream, group, consumer.as_deref_mut())?
-        && entry.id <= query.end
-    {
-        let idle = now(context).saturating_sub(entry.delivery_time);
-        if idle >= query.min_idle {
-            let owner = Reply::Bulk(stream.groups(context.view).owner(&entry)?.name);
-            let row = vec![id_reply(entry.id), owner, idle.into(), entry.deliveries.into()];
-            rows.push(charged(context, Reply::Array(row))?);
-        }
-    }
-
-    Ok(Reply::Array(rows))
-}
 
 pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([subcommand], arguments) = split(arguments)?;
@@ -109,38 +65,6 @@ pub(crate) fn xinfo(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Co
     }
 }
 
-/// The arguments of the extended form of `XPENDING`.
-struct PendingQuery<'a> {
-    min_idle: u64,
-    start: u128,
-    end: u128,
-    count: usize,
-    consumer: Option<&'a Bytes>,
-}
-
-impl<'a> PendingQuery<'a> {
-    /// Parses `[IDLE min-idle-time] start end count [consumer]`.
-    fn parse(arguments: &'a [Bytes]) -> Result<Self, CommandError> {
-        if !(3..=6).contains(&arguments.len()) {
-            return Err(SYNTAX);
-        }
-
-        let (min_idle, arguments) = match arguments {
-            [option, idle, rest @ ..] if keyword(option) == "idle" => {
-                (parse_integer(idle)?.max(0).unsigned_abs(), rest)
-            }
-            _ => (0, arguments),
-        };
-
-        let ([start, end, count], rest) = split(arguments)?;
-        // A negative count selects no entries.
-        let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
-        let start = parse_start_bound(start)?;
-        let end = parse_end_bound(end)?;
-        Ok(Self { min_idle, start, end, count, consumer: rest.first() })
-    }
-}
-
 /// How much `XINFO` reports about a stream and its groups.
 #[derive(Clone, Copy)]
 enum Detail {
@@ -166,35 +90,6 @@ impl Detail {
                 Ok(Self::Full { count })
             }
             _ => Err(subcommand_syntax("XINFO", subcommand)),
-        }
-    }
-}
-
-fn pending_summary(context: &mut CommandContext<'_>, key: &[u8], name: &[u8]) -> CommandResult {
-    let stream = &mut open(context, key, Stream)?;
-    let mut group = find_group(context, stream, [key, name], NO_ERROR_SUFFIX)?;
-    let count = group.pending_count();
-
-    let mut groups = stream.groups(context.view);
-    let first = groups.pending_id_at(&mut group, 0)?.map_or(Reply::Null, id_reply);
-    let last_rank = count.saturating_sub(1);
-    let last = groups.pending_id_at(&mut group, last_rank)?.map_or(Reply::Null, id_reply);
-
-    let owners = match count {
-        0 => Reply::NullArray,
-        _ => {
-            consumer_rows(context, stream, &mut group, |_, _, _, consumer| Ok(owner_row(consumer)))?
-        }
-    };
-    Ok(Reply::Array(vec![count.into(), first, last, owners]))
-}
-
-/// Returns a consumer's name and its number of pending entries, unless it has none.
-fn owner_row(consumer: Consumer) -> Option<Reply> {
-    match consumer.pending_count() {
-        0 => None,
-        count => {
-            Some(Reply::Array(vec![Reply::Bulk(consumer.name), Reply::bulk(count.to_string())]))
         }
     }
 }
@@ -308,90 +203,4 @@ fn lag(
     }
 
     Ok(read_count.map(|read| stream.counters().entries_added.wrapping_sub(read).cast_signed()))
-}
-
-/// Returns a consumer's row of `XINFO CONSUMERS`.
-fn consumer_summary(consumer: &Consumer, now: u64) -> Reply {
-    let inactive = consumer.active_time.map(|time| now.saturating_sub(time));
-    Reply::map([
-        ("name", Reply::Bulk(consumer.name.clone())),
-        ("pending", consumer.pending_count().into()),
-        ("idle", now.saturating_sub(consumer.seen_time).into()),
-        ("inactive", inactive.map_or(Reply::Integer(-1), Reply::from)),
-    ])
-}
-
-/// Returns a consumer's row of `XINFO STREAM FULL`, with up to `count` pending entries.
-fn consumer_details(
-    context: &mut CommandContext<'_>,
-    stream: &mut Collection,
-    group: &mut ConsumerGroup,
-    mut consumer: Consumer,
-    count: u64,
-) -> CommandResult {
-    let active_time = consumer.active_time.map_or(Reply::Integer(-1), Reply::from);
-    let rows = pending_rows(context, stream, group, Some(&mut consumer), count)?;
-
-    Ok(Reply::map([
-        ("name", Reply::Bulk(consumer.name.clone())),
-        ("seen-time", consumer.seen_time.min(now(context)).into()),
-        ("active-time", active_time),
-        ("pel-count", consumer.pending_count().into()),
-        ("pending", rows),
-    ]))
-}
-
-/// Returns an array with the row that `describe` builds for each consumer, if it builds one.
-fn consumer_rows(
-    context: &mut CommandContext<'_>,
-    stream: &mut Collection,
-    group: &mut ConsumerGroup,
-    describe: impl Fn(
-        &mut CommandContext<'_>,
-        &mut Collection,
-        &mut ConsumerGroup,
-        Consumer,
-    ) -> Result<Option<Reply>, CommandError>,
-) -> CommandResult {
-    let mut rows = Vec::new();
-    for name in stream.groups(context.view).names(Some(group))? {
-        if let Some(consumer) = stream.groups(context.view).consumer(group, &name)?
-            && let Some(row) = describe(context, stream, group, consumer)?
-        {
-            rows.push(charged(context, row)?);
-        }
-    }
-
-    Ok(Reply::Array(rows))
-}
-
-/// Lists the pending entries of a consumer, or those of the whole group with their owners.
-fn pending_rows(
-    context: &mut CommandContext<'_>,
-    stream: &mut Collection,
-    group: &mut ConsumerGroup,
-    mut consumer: Option<&mut Consumer>,
-    count: u64,
-) -> CommandResult {
-    let lowest_id = 0;
-    let mut scan = PendingScan::new(Some(lowest_id));
-    let mut rows = Vec::new();
-
-    while (rows.len() as u64) < count
-        && let Some(entry) = scan.next(context, stream, group, consumer.as_deref_mut())?
-    {
-        let mut row = vec![id_reply(entry.id), entry.delivery_time.into(), entry.deliveries.into()];
-        if consumer.is_none() {
-            // The owner's name follows the ID.
-            row.insert(1, Reply::Bulk(stream.groups(context.view).owner(&entry)?.name));
-        }
-        rows.push(charged(context, Reply::Array(row))?);
-    }
-
-    Ok(Reply::Array(rows))
-}
-
-/// Charges the memory of a reply to the reply budget, and returns the reply.
-fn charged(context: &mut CommandContext<'_>, reply: Reply) -> CommandResult {
-    context.charge(reply.memory_bytes()).map(|()| reply)
 }

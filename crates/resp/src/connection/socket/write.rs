@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Buf;
 use kvstore_net::{ClientStream, DropReason, SendProgress};
+use kvstore_service::Reservation;
 use tokio::io::AsyncWrite;
 
 use super::RespSocket;
@@ -33,13 +34,7 @@ impl RespSocket {
             return done;
         }
 
-        // While it waits, the connection keeps its output buffer and its parsed commands, which are
-        // a few times larger than their encoding.
-        let parsed_bytes = (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
-        let needed = buffer_bytes + parsed_bytes;
-        let budget = self.subscriber.as_ref().map_or(&self.reply_budget, |mailbox| &mailbox.budget);
-        let reservation = budget.reserve(needed as u64);
-
+        let reservation = self.reserve_for_wait(buffer_bytes);
         let mut progress = SendProgress::start(&self.stream, &self.state);
         let done = poll_fn(|cx| {
             let unsent_before = bytes.len() + self.backlog_bytes();
@@ -71,6 +66,17 @@ impl RespSocket {
 
         self.state.clear_stalled();
         done
+    }
+
+    /// Reserves the memory that the connection keeps while a write waits, which consists of its
+    /// output buffer and its parsed commands.
+    fn reserve_for_wait(&self, buffer_bytes: usize) -> Option<Reservation> {
+        let parsed_bytes = (PARSED_SIZE_FACTOR * self.received).min(2 * ITERATION_BYTES_MAX);
+        let budget = match &self.subscriber {
+            Some(mailbox) => &mailbox.budget,
+            None => &self.reply_budget,
+        };
+        budget.reserve((buffer_bytes + parsed_bytes) as u64)
     }
 
     /// Writes the backlog and then `bytes`.
