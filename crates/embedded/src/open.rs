@@ -16,7 +16,9 @@ use crate::{
     config::EmbeddedConfig,
     data_dir::{
         TokenPolicy,
-        identity::{DirectoryOwner, Lineage, check_identity, restored_at},
+        format::DirectoryOwner,
+        identity::check_identity,
+        lineage::{Lineage, restored_at},
     },
     engine::{
         Engine,
@@ -33,7 +35,7 @@ use crate::{
     tables::StorageEngine,
 };
 pub use crate::{
-    data_dir::{data_directory::identify, identity::DATA_FORMAT},
+    data_dir::{data_directory::identify, format::DATA_FORMAT},
     disk::file_system::trims_synchronously,
     rocksdb::{CheckLog, check_database, check_embedded},
 };

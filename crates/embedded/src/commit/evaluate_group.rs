@@ -9,20 +9,15 @@
 //! 2. The data that was *prefetched* before the batch was queued, unless the key has changed since.
 //! 3. The stored state, which may need a disk read.
 
-use foldhash::HashMap;
-use kvstore_storage::{EngineError, Position};
+use kvstore_storage::EngineError;
 use kvstore_types::{
-    Change, Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Mutation, Outcome,
-    Revision, Timestamp, Value, evaluate, next_stamp,
+    Evaluation, Header, IdempotencyKey, IdempotencyRecord, Key, Outcome, Timestamp, Value, evaluate,
 };
 
-use super::recent_changes::RecentChanges;
+use super::{group_changes::GroupChanges, recent_changes::RecentChanges};
 use crate::{
     engine::{PrefetchedHeaders, WriteProposal, applied_state::AppliedState},
-    log::commit_record::{
-        CommitRecord, IdempotencyChange, KeyChange, NewState, PreviousEntry, idempotency_bytes,
-        is_out_of_line,
-    },
+    log::commit_record::{CommitRecord, NewState},
 };
 
 type GroupOutcomes = Vec<Result<Outcome, EngineError>>;
@@ -42,43 +37,25 @@ pub(crate) fn evaluate_group<S: AppliedState>(
     proposed_stamp: Timestamp,
     mut admit: impl FnMut(&WriteProposal) -> Result<(), EngineError>,
 ) -> GroupEvaluation {
-    let mut group = GroupBuilder::new(state);
-    let items = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
-    group.change_indexes.reserve(items);
-    group.record.keys.reserve(items);
+    let item_count = proposals.iter().map(|proposal| proposal.batch.items().len()).sum();
+    let changes = GroupChanges::new(state, item_count);
+    let mut group = GroupBuilder { state, decided_at: changes.record.position.stamp, changes };
 
     let outcomes: GroupOutcomes = proposals
         .iter()
         .map(|proposal| admit(proposal).and_then(|()| group.add(proposal, proposed_stamp)))
         .collect();
-    GroupEvaluation { outcomes, record: group.record, decided_at: group.decided_at }
+    GroupEvaluation { outcomes, record: group.changes.record, decided_at: group.decided_at }
 }
 
 /// A commit group that is being evaluated.
 struct GroupBuilder<'a, S> {
     state: &'a S,
-    record: CommitRecord,
-    /// For each key, the index of its latest change in `record.keys`.
-    change_indexes: HashMap<&'a Key, usize>,
-    idempotency_records: HashMap<&'a IdempotencyKey, IdempotencyRecord>,
+    changes: GroupChanges<'a>,
     decided_at: Timestamp,
 }
 
 impl<'a, S: AppliedState> GroupBuilder<'a, S> {
-    fn new(state: &'a S) -> Self {
-        let position = state.position();
-        let idempotency_bytes = state.idempotency_bytes();
-        let record = CommitRecord { position, idempotency_bytes, ..CommitRecord::default() };
-
-        Self {
-            state,
-            decided_at: position.stamp,
-            record,
-            change_indexes: HashMap::default(),
-            idempotency_records: HashMap::default(),
-        }
-    }
-
     /// Evaluates a batch and adds its changes to the group. An error affects only this batch, and
     /// none of its changes are added.
     fn add(
@@ -93,7 +70,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             None => None,
         };
 
-        let position = self.next_position(proposed_stamp);
+        let position = self.changes.next_position(proposed_stamp);
         self.decided_at = position.stamp;
         let Evaluation { outcome, changes, record: new_record } = evaluate(
             &proposal.batch,
@@ -106,83 +83,20 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
 
         let has_succeeded = matches!(outcome, Outcome::Unchanged | Outcome::Applied(_));
         if has_succeeded {
-            self.reclaim_deleted(proposal, &current_headers, position.stamp);
+            self.changes.remove_expired_deleted_keys(proposal, &current_headers, position.stamp);
         }
         if changes.is_empty() && new_record.is_none() {
             return Ok(outcome);
         }
 
-        self.add_changes(changes, position.revision);
+        self.changes.add_changes(changes, position.revision);
         if let Some(key) = idempotency_key
             && let Some(new_record) = new_record
         {
-            self.add_idempotency_record(key, new_record, current_record.as_ref());
+            self.changes.add_idempotency_record(key, new_record, current_record.as_ref());
         }
-        self.record.position = position;
+        self.changes.record.position = position;
         Ok(outcome)
-    }
-
-    /// Returns the position that the next batch gets if it changes anything.
-    fn next_position(&self, proposed_stamp: Timestamp) -> Position {
-        let last = self.record.position;
-        Position { revision: last.revision.next(), stamp: next_stamp(last.stamp, proposed_stamp) }
-    }
-
-    /// Adds the changes of the batch with this revision.
-    fn add_changes(&mut self, changes: Vec<Change<'a>>, revision: Revision) {
-        for Change { item, before, after } in changes {
-            let after = match after {
-                Some((header, value)) => NewState::Put(header, value),
-                None => NewState::Deleted(revision),
-            };
-            self.add_key_change(&item.key, before, after);
-        }
-    }
-
-    #[inline]
-    fn add_key_change(&mut self, key: &'a Key, before: Option<Header>, after: NewState) {
-        let before = before.map(previous_entry);
-        self.change_indexes.insert(key, self.record.keys.len());
-        self.record.keys.push(KeyChange { key: key.clone(), before, after });
-    }
-
-    fn add_idempotency_record(
-        &mut self,
-        key: &'a IdempotencyKey,
-        record: IdempotencyRecord,
-        replaced: Option<&IdempotencyRecord>,
-    ) {
-        let total_bytes = self.record.idempotency_bytes + stored_bytes(key, &record);
-        let freed_bytes = replaced.map_or(0, |replaced| stored_bytes(key, replaced));
-        self.record.idempotency_bytes = total_bytes.saturating_sub(freed_bytes);
-
-        self.record.idempotency_changes.push(IdempotencyChange::Inserted {
-            key: key.clone(),
-            record: record.clone(),
-            replaced: replaced.map(|replaced| replaced.stamp),
-        });
-        self.idempotency_records.insert(key, record);
-    }
-
-    /// Removes the expired entries whose keys a batch deletes. Evaluation treats these keys as
-    /// missing and changes nothing, so the entries would reappear if the clock moved back.
-    fn reclaim_deleted(
-        &mut self,
-        proposal: &'a WriteProposal,
-        headers: &[Option<Header>],
-        now: Timestamp,
-    ) {
-        for (item, header) in proposal.batch.items().iter().zip(headers) {
-            if matches!(item.mutation, Mutation::Delete)
-                && let Some(expires_at) = header.and_then(|header| header.expires_at)
-                && expires_at <= now
-            {
-                // A point-in-time restore selects records by their timestamps. A restore to a time
-                // before the expiry must keep the entry, so the record must not be dated earlier.
-                self.record.position.stamp = self.record.position.stamp.max(expires_at);
-                self.add_key_change(&item.key, *header, NewState::Expired);
-            }
-        }
     }
 
     /// Returns the current header of each item's key, including the group's changes so far.
@@ -206,7 +120,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         key: &Key,
         recent: &RecentChanges,
     ) -> Result<Option<Header>, EngineError> {
-        match self.changed(key) {
+        match self.changes.new_state(key) {
             Some(NewState::Put(header, _)) => return Ok(Some(*header)),
             Some(NewState::Deleted(_) | NewState::Expired) => return Ok(None),
             None => {}
@@ -224,7 +138,7 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
 
     /// Returns the current value of a key, including the group's changes so far.
     fn value(&self, proposal: &WriteProposal, key: &Key) -> Result<Value, EngineError> {
-        if let Some(NewState::Put(_, value)) = self.changed(key) {
+        if let Some(NewState::Put(_, value)) = self.changes.new_state(key) {
             return Ok(value.clone());
         }
 
@@ -240,18 +154,10 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
         &self,
         key: &IdempotencyKey,
     ) -> Result<Option<IdempotencyRecord>, EngineError> {
-        match self.idempotency_records.get(key) {
+        match self.changes.idempotency_record(key) {
             Some(record) => Ok(Some(record.clone())),
             None => self.state.idempotency_record(key),
         }
-    }
-
-    /// Returns the new state of a key if the group has changed it.
-    fn changed(&self, key: &Key) -> Option<&NewState> {
-        self.change_indexes
-            .get(key)
-            .and_then(|index| self.record.keys.get(*index))
-            .map(|change| &change.after)
     }
 
     /// Returns the data that was read before the batch was queued, if it is still valid for this
@@ -269,17 +175,4 @@ impl<'a, S: AppliedState> GroupBuilder<'a, S> {
             && recent.unchanged_since(key, prefetched.as_of);
         is_valid.then_some(prefetched)
     }
-}
-
-pub(crate) fn previous_entry(header: Header) -> PreviousEntry {
-    PreviousEntry {
-        revision: header.revision,
-        expires_at: header.expires_at,
-        is_out_of_line: is_out_of_line(header.value_len),
-    }
-}
-
-/// Returns the size with which an idempotency record counts toward the total.
-fn stored_bytes(key: &IdempotencyKey, record: &IdempotencyRecord) -> u64 {
-    u64::from(idempotency_bytes(key.as_str(), record.encode().len()))
 }

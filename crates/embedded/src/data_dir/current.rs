@@ -59,31 +59,37 @@ impl CurrentFile {
 
 /// Reads the file. Returns `None` if no database has ever been opened in this directory.
 pub(crate) fn read(root: &Path) -> Result<Option<CurrentFile>, OpenError> {
-    let text = match fs::read(root.join(FILE)) {
-        Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+    let bytes = match fs::read(root.join(FILE)) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            check_never_opened(root)?;
+            return Ok(None);
+        }
         Err(error) => return Err(unusable(root, error)),
     };
-    if let Some(current) = text.as_deref().and_then(CurrentFile::parse) {
+
+    let text = String::from_utf8_lossy(&bytes);
+    if let Some(current) = CurrentFile::parse(&text) {
         return Ok(Some(current));
     }
 
+    let problem = if text.trim().is_empty() { "is empty" } else { "does not name a database" };
     let databases = databases(root).map_err(|error| unusable(root, error))?;
-    // A first startup that was interrupted leaves at most the first database, without this file.
-    let has_only_first_database = databases.iter().all(|name| name == FIRST_DATABASE);
-    if text.is_none() && has_only_first_database {
-        return Ok(None);
-    }
-
-    let state = match text.as_deref().map(str::trim) {
-        None => "is missing",
-        Some("") => "is empty",
-        Some(_) => "does not name a database",
-    };
-    Err(OpenError::Incomplete(invalid_file_message(&root.join(FILE), state, &databases)))
+    Err(invalid_file_error(root, problem, &databases))
 }
 
-fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> String {
+/// Fails unless the file may be missing. A first startup that was interrupted leaves at most the
+/// first database, without this file.
+fn check_never_opened(root: &Path) -> Result<(), OpenError> {
+    let databases = databases(root).map_err(|error| unusable(root, error))?;
+    if databases.iter().all(|name| name == FIRST_DATABASE) {
+        return Ok(());
+    }
+    Err(invalid_file_error(root, "is missing", &databases))
+}
+
+fn invalid_file_error(root: &Path, problem: &str, databases: &[String]) -> OpenError {
+    let path = root.join(FILE);
     let path = path.display();
     let advice = match databases {
         [] => "The directory contains no database, so restore a backup".to_owned(),
@@ -98,10 +104,10 @@ fn invalid_file_message(path: &Path, state: &str, databases: &[String]) -> Strin
         ),
     };
 
-    format!(
-        "{path} {state}, so kvstore cannot determine which database to serve. Nothing was \
+    OpenError::Incomplete(format!(
+        "{path} {problem}, so kvstore cannot determine which database to serve. Nothing was \
          changed. {advice}"
-    )
+    ))
 }
 
 /// Returns the names of all databases in a data directory, sorted by number.

@@ -39,10 +39,11 @@ use parking_lot::Mutex;
 
 use super::{
     current::{self, CurrentFile},
+    format::DirectoryOwner,
     identity::{
-        DirectoryOwner, Lineage, bootstrap_identity, bootstrap_record, check_identity,
-        foreign_files, missing_identity_error, new_identity, restored_at,
+        bootstrap_identity, check_identity, foreign_files, missing_identity_error, new_identity,
     },
+    lineage::{Lineage, bootstrap_record, restored_at},
     lock::{DirectoryLock, check_unlocked, lock},
     open_errors::unusable,
 };

@@ -11,22 +11,16 @@
 use std::{
     path::{Path, PathBuf},
     sync::atomic::{AtomicU64, Ordering},
-    time::{Duration, Instant},
 };
 
 use kvstore_storage::{DiskShortage, limits::ESSENTIAL_FREE_BYTES_MIN};
 
+use super::refresh_timer::RefreshTimer;
 use crate::{engine::WriteAvailability, log::wal::SEGMENT_BYTES};
-
-/// How long a measurement is cached.
-const CACHE_DURATION: Duration = Duration::from_millis(100);
 
 /// Below this number of free inodes, only deletes are accepted, because the storage engine needs an
 /// inode for each SST file.
 const FREE_INODES_MIN: u64 = 64;
-
-/// The value of `measured_at` before the first measurement.
-const NEVER_MEASURED: u64 = 0;
 
 /// Returns the free space below which new data is rejected. `floor_bytes` is the configured minimum
 /// of free space, and `working_bytes` is the temporary space that compactions need.
@@ -40,32 +34,16 @@ pub(crate) fn threshold_bytes(floor_bytes: u64, working_bytes: u64) -> u64 {
     floor_bytes.max(log_and_flush_bytes + working_bytes)
 }
 
-/// Raises a configured floor to the level below which only removals are accepted. A floor of 0
-/// turns the protection off and is not raised.
-fn effective_floor_bytes(path: &Path, floor_bytes: u64) -> u64 {
-    if floor_bytes == 0 {
-        return 0;
-    }
-
-    // A tiny volume keeps three quarters of its space usable.
-    let volume_bytes =
-        rustix::fs::statvfs(path).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
-    let floor_bytes_min = ESSENTIAL_FREE_BYTES_MIN.min(volume_bytes / 4);
-    floor_bytes.max(floor_bytes_min)
-}
-
 /// Monitors the disk that contains the data directory.
 pub(crate) struct FreeSpaceMonitor {
     path: PathBuf,
     floor_bytes: u64,
-    started: Instant,
     /// The most recent measurement in bytes, or `u64::MAX` before the first one.
     free: AtomicU64,
     /// The number of free inodes, or `u64::MAX` if it is unknown or the file system allocates
     /// inodes dynamically.
     free_inodes: AtomicU64,
-    /// When `free` was last measured, in milliseconds since `started`, or [`NEVER_MEASURED`].
-    measured_at: AtomicU64,
+    timer: RefreshTimer,
 }
 
 impl FreeSpaceMonitor {
@@ -73,10 +51,9 @@ impl FreeSpaceMonitor {
         Self {
             floor_bytes: effective_floor_bytes(&path, floor_bytes),
             path,
-            started: Instant::now(),
             free: AtomicU64::new(u64::MAX),
             free_inodes: AtomicU64::new(u64::MAX),
-            measured_at: AtomicU64::new(NEVER_MEASURED),
+            timer: RefreshTimer::new(),
         }
     }
 
@@ -110,28 +87,7 @@ impl FreeSpaceMonitor {
 
     /// Returns the cached free space, and measures it again if the cached value is too old.
     pub(crate) fn free_bytes(&self) -> u64 {
-        // Adding 1 keeps a measurement in the first millisecond distinct from `NEVER_MEASURED`.
-        let elapsed_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let now = elapsed_ms.saturating_add(1);
-
-        let measured_at = self.measured_at.load(Ordering::Relaxed);
-        let age_ms = now.saturating_sub(measured_at);
-        let is_fresh = measured_at != NEVER_MEASURED && age_ms < CACHE_DURATION.as_millis() as u64;
-        if is_fresh {
-            return self.free.load(Ordering::Relaxed);
-        }
-
-        // If several threads find the value stale, only one refreshes it.
-        let claim = self.measured_at.compare_exchange(
-            measured_at,
-            now,
-            Ordering::AcqRel,
-            Ordering::Relaxed,
-        );
-        if claim.is_err() {
-            return self.free.load(Ordering::Relaxed);
-        }
-        self.measure()
+        if self.timer.claim_refresh() { self.measure() } else { self.free.load(Ordering::Relaxed) }
     }
 
     /// Returns the free space without using the cache.
@@ -154,6 +110,20 @@ impl FreeSpaceMonitor {
     }
 }
 
+/// Raises a configured floor to the level below which only removals are accepted. A floor of 0
+/// turns the protection off and is not raised.
+fn effective_floor_bytes(path: &Path, floor_bytes: u64) -> u64 {
+    if floor_bytes == 0 {
+        return 0;
+    }
+
+    // A tiny volume keeps three quarters of its space usable.
+    let volume_bytes =
+        rustix::fs::statvfs(path).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    let floor_bytes_min = ESSENTIAL_FREE_BYTES_MIN.min(volume_bytes / 4);
+    floor_bytes.max(floor_bytes_min)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -163,7 +133,7 @@ mod tests {
     fn disk_is_not_considered_full_before_first_measurement() {
         let space = FreeSpaceMonitor::new("/".into(), 1);
         // Simulate another thread that has started the first measurement but not finished it.
-        space.measured_at.store(1, Ordering::Relaxed);
+        space.timer.refreshed_at_ms.store(1, Ordering::Relaxed);
         assert_eq!(space.write_availability(0), WriteAvailability::Available);
     }
 }

@@ -32,11 +32,26 @@ const RECOVERY_MAX: Duration = Duration::from_secs(8);
 /// How often to probe the disk for free space.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of the free-space probes that run while writes are failing.
-struct ProbeState {
-    probed_at: Instant,
-    /// The time since which every probe has found free space.
+/// The latest of the free-space probes that run while writes are failing.
+#[derive(Clone, Copy)]
+struct Probe {
+    at: Instant,
+    /// The time since which every probe has found free space, or `None` if this one found none.
     has_space_since: Option<Instant>,
+}
+
+impl Probe {
+    fn following(previous: Option<Self>, has_space: bool, now: Instant) -> Self {
+        if !has_space {
+            return Self { at: now, has_space_since: None };
+        }
+        match previous {
+            Some(Self { has_space_since: Some(since), .. }) => {
+                Self { at: now, has_space_since: Some(since) }
+            }
+            _ => Self { at: now, has_space_since: Some(now) },
+        }
+    }
 }
 
 /// Tracks whether the last write failed for lack of disk space.
@@ -49,7 +64,7 @@ pub(crate) struct FullDisk {
     /// The error message of the failed write.
     reason: Mutex<String>,
     signal: StopSignal,
-    probes: Mutex<Option<ProbeState>>,
+    last_probe: Mutex<Option<Probe>>,
     /// See [`Self::detect_stuck`].
     is_stuck: AtomicBool,
 }
@@ -65,7 +80,7 @@ impl FullDisk {
     pub(crate) fn record_success(&self) {
         if self.is_rejecting.load(Ordering::Relaxed) {
             self.is_rejecting.store(false, Ordering::Release);
-            *self.probes.lock() = None;
+            *self.last_probe.lock() = None;
         }
     }
 
@@ -73,18 +88,16 @@ impl FullDisk {
     /// long enough to recover. After some errors, such as an exceeded quota, RocksDB never recovers
     /// and must be reopened.
     pub(crate) fn detect_stuck(&self, has_space: impl FnOnce() -> bool) -> bool {
-        let mut probes = self.probes.lock();
+        let mut last_probe = self.last_probe.lock();
         let now = Instant::now();
 
-        let is_probe_due =
-            probes.as_ref().is_none_or(|probes| now - probes.probed_at >= PROBE_INTERVAL);
-        let mut has_space_since = probes.as_ref().and_then(|probes| probes.has_space_since);
-        if is_probe_due {
-            has_space_since = if has_space() { Some(has_space_since.unwrap_or(now)) } else { None };
-            *probes = Some(ProbeState { probed_at: now, has_space_since });
-        }
+        let probe = match *last_probe {
+            Some(recent) if now - recent.at < PROBE_INTERVAL => recent,
+            previous => Probe::following(previous, has_space(), now),
+        };
+        *last_probe = Some(probe);
 
-        let is_stuck = has_space_since.is_some_and(|since| now - since >= RECOVERY_MAX);
+        let is_stuck = probe.has_space_since.is_some_and(|since| now - since >= RECOVERY_MAX);
         if is_stuck {
             self.is_stuck.store(true, Ordering::Release);
         }

@@ -4,6 +4,7 @@
 pub(crate) mod file_system;
 pub(crate) mod free_space;
 pub(crate) mod full_disk;
+mod refresh_timer;
 pub(crate) mod reserve;
 pub(crate) mod small_files;
 pub(crate) mod usage;

@@ -8,7 +8,7 @@ use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    data_dir::identity::DataFeature,
+    data_dir::format::DataFeature,
     engine::Engine,
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
 };

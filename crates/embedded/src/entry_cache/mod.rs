@@ -5,10 +5,6 @@
 //! [`HotEntries`] holds the entries that are likely to be used again, and may evict any of them at
 //! any time. All changes of one log record become visible together.
 //!
-//! A *bulk write* is a record with at least `BULK_RECORD_KEYS_MIN` keys, as in an import. It
-//! updates the hot entries that it overwrites, but adds most other keys only to free space. An
-//! import therefore evicts almost nothing.
-//!
 //! The two main sequences of calls are:
 //!
 //! - A writer calls `begin_write`, calls `put` for each key, and drops the guard, which makes the
@@ -22,16 +18,13 @@ mod hot_entries;
 pub(crate) mod key_state;
 mod packed_state;
 mod segment_cache;
+mod write_admission;
 
-use std::{
-    hash::BuildHasher,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
-use foldhash::fast::FixedState;
 use kvstore_storage::EngineError;
 use kvstore_types::{Header, Key, Projection, Value};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -40,19 +33,12 @@ use self::{
     dirty_index::{DirtyIndex, EntryCacheLookup, FillTicket},
     hot_entries::HotEntries,
     key_state::{CachedHeader, CachedKeyState},
-    segment_cache::CacheAdmission,
+    write_admission::WriteKind,
 };
-use crate::{engine::ReadTier, limits::BULK_RECORD_KEYS_MIN, util::mapped};
+use crate::{engine::ReadTier, util::mapped};
 
 /// The number of separately locked parts of the dirty index.
 const STRIPES: usize = 1_024;
-/// The version from which a key of a bulk write may evict other entries. An entry's version counts
-/// its writes. An import may repeat a key, so a lower version does not show that the key is busy.
-const BULK_ADMISSION_VERSION_MIN: u64 = 4;
-/// A key that has reached `BULK_ADMISSION_VERSION_MIN` may evict other entries in one of this many
-/// bulk updates. A key that changes often is thus cached soon, while an import that rewrites every
-/// key once admits only a small share of the keys.
-const BULK_UPDATES_PER_ADMISSION: u64 = 8;
 
 pub(crate) struct EntryCache {
     hot: HotEntries,
@@ -110,7 +96,8 @@ impl EntryCache {
     #[inline]
     pub(crate) fn find_hot(&self, key: &str, value_bytes_max: usize) -> Option<CachedKeyState> {
         let state = self.hot.get_small(key, value_bytes_max)?;
-        (state.record <= self.visible_record()).then_some(state)
+        let is_visible = state.record <= self.visible_record();
+        if is_visible { Some(state) } else { None }
     }
 
     /// Returns a key's header without counting as an access. The header may belong to a write that
@@ -149,20 +136,20 @@ impl EntryCache {
     /// Starts adding a record that changes this many keys. The changes become visible together when
     /// the returned guard is dropped.
     pub(crate) fn begin_write(&self, record: u64, key_count: usize) -> CacheWrite<'_> {
-        let is_bulk = key_count >= BULK_RECORD_KEYS_MIN;
-        CacheWrite { cache: self, record, is_bulk, _guard: self.write_lock.write() }
+        let kind = WriteKind::of(key_count);
+        CacheWrite { cache: self, record, kind, _guard: self.write_lock.write() }
     }
 
     pub(crate) fn visible_record(&self) -> u64 {
         self.visible.load(Ordering::Acquire)
     }
 
-    /// See [`DirtyIndex::last_change`].
+    /// Returns a log record after which the key has not changed.
     pub(crate) fn last_change(&self, key: &Key) -> u64 {
         self.dirty.last_change(key)
     }
 
-    /// See [`DirtyIndex::mark_written`].
+    /// Forgets a dirty state that has been written back, unless the key has changed again.
     pub(crate) fn mark_written(&self, key: &Key, state: &Arc<CachedKeyState>) {
         self.dirty.mark_written(key, state);
     }
@@ -203,7 +190,7 @@ impl PausedWrites<'_> {
 pub(crate) struct CacheWrite<'a> {
     cache: &'a EntryCache,
     record: u64,
-    is_bulk: bool,
+    kind: WriteKind,
     _guard: RwLockWriteGuard<'a, ()>,
 }
 
@@ -212,7 +199,7 @@ impl CacheWrite<'_> {
     pub(crate) fn put(&self, key: &Key, entry: Option<(Header, &Value)>) -> Arc<CachedKeyState> {
         // A deleted key is never admitted to the hot entries, so its version does not matter.
         let version = entry.map_or(0, |(header, _)| header.version);
-        let admission = self.admission(key, version);
+        let admission = self.kind.admission(key, version);
 
         let entry = entry.map(|(header, value)| {
             // Copy the value, because a slice of the request would keep the entire body and its
@@ -224,27 +211,6 @@ impl CacheWrite<'_> {
         self.cache.dirty.write(key, &state, || self.cache.hot.update(key, &state, admission));
         state
     }
-
-    /// Decides how a written key that is not cached competes with the cached keys.
-    fn admission(&self, key: &Key, version: u64) -> CacheAdmission {
-        if !self.is_bulk {
-            // The version shows a repeated use even if the key has been evicted in between.
-            return if version > 1 { CacheAdmission::Reused } else { CacheAdmission::FirstUse };
-        }
-
-        if version >= BULK_ADMISSION_VERSION_MIN && is_sampled_update(key, version) {
-            CacheAdmission::Reused
-        } else {
-            CacheAdmission::IntoFreeSpace
-        }
-    }
-}
-
-/// Selects one in [`BULK_UPDATES_PER_ADMISSION`] consecutive versions of each key. The hash gives
-/// each key its own offset, so a load that rewrites all keys does not select them all at once.
-fn is_sampled_update(key: &Key, version: u64) -> bool {
-    let offset = FixedState::default().hash_one(key);
-    offset.wrapping_add(version).is_multiple_of(BULK_UPDATES_PER_ADMISSION)
 }
 
 impl Drop for CacheWrite<'_> {

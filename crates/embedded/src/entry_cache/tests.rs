@@ -5,8 +5,11 @@ use std::collections::HashMap;
 use kvstore_types::{Revision, Timestamp};
 use proptest::prelude::*;
 
-use super::*;
-use crate::limits::SMALL_VALUE_BYTES_MAX;
+use super::{
+    write_admission::{BULK_ADMISSION_VERSION_MIN, BULK_UPDATES_PER_ADMISSION},
+    *,
+};
+use crate::limits::{BULK_RECORD_KEYS_MIN, SMALL_VALUE_BYTES_MAX};
 
 const CAPACITY: u64 = 4 << 20;
 /// The cache cannot hold this many keys, even if they do not exist.

@@ -9,6 +9,7 @@ use kvstore_types::{DecodeError, Timestamp};
 
 /// The metadata key under which the engine stores the [`ClockRecord`].
 pub(crate) const CLOCK_METADATA_KEY: &str = "clock";
+
 /// The clock state that is persisted alongside the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct ClockRecord {

@@ -12,10 +12,7 @@ use std::{
 use kvstore_storage::EngineError;
 
 use crate::{
-    commit::{
-        committer::{Committer, CommitterTask},
-        queue::EnqueueError,
-    },
+    commit::{committer::Committer, job::CommitterTask, queue::EnqueueError},
     util::stop_signal::StopSignal,
 };
 

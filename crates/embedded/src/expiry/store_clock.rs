@@ -145,8 +145,8 @@ impl StoreClock {
             }
         };
 
-        // Set the flag before the time changes, and clear it only afterward, so that `confirmed_time`
-        // never returns a time from which the clock could move back.
+        // Set the flag before the time changes, and clear it only afterward, so that
+        // `confirmed_time` never returns a time from which the clock could move back.
         self.may_rewind.fetch_or(next.is_on_probation(), Ordering::AcqRel);
         self.resume_after_step(step, now);
         self.may_rewind.store(next.is_on_probation(), Ordering::Release);

@@ -1,85 +1,55 @@
-//! The change feed, which lets each watcher read the log from its own cursor.
+//! The change feed, which lets each watcher read the log from its own cursor, without per-watcher
+//! queues. This file tracks the end of the feed as records are applied. Watchers use `read.rs`, and
+//! `registration.rs` once they have read everything.
 //!
-//! There are no per-watcher queues, because the cursor records how far a watcher has read. Watchers
-//! that keep up are served from memory (`latest.rs`), and the others from the log files. A watcher
-//! that has read everything sleeps until a matching change arrives, and then learns which records
-//! match (`waiters.rs`). The feed contains only applied changes and never splits a batch.
+//! A cursor has these fields:
 //!
-//! A watcher repeats these steps:
-//!
-//! 1. It calls `read` until a page has events or its cursor reaches the end of the feed.
-//! 2. At the end, it calls `register_watcher` and then `wait_until`.
-//! 3. After a wakeup, it passes the result of `matches` to its next `read`.
-//!
-//! In a cursor, `record` is the last record that was read completely, and `changes` counts the
-//! changes read from the next one. `run` is the *incarnation* (the ID of one run of the log's
-//! writer) of the last record that was read even partially, which tells apart records with the same
-//! number in different histories. `store` identifies the store that issued the cursor.
+//! - `store` identifies the store that issued the cursor.
+//! - `record` is the last record that was read completely.
+//! - `changes` counts the changes that were read from the next record.
+//! - `run` is the *incarnation* (the ID of one run of the log's writer) of the last record that was
+//!   read even partially. It tells apart records with the same number in different histories.
 
 mod applied;
 pub(crate) mod history;
+mod key_index;
 mod latest;
+mod matching_records;
 mod page;
+mod page_memory;
+mod prefix_watchers;
+mod read;
+mod record_matcher;
+mod registration;
 #[cfg(test)]
 mod tests;
 mod waiters;
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{path::Path, sync::Arc};
 
-use kvstore_storage::{Budget, EngineError, ReservedRead, mutant};
-use kvstore_types::{FeedCursor, FeedPage, FeedQuery};
+use kvstore_storage::{Budget, mutant};
+use kvstore_types::FeedCursor;
 use parking_lot::RwLock;
-use tokio::sync::oneshot::{self, error::TryRecvError};
 
-pub use self::waiters::MatchingRecords;
-pub(crate) use self::waiters::WatcherWakeup;
+pub use self::matching_records::MatchingRecords;
 use self::{
     applied::{AppliedRecord, cursor_after},
     history::ReadableLog,
     latest::LatestRecords,
-    page::FeedPageBuilder,
     waiters::FeedWaiters,
 };
 use super::{
     commit_record::CommitRecord,
     wal::{LogOffset, RecordId, WriteAheadLog},
 };
-use crate::{
-    engine::read_tier::ReadTier,
-    limits::{CHANGES_SLICE_MS_MAX, CHANGES_SLICE_RECORDS_MIN},
-};
 
 /// The change feed of one log.
 pub struct ChangeFeed {
     budget: Budget,
+    /// The log files, for the watchers that have fallen behind.
     history: Arc<dyn ReadableLog>,
     tail: RwLock<FeedTail>,
     opened_at: RecordId,
-}
-
-/// The range of records that are known to be applied.
-pub(crate) struct ReadableRange {
-    /// The number of the record before the first readable one.
-    pub(crate) after: u64,
-    pub(crate) end: FeedCursor,
-}
-
-impl ReadableRange {
-    /// Returns whether a cursor belongs to this store and lies within the range or exactly at its
-    /// end.
-    fn contains(&self, cursor: &FeedCursor) -> bool {
-        if cursor.store != self.end.store || cursor.record < self.after {
-            return false;
-        }
-
-        let is_end =
-            cursor.record == self.end.record && cursor.run == self.end.run && cursor.changes == 0;
-        is_end || cursor.record < self.end.record
-    }
 }
 
 /// The state at the end of the applied log.
@@ -89,57 +59,9 @@ struct FeedTail {
     /// entries up to this record, because they might be uncommitted entries that the snapshot
     /// replaced.
     snapshot_record: u64,
+    /// A cache of the newest records, for the watchers that keep up.
     latest: LatestRecords,
     waiters: FeedWaiters,
-}
-
-/// The registration of a watcher that has read everything. Dropping it unregisters the watcher.
-pub(crate) struct WatchRegistration {
-    feed: Arc<ChangeFeed>,
-    prefix: Box<str>,
-    id: u64,
-    /// The end of the feed when the wait began.
-    since: FeedCursor,
-    woken: oneshot::Receiver<WatcherWakeup>,
-}
-
-impl WatchRegistration {
-    /// Waits for a matching change. If the deadline passes or the feed closes, returns `Err` with
-    /// the cursor up to which nothing matched.
-    pub(crate) async fn wait_until(
-        &mut self,
-        deadline: tokio::time::Instant,
-    ) -> Result<WatcherWakeup, FeedCursor> {
-        if let Ok(woken) = tokio::time::timeout_at(deadline, &mut self.woken).await {
-            // A closed feed may still receive records without waking anyone, so the cursor must not
-            // advance.
-            return woken.map_err(|_| self.since);
-        }
-
-        // The deadline has passed, but a wakeup may have arrived just now. No further wakeup can be
-        // sent while this lock is held, so an empty channel proves that nothing matched up to the
-        // current end of the feed.
-        let tail = self.feed.tail.read();
-        match self.woken.try_recv() {
-            Ok(wakeup) => Ok(wakeup),
-            Err(TryRecvError::Empty) => Err(tail.end),
-            Err(TryRecvError::Closed) => Err(self.since),
-        }
-    }
-
-    /// Returns the positions of the matching records after the watcher has been woken.
-    pub(crate) fn matches(self) -> MatchingRecords {
-        let tail = self.feed.tail.read();
-        // A restart or shutdown of the feed discards the matches, and the watcher then skips
-        // nothing.
-        tail.waiters.matches(&self.prefix, self.id, tail.end).unwrap_or_default()
-    }
-}
-
-impl Drop for WatchRegistration {
-    fn drop(&mut self) {
-        self.feed.tail.write().waiters.remove(&self.prefix, self.id);
-    }
 }
 
 impl ChangeFeed {
@@ -248,107 +170,27 @@ impl ChangeFeed {
     pub fn close(&self) {
         self.tail.write().waiters.close();
     }
+}
 
-    /// Registers a watcher that has read everything. Returns `None` if there are records after its
-    /// cursor.
-    pub(crate) fn register_watcher(
-        self: &Arc<Self>,
-        query: &FeedQuery,
-    ) -> Option<WatchRegistration> {
-        let mut tail = self.tail.write();
-        if tail.end.record != query.after.record {
-            return None;
+/// The range of records that are known to be applied.
+pub(crate) struct ReadableRange {
+    /// The number of the record before the first readable one.
+    pub(crate) after: u64,
+    pub(crate) end: FeedCursor,
+}
+
+impl ReadableRange {
+    /// Returns whether a cursor belongs to this store and lies within the range or exactly at its
+    /// end.
+    fn contains(&self, cursor: &FeedCursor) -> bool {
+        if cursor.store != self.end.store || cursor.record < self.after {
+            return false;
         }
 
-        let (id, woken) = tail.waiters.add(&query.prefix);
-        Some(WatchRegistration {
-            feed: Arc::clone(self),
-            prefix: query.prefix.clone(),
-            id,
-            since: tail.end,
-            woken,
-        })
-    }
-
-    /// Reads the changes after the query's cursor. `matches` lets the read skip records that are
-    /// known not to match.
-    ///
-    /// # Errors
-    /// Returns [`EngineError::Purged`] if the cursor is no longer in the log or never was. Also
-    /// fails if a read fails or would block.
-    pub fn read(
-        &self,
-        query: &FeedQuery,
-        matches: &MatchingRecords,
-        tier: ReadTier,
-    ) -> Result<ReservedRead<FeedPage>, EngineError> {
-        let deadline = Instant::now() + Duration::from_millis(CHANGES_SLICE_MS_MAX);
-        self.read_until(query, matches, tier, deadline)
-    }
-
-    fn read_until(
-        &self,
-        query: &FeedQuery,
-        matches: &MatchingRecords,
-        tier: ReadTier,
-        deadline: Instant,
-    ) -> Result<ReservedRead<FeedPage>, EngineError> {
-        let (_, readable) = self.history();
-        if !readable.contains(&query.after) {
-            return Err(EngineError::Purged);
+        if cursor.record < self.end.record {
+            return true;
         }
-        let end = readable.end;
-
-        let mut next = query.after;
-        let mut page = FeedPageBuilder::new(&*self.history, &self.budget, query, tier);
-        while next.record < end.record && !page.is_full() {
-            let has_read_minimum = next.record >= query.after.record + CHANGES_SLICE_RECORDS_MIN;
-            if has_read_minimum && Instant::now() >= deadline {
-                break;
-            }
-
-            if let Some(skipped_to) = matches.skip(&next) {
-                next = skipped_to;
-                continue;
-            }
-
-            let cached = self.cached_record(next.record + 1);
-            match page.add_record(&next, cached) {
-                Ok(cursor) => next = cursor,
-                Err(error) => {
-                    // Return the events that were already read. The next read retries this record.
-                    let is_temporary =
-                        matches!(error, EngineError::WouldBlock | EngineError::OutOfMemory);
-                    if is_temporary && !page.events.is_empty() {
-                        break;
-                    }
-                    return Err(error);
-                }
-            }
-        }
-
-        // Use the canonical end cursor, which differs from `next` if the log continues in a new
-        // file.
-        let next = if next.record == end.record { end } else { next };
-        Ok(ReservedRead {
-            value: FeedPage { events: page.events, next },
-            reservation: page.reservation,
-        })
-    }
-
-    /// Returns a record if it is cached in memory.
-    fn cached_record(&self, number: u64) -> Option<Arc<AppliedRecord>> {
-        let tail = self.tail.read();
-        // `publish` caches records only for a limited time after the last renewal. Renewing takes
-        // the write lock, so renewing on every read would serialize all readers.
-        let needs_renewal = tail.latest.needs_renewal();
-        let cached_record = tail.latest.get(number);
-        drop(tail);
-
-        if needs_renewal {
-            self.tail.write().latest.renew();
-        }
-        cached_record
+        cursor.record == self.end.record && cursor.run == self.end.run && cursor.changes == 0
     }
 }
 

@@ -14,7 +14,7 @@
 //! the head, the collector's deletion of the parts, and every later write to `a`. The result has
 //! `a` as it was just before the deletion, and `into_keys` returns `a`.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 
 use kvstore_storage::PART_PREFIX;
 use kvstore_types::{Key, Revision};
@@ -24,18 +24,19 @@ use crate::log::commit_record::{KeyChange, NewState};
 /// The deletions to leave out, and the keys that they have turned out to delete.
 #[derive(Debug, Default)]
 pub struct DeletionFilter {
-    /// The revisions of the deletions, and whether each has deleted any key so far.
-    revisions: BTreeMap<Revision, bool>,
-    keys: HashSet<Key>,
+    /// The revisions of the deletions.
+    revisions: BTreeSet<Revision>,
+    /// Those of the revisions that have deleted a key so far.
+    matched_revisions: BTreeSet<Revision>,
+    deleted_keys: HashSet<Key>,
     /// The first deletion whose transaction also changed a paged collection. The replay leaves out
     /// that change, so undoing a later deletion could restore an outdated collection.
-    mixed: Option<Revision>,
+    first_mixed_transaction: Option<Revision>,
 }
 
 impl DeletionFilter {
     pub fn new(revisions: impl IntoIterator<Item = Revision>) -> Self {
-        let revisions = revisions.into_iter().map(|revision| (revision, false)).collect();
-        Self { revisions, ..Self::default() }
+        Self { revisions: revisions.into_iter().collect(), ..Self::default() }
     }
 
     /// Returns the deleted keys.
@@ -43,26 +44,26 @@ impl DeletionFilter {
     /// # Errors
     /// Returns a message if a revision deleted no key, or cannot be combined with the later ones.
     pub fn into_keys(self) -> Result<HashSet<Key>, String> {
-        if let Some((revision, _)) = self.revisions.iter().find(|(_, has_deleted)| !**has_deleted) {
+        if let Some(revision) = self.revisions.difference(&self.matched_revisions).next() {
             return Err(format!(
                 "revision {revision} deleted no key; use the `deleted_at` values from the server's log"
             ));
         }
 
-        if let Some(revision) = self.mixed
-            && self.revisions.keys().any(|later| *later > revision)
+        if let Some(revision) = self.first_mixed_transaction
+            && self.revisions.iter().any(|later| *later > revision)
         {
             return Err(format!(
                 "revision {revision} was a transaction with other writes; undo it separately"
             ));
         }
 
-        Ok(self.keys)
+        Ok(self.deleted_keys)
     }
 
     /// Forgets what the replay has found so far, because the replay starts again.
     pub(crate) fn restart(&mut self) {
-        *self = Self::new(self.revisions.keys().copied());
+        *self = Self::new(self.revisions.iter().copied());
     }
 
     /// Removes the deletions from the changes of a record. It also removes all later changes to the
@@ -73,17 +74,7 @@ impl DeletionFilter {
             return;
         }
 
-        // A record can hold several batches, and all changes of one batch have the same revision. A
-        // batch that deletes parts without any put comes from a garbage collector, because a
-        // client's change to a collection that still exists also stores the head.
-        let revisions_with_puts: HashSet<Revision> = changes
-            .iter()
-            .filter_map(|change| match &change.after {
-                NewState::Put(header, _) => Some(header.revision),
-                NewState::Deleted(_) | NewState::Expired => None,
-            })
-            .collect();
-
+        let revisions_with_puts = revisions_with_puts(changes);
         changes.retain(|change| {
             if change.key.as_str().starts_with(PART_PREFIX) {
                 self.admit_part_change(change, &revisions_with_puts)
@@ -104,38 +95,54 @@ impl DeletionFilter {
         // before it deleted the head. The whole transaction is left out, so the parts still match
         // the head.
         if let Some(revision) = change.batch_revision()
-            && self.revisions.contains_key(&revision)
+            && self.revisions.contains(&revision)
         {
-            self.mixed.get_or_insert(revision);
+            self.first_mixed_transaction.get_or_insert(revision);
             return false;
         }
 
         // Until the first deletion, the garbage collectors remove nothing that the undo needs.
-        if self.keys.is_empty() {
+        if self.deleted_keys.is_empty() {
             return true;
         }
 
-        // From then on, replay the changes of clients but not those of the garbage collectors.
-        match &change.after {
-            // A Redis key name that is too long for a key is also kept in a hidden entry. A
-            // collector retires that entry by giving it a TTL, so a put with a TTL is left out.
-            NewState::Put(header, _) => header.expires_at.is_none(),
-            // A delete comes from a client only if its batch also has a put.
-            NewState::Deleted(revision) => revisions_with_puts.contains(revision),
-            NewState::Expired => false,
-        }
+        is_client_change(change, revisions_with_puts)
     }
 
     /// Returns whether to replay a change to any other key. Records the key if the change is one of
     /// the deletions.
     fn admit_key_change(&mut self, KeyChange { key, after, .. }: &KeyChange) -> bool {
         if let NewState::Deleted(revision) = after
-            && let Some(has_deleted) = self.revisions.get_mut(revision)
+            && self.revisions.contains(revision)
         {
-            *has_deleted = true;
-            self.keys.insert(key.clone());
+            self.matched_revisions.insert(*revision);
+            self.deleted_keys.insert(key.clone());
         }
 
-        !self.keys.contains(key)
+        !self.deleted_keys.contains(key)
+    }
+}
+
+/// Returns the revisions of the batches that store any key. A record can hold several batches, and
+/// all changes of one batch have the same revision.
+fn revisions_with_puts(changes: &[KeyChange]) -> HashSet<Revision> {
+    let mut revisions = HashSet::new();
+    for change in changes {
+        if let NewState::Put(header, _) = &change.after {
+            revisions.insert(header.revision);
+        }
+    }
+    revisions
+}
+
+/// Returns whether a change to a hidden entry comes from a client instead of a garbage collector.
+fn is_client_change(change: &KeyChange, revisions_with_puts: &HashSet<Revision>) -> bool {
+    match &change.after {
+        // A Redis key name that is too long for a key is also kept in a hidden entry, which a
+        // collector retires by giving it a TTL.
+        NewState::Put(header, _) => header.expires_at.is_none(),
+        // A client's change to a collection also stores the head, whereas a collector only deletes.
+        NewState::Deleted(revision) => revisions_with_puts.contains(revision),
+        NewState::Expired => false,
     }
 }

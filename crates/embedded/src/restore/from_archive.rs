@@ -1,9 +1,5 @@
 //! Builds a data directory from an archive: the files of a snapshot, followed by the log records
-//! after that snapshot.
-//!
-//! Records are applied directly to the storage engine in bounded batches and are never written to a
-//! log. A restore therefore needs about as much disk space as the data, regardless of how much log
-//! it replays. This module must not know where the archive is stored.
+//! after that snapshot. This module must not know where the archive is stored.
 //!
 //! The caller uses an `ArchiveRestore` in this order:
 //!
@@ -15,48 +11,34 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
     time::Duration,
 };
 
 use kvstore_storage::{
-    BackupError, EngineError, LogRecord, OpenError, RestorePoint, RestoreSink,
-    permissions::chown_to_dir_owner,
+    BackupError, LogRecord, OpenError, RestorePoint, RestoreSink, permissions::chown_to_dir_owner,
 };
 use kvstore_types::Revision;
 
-use super::from_backup::{RestoreDestination, RestoredStore};
+use super::{
+    archive_replay::ArchiveReplay,
+    from_backup::{RestoreDestination, RestoredStore},
+};
 use crate::{
     config::{ChangeRetention, EmbeddedConfig},
     data_dir::{
         TokenPolicy,
-        identity::Lineage,
+        lineage::Lineage,
         open_errors::{startup_error, unusable},
     },
     engine::{
         Engine as _,
-        durable::{
-            DurableEngine,
-            database::{decode_tip, stored_tip},
-            read_only,
-        },
+        durable::{DurableEngine, read_only},
     },
-    entry_cache::key_state::CachedKeyState,
-    limits::{FLUSHES_MAX, RESTORED_REVISIONS_RANDOM_MAX},
-    log::{
-        commit_record::{CommitRecord, NewState},
-        wal::mark::AppliedPosition,
-    },
+    limits::RESTORED_REVISIONS_RANDOM_MAX,
+    log::wal::mark::AppliedPosition,
     restore::deletion_filter::DeletionFilter,
-    tables::{
-        StorageEngine, Table,
-        layout::{AppliedLogTip, POSITION_KEY},
-    },
-    write_back::write_set::WriteSet,
+    tables::StorageEngine,
 };
-
-/// Records are collected in memory up to this size before they are written to the storage engine.
-const BATCH_BYTES: usize = 16 << 20;
 
 /// A data directory that is being restored. Dropping it before [`finish`](Self::finish) removes
 /// everything that was written.
@@ -124,89 +106,15 @@ impl<T: StorageEngine> RestoreSink for ArchiveRestore<T> {
             None => self.replay.insert(ArchiveReplay::open(&self.target, &self.root)?),
         };
 
-        if record.id.number != replay.tip.record.number + 1 {
+        if record.id.number != replay.last_record() + 1 {
             return Err(io::Error::other(format!(
                 "record {} follows record {}, but records must be consecutive",
-                record.id.number, replay.tip.record.number
+                record.id.number,
+                replay.last_record()
             )));
         }
 
         replay.apply(record, &mut self.deletions).map_err(io::Error::other)
-    }
-}
-
-/// The open storage engine and the records that have not been written to it yet.
-struct ArchiveReplay<T> {
-    storage: T,
-    /// The last applied record, and the store's revision, timestamp and counters after that record.
-    tip: AppliedLogTip,
-    batch: WriteSet,
-}
-
-impl<T: StorageEngine> ArchiveReplay<T> {
-    fn open(target: &RestoreDestination, root: &Path) -> io::Result<Self> {
-        let config = EmbeddedConfig::new(root);
-        let predecessor = None;
-        let storage = T::open(&target.database(), &target.directory(), &config, predecessor)
-            .map_err(io::Error::other)?;
-        let tip = stored_tip(&storage).map_err(io::Error::other)?;
-        Ok(Self { storage, tip, batch: WriteSet::default() })
-    }
-
-    fn apply(
-        &mut self,
-        LogRecord { id, headers, values, .. }: &LogRecord,
-        deletions: &mut DeletionFilter,
-    ) -> Result<(), EngineError> {
-        // A Raft log entry that changed no data has no headers, and leaves the counters unchanged.
-        let mut record = if headers.is_empty() {
-            CommitRecord {
-                position: self.tip.position,
-                idempotency_bytes: self.tip.idempotency_bytes,
-                ..CommitRecord::default()
-            }
-        } else {
-            CommitRecord::decode(headers, values.clone())?
-        };
-
-        self.tip = AppliedLogTip {
-            position: record.position,
-            record: *id,
-            idempotency_bytes: record.idempotency_bytes,
-        };
-
-        deletions.apply(&mut record.keys);
-        self.batch.add_record(&record, self.tip);
-        for change in &record.keys {
-            let entry = match &change.after {
-                NewState::Put(header, value) => Some((*header, value.clone())),
-                NewState::Deleted(_) | NewState::Expired => None,
-            };
-            self.batch.add_key(change, Arc::new(CachedKeyState::new(id.number, entry)));
-        }
-
-        if self.batch.bytes() >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
-    }
-
-    fn write_batch(&mut self) -> Result<(), EngineError> {
-        self.storage.wait_for_capacity();
-        self.storage.write(&std::mem::take(&mut self.batch))
-    }
-
-    /// Makes all records durable. A flush can miss the last write if another flush was already
-    /// running, so the result is checked.
-    fn finish(mut self) -> Result<(), EngineError> {
-        self.write_batch()?;
-
-        for _ in 0..FLUSHES_MAX {
-            let wait_until_done = true;
-            self.storage.flush(wait_until_done)?;
-            let flushed = self.storage.get_flushed(Table::Meta, POSITION_KEY)?;
-            if decode_tip(flushed.as_deref())?.record == self.tip.record {
-                return Ok(());
-            }
-        }
-        Err(EngineError::Write("the restored records could not be flushed to disk".into()))
     }
 }
 

@@ -20,7 +20,9 @@ use crate::{
     data_dir::{
         current::{CurrentFile, FIRST_DATABASE},
         data_directory::{self, DataDirectory, RESTORING},
-        identity::{self, DirectoryOwner, Lineage, NewIdentity},
+        format::DirectoryOwner,
+        identity::{self, NewIdentity},
+        lineage::{Lineage, restored_line},
         lock,
         open_errors::unusable,
     },
@@ -131,7 +133,7 @@ impl RestoreDestination {
         File::open(self.database())?.sync_all()?;
 
         let id = self.identity.id.clone();
-        let source = identity::restored_line(from, end.position.revision);
+        let source = restored_line(from, end.position.revision);
         let text = format!("{}{source}{}", self.identity.text, lineage.lines());
 
         self.cleanup.publish(|| {

@@ -10,7 +10,8 @@ use crate::{
     data_dir::{
         current::{self, FIRST_DATABASE},
         data_directory::RESTORING,
-        identity::{DirectoryOwner, check_identity, foreign_files},
+        format::DirectoryOwner,
+        identity::{check_identity, foreign_files},
     },
     disk::reserve,
     engine::durable::read_only::ReadOnlyDatabase,

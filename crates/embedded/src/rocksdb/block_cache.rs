@@ -4,44 +4,34 @@
 //! memory. RocksDB's write buffers are charged to the block cache too. Up to its limit, the block
 //! cache always has space for the indexes and filters of the SST files, because a lookup would
 //! otherwise load several blocks instead of one.
-//!
-//! The cache is *squeezed* while it has given part of its memory to the entry cache. The entry
-//! cache then keeps the entries that lookups find, and their blocks would be evicted before anyone
-//! needs them again. Only a sample of the lookups therefore adds blocks, which is enough to bring
-//! in the indexes and filters.
-//!
-//! Three sizes are involved. `bytes_max` is the planned share, which never changes. The *limit* is
-//! the part of that share that the entry cache currently leaves. The *capacity*, which RocksDB
-//! enforces, is the limit minus the memory of the key filter.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rocksdb::{Cache, DB, LruCacheOptions};
 
-use super::column_families::{COLUMN_FAMILIES, property_sum};
+use super::sst_metadata::SstMetadataSize;
 
-/// `bytes_max` divided by this number is always available for data blocks.
-const DATA_BLOCKS_DIVISOR: u64 = 12;
 /// One in this many lookups adds its blocks to a squeezed cache.
 const LOOKUPS_PER_FILL: u32 = 16;
 
 pub(super) struct BlockCache {
     pub(super) cache: Cache,
+    /// The planned share of the memory budget, which never changes.
     bytes_max: u64,
     size: Mutex<BlockCacheSize>,
+    /// Whether the entry cache has borrowed part of `bytes_max`.
     is_squeezed: AtomicBool,
+    /// Counts the lookups while the cache is squeezed, in order to sample them.
     lookups: AtomicU32,
     /// The most memory that blocks have had since they were last dropped.
     peak_block_bytes: AtomicU64,
-    /// The size of all indexes and filters.
-    metadata_bytes: AtomicU64,
-    /// The size of the SST files when `metadata_bytes` was measured.
-    measured_table_bytes: AtomicU64,
+    metadata: SstMetadataSize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct BlockCacheSize {
+    /// The part of the planned share that the entry cache currently leaves.
     limit_bytes: u64,
     /// The part of the limit that the key filter uses.
     key_filter_bytes: u64,
@@ -67,8 +57,7 @@ impl BlockCache {
             is_squeezed: AtomicBool::new(false),
             lookups: AtomicU32::new(0),
             peak_block_bytes: AtomicU64::new(0),
-            metadata_bytes: AtomicU64::new(0),
-            measured_table_bytes: AtomicU64::new(0),
+            metadata: SstMetadataSize::default(),
         }
     }
 
@@ -82,9 +71,9 @@ impl BlockCache {
         // The write buffers count as pinned.
         let pinned_bytes = self.cache.get_pinned_usage() as u64;
         // RocksDB protects indexes and filters from data blocks in only half of the cache.
-        let metadata_bytes = 2 * self.metadata_bytes.load(Ordering::Relaxed);
+        let metadata_bytes = 2 * self.metadata.bytes();
 
-        key_filter_bytes + pinned_bytes + metadata_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR
+        key_filter_bytes + pinned_bytes + metadata_bytes + self.data_block_bytes_min()
     }
 
     pub(super) fn set_limit(&self, limit_bytes: u64) {
@@ -92,18 +81,18 @@ impl BlockCache {
         self.is_squeezed.store(is_squeezed, Ordering::Relaxed);
         self.resize(|size| size.limit_bytes = limit_bytes);
 
-        // Shrinking evicts scattered blocks, whose memory the allocator cannot return to the
-        // operating system. Once the blocks have shrunk considerably since their peak, drop the
-        // rest too, so that the entry cache really gets that memory.
-        let block_bytes = self.block_bytes();
-        let peak_bytes = self.peak_block_bytes.fetch_max(block_bytes, Ordering::Relaxed);
-        let has_lost_many_blocks = peak_bytes > block_bytes + self.bytes_max / DATA_BLOCKS_DIVISOR;
-        if is_squeezed && has_lost_many_blocks {
+        let lost_block_bytes = self.block_bytes_lost_since_peak();
+        if is_squeezed && lost_block_bytes > self.data_block_bytes_min() {
+            // Shrinking evicts scattered blocks, whose memory the allocator cannot return to the
+            // operating system. Drop the others too, so that the entry cache really gets memory.
             self.drop_data_blocks();
         }
     }
 
     /// Returns whether the next lookup of a key should add its blocks to the cache.
+    ///
+    /// A squeezed cache would evict most blocks before their next use, because the entry cache
+    /// keeps what lookups find. A sample of the lookups is enough to load the indexes and filters.
     pub(super) fn admits_lookup(&self) -> bool {
         if !self.is_squeezed.load(Ordering::Relaxed) {
             return true;
@@ -125,17 +114,8 @@ impl BlockCache {
     }
 
     /// Measures the indexes and filters again if the SST files have grown or shrunk noticeably.
-    /// Measuring visits every file while it holds RocksDB's lock.
     pub(super) fn measure_metadata(&self, db: &DB) {
-        let table_bytes = property_sum(db, "rocksdb.live-sst-files-size");
-        let measured = self.measured_table_bytes.load(Ordering::Relaxed);
-        if table_bytes.abs_diff(measured) <= measured / 16 {
-            return;
-        }
-
-        let bytes = COLUMN_FAMILIES.iter().filter_map(|name| metadata_bytes(db, name)).sum();
-        self.metadata_bytes.store(bytes, Ordering::Relaxed);
-        self.measured_table_bytes.store(table_bytes, Ordering::Relaxed);
+        self.metadata.refresh(db);
     }
 
     fn resize(&self, change: impl FnOnce(&mut BlockCacheSize)) {
@@ -148,12 +128,23 @@ impl BlockCache {
         }
     }
 
+    /// Returns the memory that is always available for data blocks.
+    const fn data_block_bytes_min(&self) -> u64 {
+        self.bytes_max / 12
+    }
+
+    /// Updates the peak of the blocks' memory, and returns how far they are below it now.
+    fn block_bytes_lost_since_peak(&self) -> u64 {
+        let block_bytes = self.block_bytes();
+        let peak_bytes = self.peak_block_bytes.fetch_max(block_bytes, Ordering::Relaxed);
+        peak_bytes.saturating_sub(block_bytes)
+    }
+
     /// Evicts all data blocks, to return their memory to the operating system. Evicting only some
     /// blocks leaves holes in the allocator's pages, which only other blocks can use.
     fn drop_data_blocks(&self) {
         let size = self.size.lock();
-        let kept_bytes =
-            self.cache.get_pinned_usage() as u64 + self.metadata_bytes.load(Ordering::Relaxed);
+        let kept_bytes = self.cache.get_pinned_usage() as u64 + self.metadata.bytes();
         // Shrinking the cache for a moment forces the eviction. Indexes and filters are evicted
         // last.
         self.set_capacity(kept_bytes.min(size.capacity()));
@@ -174,26 +165,10 @@ impl BlockCache {
 }
 
 impl BlockCacheSize {
+    /// Returns the size that RocksDB enforces.
     const fn capacity(self) -> u64 {
         self.limit_bytes.saturating_sub(self.key_filter_bytes)
     }
-}
-
-/// Returns the size of a column family's indexes and filters, or `None` if a file is unreadable.
-fn metadata_bytes(db: &DB, column_family: &str) -> Option<u64> {
-    let family = db.cf_handle(column_family)?;
-    let properties = db.property_value_cf(family, "rocksdb.aggregated-table-properties").ok()??;
-
-    let index_bytes = table_property(&properties, "index block size")?;
-    let filter_bytes = table_property(&properties, "filter block size")?;
-    Some(index_bytes + filter_bytes)
-}
-
-/// Finds a number in a list of the form `name=1; other name=2`.
-fn table_property(properties: &str, name: &str) -> Option<u64> {
-    let property = properties.split("; ").find(|property| property.starts_with(name))?;
-    let (_, value) = property.rsplit_once('=')?;
-    value.parse().ok()
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The RocksDB settings of each column family. `ENTRIES` is the main column family, with one row for
-//! each key, and `VALUES` holds the values that are too large for that row.
+//! The RocksDB settings of each column family. `ENTRIES` is the main column family, with one row
+//! for each key, and `VALUES` holds the values that are too large for that row.
 
 use kvstore_storage::MemoryPlan;
 use rocksdb::{

@@ -1,8 +1,8 @@
 //! Runs the manual compactions that reclaim disk space, and checks before each one that it is safe
 //! and fits on the disk. `sweep.rs` and `relocation.rs` decide which key ranges to compact.
 //!
-//! Rows are stored in SST files, and large values in *blob files*. *Room* is the free disk space that
-//! is left for copying blobs after the next compaction's SST files and a safety margin.
+//! Rows are stored in SST files, and large values in *blob files*. *Room* is the free disk space
+//! that is left for copying blobs after the next compaction's SST files and a safety margin.
 
 use std::{
     fs,
@@ -22,7 +22,7 @@ use super::{
     file_set::FileSet,
     working_space::WorkingSpace,
 };
-use crate::{data_dir::identity::DirectoryOwner, disk::reserve, util::stop_signal::StopSignal};
+use crate::{data_dir::format::DirectoryOwner, disk::reserve, util::stop_signal::StopSignal};
 
 pub(super) struct Compactor {
     pub(super) db: Arc<DB>,
@@ -81,7 +81,7 @@ impl Compactor {
 
     fn measure_room(&self, files: &FileSet) -> Option<u64> {
         let unflushed = property_sum(&self.db, MEMTABLE_BYTES);
-        self.space.room_beside(files, self.space.free_bytes().saturating_sub(unflushed))
+        self.space.room_for_blobs(files, self.space.free_bytes().saturating_sub(unflushed))
     }
 
     /// Moves a key range to the last level. A bound of `None` leaves that end of the range open.
@@ -149,9 +149,9 @@ impl Compactor {
             return self.corruption.record(error);
         }
 
-        let had_corrupt_table = self.damage.has_tables();
+        let had_corrupt_table = self.damage.has_corrupt_table();
         self.damage.record(&self.db, error, value_key);
-        if self.damage.has_tables() != had_corrupt_table {
+        if self.damage.has_corrupt_table() != had_corrupt_table {
             // The next flush could start a compaction before the next measurement.
             self.space.update(&self.db, &self.damage);
         }

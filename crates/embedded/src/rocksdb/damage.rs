@@ -2,40 +2,30 @@
 //! all writes once a compaction has read corrupt data (`corruption.rs`).
 //!
 //! - A value in a blob file is read only by a *relocation*, the compaction that copies live values
-//!   to new blob files (`relocation.rs`). A relocation checks its files first, and is suspended until
-//!   each corrupt value has been deleted or overwritten.
+//!   to new blob files (`relocation.rs`). A relocation checks its files first, and is suspended
+//!   until each corrupt value has been deleted or overwritten.
 //! - An SST file is read by every compaction of its keys, and cannot be repaired. The compactions of
 //!   its column family are therefore paused. The file `DAMAGED` keeps them paused after a restart.
 
 use std::{
     collections::BTreeSet,
-    fs, io,
-    os::unix::fs::MetadataExt as _,
+    io,
     path::{Path, PathBuf},
 };
 
-use kvstore_storage::{CompactionError, owner_record_of};
-use kvstore_types::Key;
+use kvstore_storage::CompactionError;
 use parking_lot::Mutex;
-use rocksdb::{DB, Error, IteratorMode, ReadOptions};
+use rocksdb::{DB, Error, IteratorMode};
 
 use super::{
     blob_checksums,
-    column_families::VALUES,
-    column_family_options::BLOB_BYTES_MIN,
+    blob_values::{blob_value_key, read_value, uncached, visible_key},
     corruption::data_file_in_error,
+    damage_marker::{load_corrupt_tables, save_corrupt_tables},
     errors::is_corruption,
     file_set::{BlobFile, FileSet},
 };
-use crate::{
-    limits::DAMAGED_VALUES_MAX,
-    tables::layout::{EntryRecord, parse_value_key, value_key},
-    util::stop_signal::StopSignal,
-};
-
-/// Each line names an SST file and the time of its last change, so it does not apply to a file that
-/// has been replaced with an intact copy.
-const MARKER: &str = "DAMAGED";
+use crate::{limits::DAMAGED_VALUES_MAX, util::stop_signal::StopSignal};
 
 pub(super) struct KnownDamage {
     dir: PathBuf,
@@ -47,13 +37,8 @@ pub(super) struct KnownDamage {
 
 impl KnownDamage {
     pub(super) fn load(dir: &Path) -> Self {
-        let marker = fs::read_to_string(dir.join(MARKER)).unwrap_or_default();
-        let tables = marker.split_inclusive('\n').filter_map(|line| {
-            let (name, _) = line.split_once(' ')?;
-            let is_same_file = marker_line(dir, name)? == line;
-            is_same_file.then(|| name.to_owned())
-        });
-        Self { dir: dir.to_owned(), values: Mutex::default(), tables: Mutex::new(tables.collect()) }
+        let tables = Mutex::new(load_corrupt_tables(dir));
+        Self { dir: dir.to_owned(), values: Mutex::default(), tables }
     }
 
     /// Records an error if it shows corruption. `value_key` is set if it comes from a read of one
@@ -77,7 +62,8 @@ impl KnownDamage {
         let is_new = self.tables.lock().insert(file.to_owned());
         if is_new {
             tracing::error!(%error, "found a corrupt data file; see `kvstore health`");
-            self.save_tables();
+            let tables = self.tables.lock().clone();
+            save_corrupt_tables(&self.dir, &tables);
         }
     }
 
@@ -92,13 +78,6 @@ impl KnownDamage {
         if is_new {
             tracing::error!(key = visible_key(db, stored_key), %error, "found a corrupt value");
         }
-    }
-
-    fn save_tables(&self) {
-        let tables = self.tables.lock().clone();
-        let lines: String = tables.iter().filter_map(|name| marker_line(&self.dir, name)).collect();
-        // If the marker is lost, the compaction only finds the corruption again.
-        let _ = fs::write(self.dir.join(MARKER), lines);
     }
 
     /// Describes the corruption and its remedy. The text names no key, because the health endpoint
@@ -123,7 +102,7 @@ impl KnownDamage {
         )
     }
 
-    pub(super) fn has_tables(&self) -> bool {
+    pub(super) fn has_corrupt_table(&self) -> bool {
         !self.tables.lock().is_empty()
     }
 
@@ -135,7 +114,10 @@ impl KnownDamage {
 
     /// Fails if a value or file is known to be corrupt.
     pub(super) fn check(&self) -> Result<(), CompactionError> {
-        self.description().map_or(Ok(()), |damage| Err(CompactionError::Damaged(damage)))
+        match self.description() {
+            Some(damage) => Err(CompactionError::Damaged(damage)),
+            None => Ok(()),
+        }
     }
 
     /// Forgets the values and files that are gone.
@@ -193,40 +175,4 @@ impl KnownDamage {
 
         self.check()
     }
-}
-
-/// Returns the storage key of an entry's value if the value is large enough for a blob file. An
-/// invalid entry yields `None`, because no value can be located from it.
-fn blob_value_key(key: &[u8], record: &[u8]) -> Option<Vec<u8>> {
-    let key = Key::from_stored(key).ok()?;
-    let header = EntryRecord::decode(record).ok()?.header;
-    (header.value_len >= BLOB_BYTES_MIN).then(|| value_key(&key, header.revision))
-}
-
-/// Returns the key that a user must delete, which for an element is the key of its collection.
-fn visible_key(db: &DB, stored_key: &[u8]) -> Option<String> {
-    let (key, _) = parse_value_key(stored_key).ok()?;
-    let Some(owner) = owner_record_of(key.as_str()) else { return Some(key.as_str().to_owned()) };
-
-    // The value of a collection's owner record is the key of the collection.
-    let record = db.get_pinned(owner).ok()??;
-    let collection_key = EntryRecord::decode(&record).ok()?.inline?;
-    Some(String::from_utf8_lossy(collection_key).into_owned())
-}
-
-/// Returns the line of the marker file for an SST file, or `None` if the SST file is gone.
-fn marker_line(dir: &Path, name: &str) -> Option<String> {
-    let file = fs::metadata(dir.join(name)).ok()?;
-    Some(format!("{name} {}.{:09}\n", file.mtime(), file.mtime_nsec()))
-}
-
-fn read_value(db: &DB, stored_key: &[u8]) -> Result<(), Error> {
-    let Some(values) = db.cf_handle(VALUES) else { return Ok(()) };
-    db.get_pinned_cf_opt(values, stored_key, &uncached()).map(drop)
-}
-
-fn uncached() -> ReadOptions {
-    let mut options = ReadOptions::default();
-    options.fill_cache(false);
-    options
 }

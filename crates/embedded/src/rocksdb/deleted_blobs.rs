@@ -1,6 +1,6 @@
 //! Estimates how much space deleted values still occupy in *blob files*, which hold large values.
-//! RocksDB does not report this before a compaction, and `sweep.rs` needs it to decide whether one is
-//! worthwhile.
+//! RocksDB does not report this before a compaction, and `sweep.rs` needs it to decide whether one
+//! is worthwhile.
 
 use kvstore_types::Key;
 use rocksdb::DB;
@@ -11,7 +11,8 @@ use super::{
     file_set::FileSet,
 };
 use crate::{
-    limits::DELETED_VALUE_SAMPLES_MAX, tables::layout::EntryRecord, write_back::write_set::WriteSet,
+    limits::DELETED_VALUE_SAMPLES_MAX, tables::entry_record::EntryRecord,
+    write_back::write_set::WriteSet,
 };
 
 /// Estimates the blob space that deletions before this startup will free. The sizes of those values

@@ -1,14 +1,15 @@
-//! Migrates a database from data format 1, which uses RocksDB's own write-ahead log, when it is first
-//! opened. Startup takes three steps:
+//! Migrates a database from data format 1, which uses RocksDB's own write-ahead log, when it is
+//! first opened. Startup takes three steps:
 //!
-//! 1. `prepare` fails if RocksDB would silently drop acknowledged writes (`loss_check.rs`), and saves
-//!    the parts of the log that will not be replayed (`quarantine.rs`).
+//! 1. `prepare` fails if RocksDB would silently drop acknowledged writes (`loss_check.rs`), and
+//!    saves the parts of the log that will not be replayed (`quarantine.rs`).
 //! 2. RocksDB opens the database, which replays and deletes its log.
 //! 3. `convert` rewrites the records that differ in later formats (`migration.rs`).
 //!
 //! The *position record*, which stores the last revision, is rewritten last, and its format shows
 //! whether a migration is needed. An interrupted migration is therefore repeated.
 
+mod fragment;
 mod log;
 mod loss_check;
 mod migration;
@@ -36,12 +37,12 @@ use super::{
 use crate::{
     data_dir::{
         data_directory::DataDirectory,
-        identity::DATA_FORMAT,
+        format::DATA_FORMAT,
         open_errors::{startup_error, unusable},
     },
     disk::small_files::write_atomically,
     log::wal::mark,
-    tables::layout::{AppliedLogTip, POSITION_KEY},
+    tables::{applied_tip::AppliedLogTip, layout::POSITION_KEY},
 };
 
 /// Checks a database's RocksDB log, if it has one, before RocksDB replays and deletes it. Then

@@ -3,6 +3,7 @@
 
 mod backpressure;
 mod blob_checksums;
+mod blob_values;
 mod block_cache;
 mod check;
 mod column_families;
@@ -11,6 +12,7 @@ mod compaction_throttle;
 mod compactor;
 mod corruption;
 mod damage;
+mod damage_marker;
 mod deleted_blobs;
 mod errors;
 mod file_set;
@@ -25,6 +27,7 @@ mod reclaim_schedule;
 mod reclaim_urgency;
 mod relocation;
 mod sst_file_options;
+mod sst_metadata;
 mod stats;
 mod storage;
 mod sweep;

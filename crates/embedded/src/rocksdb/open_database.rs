@@ -1,5 +1,5 @@
-//! The steps with which `storage.rs` opens a RocksDB database, including one that has a corrupt file
-//! or an old data format.
+//! The steps with which `storage.rs` opens a RocksDB database, including one that has a corrupt
+//! file or an old data format.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     config::EmbeddedConfig,
-    data_dir::{data_directory::DataDirectory, identity::DirectoryOwner, open_errors::file_error},
+    data_dir::{data_directory::DataDirectory, format::DirectoryOwner, open_errors::file_error},
 };
 
 pub(super) fn has_data_files(path: &Path) -> Result<bool, OpenError> {
@@ -33,7 +33,7 @@ pub(super) fn create_resources(
 ) -> Result<SharedResources, OpenError> {
     let mut files = SstFileOptions::detect(directory.root(), config.memory);
     // RocksDB would reject all writes once a compaction had read a corrupt SST file.
-    if damage.has_tables() {
+    if damage.has_corrupt_table() {
         files.starts_paused = true;
     }
     SharedResources::new(config.memory, files).map_err(open_error)

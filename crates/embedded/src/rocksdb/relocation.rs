@@ -1,9 +1,9 @@
-//! A *relocation* copies the live values out of the oldest *blob files*, which hold large values, so
-//! that RocksDB can delete those files. `reclaim.rs` selects the files.
+//! A *relocation* copies the live values out of the oldest *blob files*, which hold large values,
+//! so that RocksDB can delete those files. `reclaim.rs` selects the files.
 //!
-//! It uses RocksDB's blob garbage collection, which moves a value when a compaction rewrites the SST
-//! file (*table*) that refers to it. That feature is off at all other times, because it copies values
-//! even if nothing was deleted or there is too little free space.
+//! It uses RocksDB's blob garbage collection, which moves a value when a compaction rewrites the
+//! SST file (*table*) that refers to it. That feature is off at all other times, because it copies
+//! values even if nothing was deleted or there is too little free space.
 
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,7 @@ use super::{
     sweep::ignore_progress,
 };
 use crate::{
-    data_dir::identity::DirectoryOwner,
+    data_dir::format::DirectoryOwner,
     limits::{RELOCATION_BYTES_MAX, RELOCATION_BYTES_MIN},
 };
 

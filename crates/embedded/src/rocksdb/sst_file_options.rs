@@ -1,5 +1,5 @@
-//! Derives the size of SST files and the parallelism of compactions from the machine's cores, memory
-//! and disk space. `options.rs` passes the result to RocksDB.
+//! Derives the size of SST files and the parallelism of compactions from the machine's cores,
+//! memory and disk space. `options.rs` passes the result to RocksDB.
 
 use std::path::Path;
 
@@ -15,6 +15,7 @@ use crate::{
 
 /// Each concurrent compaction needs working space, which must stay a small share of the disk.
 const FREE_BYTES_PER_COMPACTION: u64 = 32 << 30;
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SstFileOptions {
     /// The number of threads into which a compaction of level 0 is divided.

@@ -1,8 +1,8 @@
 //! A *sweep* frees the space of deleted rows in one column family. `reclaim.rs` starts the sweeps.
 //!
 //! A deletion only writes a *tombstone*. A sweep compacts the tombstones into RocksDB's last level,
-//! which drops the deleted rows from the SST files (*tables*). It also drops the *blob files*, which
-//! hold large values, that have no live value left.
+//! which drops the deleted rows from the SST files (*tables*). It also drops the *blob files*,
+//! which hold large values, that have no live value left.
 
 use std::sync::atomic::Ordering;
 

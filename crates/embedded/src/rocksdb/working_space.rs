@@ -41,8 +41,7 @@ pub(super) struct WorkingSpace {
     /// The configured minimum of free space, from which the threshold for new data is computed.
     floor_bytes: u64,
     pub(super) sizes: CompactionSizes,
-    /// The column families whose compactions are paused.
-    paused: Mutex<Vec<&'static str>>,
+    paused: Mutex<PausedFamilies>,
     /// The space that the largest next compaction of any column family needs, as last measured.
     compaction_bytes: AtomicU64,
     /// The size of the blobs that `relocation.rs` is relocating.
@@ -58,7 +57,7 @@ impl WorkingSpace {
             path,
             floor_bytes,
             sizes: files.sizes(),
-            paused: Mutex::new(paused),
+            paused: Mutex::new(PausedFamilies(paused)),
             compaction_bytes: AtomicU64::new(0),
             relocation_bytes: AtomicU64::new(0),
             backlog_percent: AtomicU64::new(0),
@@ -74,29 +73,40 @@ impl WorkingSpace {
 
         // Each `FileSet` lists the SST files and blob files of one column family.
         for files in &FileSet::read_all(db) {
-            // A blob file is freed only after all of its live values have been copied.
-            let blob_bytes = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
-            largest_compaction = largest_compaction.max(self.input_bytes(files) + blob_bytes);
+            largest_compaction = largest_compaction.max(self.needed_bytes(files));
             backlog = backlog.max(files.level_0_compaction_bytes());
 
-            // A column family is paused if its next compaction does not fit. A corrupt SST file
-            // also pauses it, because RocksDB rejects all writes once a compaction has read corrupt
-            // data.
-            let must_pause = self.room_beside(files, free).is_none() || damage.affects(files);
-            set_paused(db, &mut paused, files.family, must_pause);
+            // RocksDB rejects all writes once a compaction has read a corrupt SST file.
+            let fits = self.room_for_blobs(files, free).is_some();
+            if fits && !damage.affects(files) {
+                paused.resume(db, files.family);
+            } else {
+                paused.pause(db, files.family);
+            }
         }
 
-        // The backlog is the input of the next level 0 compaction, and may use a quarter of the
-        // free space. Level 0 and the base level can each reach the base size before a compaction
-        // starts, so a limit below twice that size could throttle writes with no compaction due.
-        let backlog_max = (free / 4).max(2 * self.sizes.base_level_bytes);
-        self.backlog_percent.store(100 * backlog / backlog_max, Ordering::Relaxed);
+        self.backlog_percent.store(100 * backlog / self.backlog_bytes_max(free), Ordering::Relaxed);
         self.compaction_bytes.store(largest_compaction, Ordering::Relaxed);
+    }
+
+    /// Returns the space that the next compaction of a column family may need.
+    fn needed_bytes(&self, files: &FileSet) -> u64 {
+        // A blob file is freed only after all of its live values have been copied.
+        let largest_blob_file = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
+        self.input_bytes(files) + largest_blob_file
+    }
+
+    /// Returns the input size of a level 0 compaction (the *backlog*) at which writes are
+    /// throttled.
+    fn backlog_bytes_max(&self, free: u64) -> u64 {
+        // Level 0 and the base level can each reach the base size before a compaction starts, so a
+        // limit below twice that size could throttle writes with no compaction due.
+        (free / 4).max(2 * self.sizes.base_level_bytes)
     }
 
     /// Returns how much of `free` the next compaction of these SST files would leave for blobs, or
     /// `None` if that compaction does not fit.
-    pub(super) fn room_beside(&self, files: &FileSet, free: u64) -> Option<u64> {
+    pub(super) fn room_for_blobs(&self, files: &FileSet, free: u64) -> Option<u64> {
         let input = self.input_bytes(files);
         // The output omits the estimated share of rows that tombstones have deleted.
         let output = input - files.deleted_share(input, files.tombstones());
@@ -131,18 +141,21 @@ impl WorkingSpace {
     }
 }
 
-/// Pauses or resumes the automatic compactions of a column family, unless `paused` shows that they
-/// are already in that state.
-fn set_paused(db: &DB, paused: &mut Vec<&'static str>, family: &'static str, must_pause: bool) {
-    let is_paused = paused.contains(&family);
-    if must_pause == is_paused {
-        return;
+/// The column families whose automatic compactions are paused.
+struct PausedFamilies(Vec<&'static str>);
+
+impl PausedFamilies {
+    fn pause(&mut self, db: &DB, family: &'static str) {
+        if !self.0.contains(&family) {
+            set_option(db, family, "disable_auto_compactions", true);
+            self.0.push(family);
+        }
     }
 
-    set_option(db, family, "disable_auto_compactions", must_pause);
-    if must_pause {
-        paused.push(family);
-    } else {
-        paused.retain(|other| *other != family);
+    fn resume(&mut self, db: &DB, family: &'static str) {
+        if self.0.contains(&family) {
+            set_option(db, family, "disable_auto_compactions", false);
+            self.0.retain(|other| *other != family);
+        }
     }
 }

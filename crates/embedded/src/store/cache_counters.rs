@@ -50,4 +50,16 @@ impl CacheCounters {
             self.misses.increment(misses as u64);
         }
     }
+
+    /// Counts a read of one key that the entry cache has served.
+    #[inline]
+    pub(super) fn record_hit(&self) {
+        self.record(1, 0);
+    }
+
+    /// Counts a read of one key that the entry cache lacked.
+    #[inline]
+    pub(super) fn record_miss(&self) {
+        self.record(1, 1);
+    }
 }

@@ -52,6 +52,33 @@ impl<E: Engine> EmbeddedStore<E> {
         let reads = EngineReader::start(Arc::clone(&engine))?;
         Ok(Arc::new(Self { engine, reads, writer }))
     }
+
+    /// Saves the clock and flushes the engine, so that the next startup has no log to replay.
+    async fn flush_before_exit(&self) -> Result<(), StoreError> {
+        let engine = Arc::clone(&self.engine);
+        let time = Arc::clone(&self.writer.time);
+        let has_failed = self.writer.committer.failure().is_some();
+        let flush = tokio::task::spawn_blocking(move || {
+            if !has_failed {
+                let saved = time.save_before_shutdown(&*engine);
+                if let Err(error) = saved {
+                    tracing::debug!(%error, "could not persist the clock state");
+                }
+            }
+            engine.flush()
+        });
+
+        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
+            Ok(Ok(flushed)) => {
+                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
+            }
+            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
+            Err(_) => {
+                Err(RejectionReason::StoreFailed
+                    .caused_by("the final flush did not finish in time"))
+            }
+        }
+    }
 }
 
 #[async_trait]
@@ -205,29 +232,7 @@ impl<E: Engine> Store for EmbeddedStore<E> {
             changes.close();
         }
 
-        let engine = Arc::clone(&self.engine);
-        let time = Arc::clone(&self.writer.time);
-        let has_failed = self.writer.committer.failure().is_some();
-        let flush = tokio::task::spawn_blocking(move || {
-            if !has_failed {
-                let saved = time.save_before_shutdown(&*engine);
-                if let Err(error) = saved {
-                    tracing::debug!(%error, "could not persist the clock state");
-                }
-            }
-            engine.flush()
-        });
-
-        match timeout(Duration::from_millis(CLOSE_MS_MAX), flush).await {
-            Ok(Ok(flushed)) => {
-                flushed.map_err(|error| RejectionReason::StoreFailed.caused_by(error))
-            }
-            Ok(Err(panicked)) => Err(RejectionReason::StoreFailed.caused_by(panicked)),
-            Err(_) => {
-                Err(RejectionReason::StoreFailed
-                    .caused_by("the final flush did not finish in time"))
-            }
-        }
+        self.flush_before_exit().await
     }
 
     async fn failed(&self) -> String {

@@ -1,68 +1,22 @@
-//! A small thread pool for disk reads, which keeps async workers from blocking.
-//!
-//! - **Threads are woken one at a time**, and each one wakes the next if reads are still queued. A
-//!   wakeup costs about as much as a read from the page cache, and a busy thread may finish the
-//!   queued work before the woken thread runs.
-//! - **The most recently idle thread is woken first.** A sequential scan then stays on one thread
-//!   with warm caches, instead of leaving allocator memory behind on every thread.
-//! - **A thread is replaced after a large read.** The allocator would otherwise keep that memory,
-//!   even after the response is sent, until the thread allocates again or exits.
-//! - **The queue uses adaptive LIFO.** Reads are served in order until callers start to time out.
-//!   Newer reads then go first, because the oldest read would probably be abandoned before it
-//!   completes.
+//! Runs disk reads on a small thread pool (`pool.rs`), which keeps async workers from blocking.
 //!
 //! The pool does not depend on any engine. Each read owns what it needs, so an idle thread never
 //! keeps a data directory open.
 
+mod pool;
+mod queue;
+
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::try_join_all;
-use kvstore_storage::{
-    EngineError, RejectionReason, StoreError,
-    limits::{READ_QUEUE_MAX, READ_WAIT_MS_MAX},
-};
-use parking_lot::{Condvar, Mutex};
+use kvstore_storage::{EngineError, RejectionReason, StoreError, limits::READ_WAIT_MS_MAX};
 use tokio::{sync::oneshot, time::timeout};
 
-use crate::{
-    limits::{DIVIDED_LOOKUP_KEYS_MIN, DIVIDED_LOOKUP_THREADS_MAX},
-    util::fifo::Fifo,
-};
-
-/// A read job. It returns the number of bytes that it loaded.
-type ReadJob = Box<dyn FnOnce() -> u64 + Send>;
-
-/// A thread is replaced after reading more than this. A page of small entries is below the limit,
-/// so a scan stays on one thread.
-const LARGE_READ_BYTES: u64 = 4 << 20;
-/// How many reads are served newest first for each abandoned read.
-const LIFO_READS_PER_ABANDONED: usize = 4;
-/// In LIFO mode, one in this many reads is still taken from the front of the queue, so that a
-/// patient caller does not starve.
-const FIFO_INTERVAL: usize = 16;
+use self::{pool::Pool, queue::ReadJob};
+use crate::limits::{DIVIDED_LOOKUP_KEYS_MIN, DIVIDED_LOOKUP_THREADS_MAX};
 
 /// A fixed number of reader threads and their queue.
-pub(crate) struct ReaderThreads(Arc<PoolState>);
-
-#[derive(Default)]
-struct PoolState {
-    state: Mutex<ReaderThreadQueue>,
-}
-
-#[derive(Default)]
-struct ReaderThreadQueue {
-    jobs: Fifo<ReadJob>,
-    /// The idle threads, with the most recently idle one last. Waking a thread removes it from this
-    /// list.
-    asleep: Vec<Arc<Condvar>>,
-    /// Whether a thread has been woken but is not running yet.
-    waking: bool,
-    /// How many more reads to serve newest first.
-    lifo_reads: usize,
-    /// Counts the dequeue attempts modulo [`FIFO_INTERVAL`].
-    dequeue_count: usize,
-    stopped: bool,
-}
+pub(crate) struct ReaderThreads(Arc<Pool>);
 
 impl ReaderThreads {
     pub(crate) fn start(name: &str, threads: usize) -> std::io::Result<Self> {
@@ -82,12 +36,12 @@ impl ReaderThreads {
     ) -> Result<T, StoreError> {
         let (reply, result) = oneshot::channel();
         let number = self.0.enqueue(read_job(read, size, reply))?;
-        let mut slot = QueuedReadHandle { shared: &self.0, number: Some(number) };
+        let mut handle = QueuedReadHandle { pool: &self.0, number: Some(number) };
 
         let received = timeout(Duration::from_millis(READ_WAIT_MS_MAX), result).await;
         if received.is_ok() {
             // The read has left the queue, so dropping the handle must not count it as abandoned.
-            slot.number = None;
+            handle.number = None;
         }
 
         match received {
@@ -107,22 +61,29 @@ impl ReaderThreads {
     ) -> Result<Vec<T>, StoreError> {
         let count = keys.len();
         let useful_threads = (count / DIVIDED_LOOKUP_KEYS_MIN).min(DIVIDED_LOOKUP_THREADS_MAX);
-        let threads = useful_threads.min(self.0.state.lock().idle_threads()).max(1);
+        let idle_threads = self.0.state.lock().idle_threads();
+        let threads = useful_threads.min(idle_threads).max(1);
 
         let shared = Arc::new((keys, look_up));
         let parts = (0..threads).map(|part| {
-            let range = count * part / threads..count * (part + 1) / threads;
+            let start = count * part / threads;
+            let end = count * (part + 1) / threads;
             let shared = Arc::clone(&shared);
-            let unmeasured_size = |_: &T| 0;
             self.run(unmeasured_size, move || {
                 let (keys, look_up) = &*shared;
-                let part_keys = keys.get(range).ok_or_else(|| {
+                let part_keys = keys.get(start..end).ok_or_else(|| {
                     EngineError::Read("a part of a lookup is out of range".into())
                 })?;
                 look_up(part_keys)
             })
         });
         try_join_all(parts).await
+    }
+}
+
+impl Drop for ReaderThreads {
+    fn drop(&mut self) {
+        self.0.stop();
     }
 }
 
@@ -146,9 +107,14 @@ fn read_job<T: Send + 'static>(
     })
 }
 
+/// The size function for results that are too small to matter.
+const fn unmeasured_size<T>(_result: &T) -> u64 {
+    0
+}
+
 /// A handle to a queued read. Dropping it removes the read from the queue.
 struct QueuedReadHandle<'a> {
-    shared: &'a PoolState,
+    pool: &'a Pool,
     /// `None` once the read has completed.
     number: Option<u64>,
 }
@@ -158,117 +124,7 @@ impl Drop for QueuedReadHandle<'_> {
         let Some(number) = self.number else { return };
 
         // The read is dropped after the lock is released.
-        let _read = self.shared.state.lock().abandon(number);
-    }
-}
-
-impl Drop for ReaderThreads {
-    fn drop(&mut self) {
-        let mut state = self.0.state.lock();
-        state.stopped = true;
-        // No caller is waiting for these reads anymore.
-        state.jobs = Fifo::default();
-
-        for thread in state.asleep.drain(..) {
-            thread.notify_one();
-        }
-    }
-}
-
-impl ReaderThreadQueue {
-    /// Removes a read whose caller has stopped waiting, unless it has already started. An abandoned
-    /// read is a sign of overload, so the next few reads are served newest first.
-    fn abandon(&mut self, number: u64) -> Option<ReadJob> {
-        let job = self.jobs.remove(number);
-        self.lifo_reads = (self.lifo_reads + LIFO_READS_PER_ABANDONED).min(self.jobs.len());
-        job
-    }
-
-    /// Returns the number of threads that no queued read is going to occupy.
-    fn idle_threads(&self) -> usize {
-        (self.asleep.len() + usize::from(self.waking)).saturating_sub(self.jobs.len())
-    }
-
-    /// Dequeues the oldest read, or the newest read in LIFO mode.
-    fn next(&mut self) -> Option<ReadJob> {
-        self.dequeue_count = (self.dequeue_count + 1) % FIFO_INTERVAL;
-        let is_turn_of_oldest = self.dequeue_count == 0;
-        let is_lifo = self.lifo_reads > 0 && !is_turn_of_oldest;
-
-        self.lifo_reads = self.lifo_reads.saturating_sub(1);
-        if is_lifo { self.jobs.pop_newest() } else { self.jobs.pop_if(|_| true) }
-    }
-
-    /// Selects a thread to wake, unless one is already waking up. That thread will wake the next
-    /// one if needed.
-    fn wake(&mut self) -> Option<Arc<Condvar>> {
-        if self.waking {
-            return None;
-        }
-
-        let sleeper = self.asleep.pop();
-        self.waking = sleeper.is_some();
-        sleeper
-    }
-}
-
-impl PoolState {
-    fn enqueue(&self, job: ReadJob) -> Result<u64, StoreError> {
-        let mut state = self.state.lock();
-        if state.jobs.len() >= READ_QUEUE_MAX {
-            return Err(RejectionReason::ReadQueueFull.into());
-        }
-
-        let number = state.jobs.push(job);
-        let sleeper = state.wake();
-        drop(state);
-
-        if let Some(sleeper) = sleeper {
-            sleeper.notify_one();
-        }
-        Ok(number)
-    }
-
-    fn start_thread(self: &Arc<Self>, name: String) -> std::io::Result<()> {
-        let shared = Arc::clone(self);
-        std::thread::Builder::new()
-            .name(name.clone())
-            .spawn(move || shared.run_worker(name))
-            .map(drop)
-    }
-
-    fn run_worker(self: &Arc<Self>, name: String) {
-        let wake = Arc::new(Condvar::new());
-        let mut state = self.state.lock();
-
-        while !state.stopped {
-            let Some(job) = state.next() else {
-                state.asleep.push(Arc::clone(&wake));
-                wake.wait(&mut state);
-                state.waking = false;
-                continue;
-            };
-
-            // If more reads are queued, wake one more thread before starting this read.
-            let sleeper = if state.jobs.is_empty() { None } else { state.wake() };
-            drop(state);
-            if let Some(sleeper) = sleeper {
-                sleeper.notify_one();
-            }
-
-            // A panic fails only this read, and the thread keeps running.
-            let bytes = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job)).unwrap_or(0);
-
-            // Exiting releases the memory that the allocator keeps for this thread.
-            if bytes > LARGE_READ_BYTES {
-                let replacement = self.start_thread(name.clone());
-                if replacement.is_ok() {
-                    return;
-                }
-            }
-
-            state = self.state.lock();
-        }
+        let _read = self.pool.state.lock().queue.abandon(number);
     }
 }
 
@@ -276,7 +132,9 @@ impl PoolState {
 mod tests {
     use std::sync::mpsc;
 
-    use super::*;
+    use kvstore_storage::limits::READ_QUEUE_MAX;
+
+    use super::{pool::LARGE_READ_BYTES, queue::ReadQueue, *};
 
     #[tokio::test]
     async fn panicking_read_returns_error_and_thread_survives() {
@@ -351,10 +209,9 @@ mod tests {
     /// out.
     fn simulate(clients: usize, patience: usize) -> (f64, usize) {
         const TICKS: usize = 6_000;
-        let (mut queue, mut at_disk) =
-            (ReaderThreadQueue::default(), std::collections::VecDeque::new());
-        let submit = |queue: &mut ReaderThreadQueue, client: usize, now: usize| {
-            (queue.jobs.push(Box::new(move || client as u64)), now)
+        let (mut queue, mut at_disk) = (ReadQueue::default(), std::collections::VecDeque::new());
+        let submit = |queue: &mut ReadQueue, client: usize, now: usize| {
+            (queue.push(Box::new(move || client as u64)), now)
         };
         let age = |client| (clients - client) * clients.min(patience) / clients;
         let mut pending: Vec<_> =
@@ -438,7 +295,7 @@ mod tests {
             1,
             "abandoned reads should release what they captured"
         );
-        assert_eq!(readers.0.state.lock().jobs.len(), 0, "abandoned reads should leave the queue");
+        assert_eq!(readers.0.state.lock().queue.len(), 0, "abandoned reads should leave the queue");
         release.send(()).expect("the read should be waiting");
         block.await.expect("the first read should finish");
         let result = timeout(Duration::from_secs(10), readers.run(|_| 0, || Ok(7))).await;

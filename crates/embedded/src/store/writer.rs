@@ -15,10 +15,7 @@ use kvstore_storage::{RejectionReason, SpaceClass, StoreError};
 use kvstore_types::{Outcome, RestoreBatch, RestoreOutcome, WriteBatch};
 
 use crate::{
-    commit::{
-        bulk_gate::{BulkGate, BulkPermit},
-        committer::Committer,
-    },
+    commit::{bulk_gate::BulkGate, bulk_permit::BulkPermit, committer::Committer},
     engine::{Engine, WriteAvailability, WriteProposal},
     expiry::{clock_discipline::ClockDiscipline, store_clock::StoreClock, sweeper},
     store::{reads::EngineReader, watchdog},
@@ -94,10 +91,8 @@ impl<E: Engine> EngineWriter<E> {
             permit = self.bulk_gate.enter(&batch, batch.weight()).await?;
         }
 
-        // `during` counts a slow prefetch as progress, so that the writes that wait at the gate
-        // behind this one do not time out.
         let headers = match &permit {
-            Some(permit) => Box::pin(permit.during(reads.prefetch(&batch))).await?,
+            Some(permit) => Box::pin(permit.await_prefetch(reads.prefetch(&batch))).await?,
             None => reads.prefetch(&batch).await?,
         };
         let proposal = WriteProposal { batch, headers: Some(headers), class };

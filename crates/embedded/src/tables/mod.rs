@@ -12,6 +12,8 @@
 //! `rocksdb/storage.rs` is the production engine. `tests/it/btree_storage.rs` is a small but
 //! complete example that passes the conformance suite.
 
+pub(crate) mod applied_tip;
+pub(crate) mod entry_record;
 pub(crate) mod layout;
 
 use std::{

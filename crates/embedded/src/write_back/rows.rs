@@ -7,9 +7,12 @@ use super::write_set::WriteSet;
 use crate::{
     entry_cache::key_state::CachedEntry,
     log::commit_record::{IdempotencyChange, PreviousEntry, idempotency_bytes},
-    tables::layout::{
-        EntryRecord, POSITION_KEY, Table, ValuePlacement, encode_expiry, expiry_key,
-        idempotency_record_key, meta_key, queue_key, value_key,
+    tables::{
+        entry_record::{EntryRecord, ValuePlacement},
+        layout::{
+            POSITION_KEY, Table, encode_expiry, expiry_key, idempotency_record_key, meta_key,
+            queue_key, value_key,
+        },
     },
 };
 

@@ -1,5 +1,5 @@
-//! Write-back moves *dirty* data, which is logged and held in memory, into the storage engine. This
-//! module has the thread that does so, and the calls that write back on the caller's thread.
+//! Write-back moves *dirty* data, which is logged and held in memory, into the storage engine. It
+//! normally runs on its own thread (`thread.rs`), and on other threads that cannot wait for it.
 //!
 //! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
 //! only if the dirty data still reaches its hard limit.
@@ -14,22 +14,21 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    thread::JoinHandle,
     time::Duration,
 };
 
-use arc_swap::ArcSwap;
 use kvstore_storage::EngineError;
 use parking_lot::MutexGuard;
 
 use crate::{
     engine::{durable::database::DatabaseGeneration, write_pressure::WritePressure},
     limits::UNFLUSHED_LOG_BYTES_MAX,
-    tables::{StorageEngine, layout::AppliedLogTip},
+    tables::{StorageEngine, applied_tip::AppliedLogTip},
     write_back::{
+        dirty_queue::{DirtyQueue, FillLevel},
         replay_window::ReplayWindow,
-        signal::{Urgency, WriteBackSignal},
-        write_set::{DirtyQueue, FillLevel, WriteSet},
+        signal::Urgency,
+        write_set::WriteSet,
     },
 };
 
@@ -110,14 +109,13 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let Some(AppliedLogTip { record, .. }) = dirty.tip else { return Ok(()) };
 
         let logged_bytes = self.log.stats().written_bytes();
-        self.put_dirty(&dirty, when_full)?;
+        self.write_to_storage(&dirty, when_full)?;
         self.mark_written(&dirty, record.number);
 
         // `replay` measures the log that a restart would replay. A flush keeps that amount bounded.
         let needs_flush =
             replay.extend(record.number, logged_bytes, UNFLUSHED_LOG_BYTES_MAX, || {
-                // If the flushed position is unreadable, assume that nothing has been flushed.
-                self.last_flushed_record().map_or(0, |record| record.number)
+                self.flushed_record_number()
             });
         if needs_flush {
             drop(replay);
@@ -138,6 +136,41 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
+    /// Writes a set of dirty data. The storage engine can reject data that is already logged,
+    /// because a concurrent flush may have run out of disk space.
+    fn write_to_storage(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
+        match self.storage.write(dirty) {
+            Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => {
+                self.retry_on_full_disk(dirty, reason)
+            }
+            result => result,
+        }
+    }
+
+    /// Releases the reserved disk space, and repeats a write until it no longer fails for lack of
+    /// space. Gives up at shutdown, or if the storage engine must be reopened.
+    fn retry_on_full_disk(&self, dirty: &WriteSet, mut reason: String) -> Result<(), EngineError> {
+        self.free_disk_space();
+        tracing::error!(
+            reason,
+            "a logged write is waiting for disk space; other writes are rejected until it has been \
+             applied"
+        );
+
+        while self.full_disk.wait(&reason) && !self.is_stuck() {
+            match self.storage.write(dirty) {
+                Err(EngineError::NoSpace(new_reason)) => reason = new_reason,
+                result => {
+                    self.full_disk.end_wait();
+                    return result;
+                }
+            }
+        }
+        Err(EngineError::NoSpace(format!(
+            "{reason}; the write will be applied at the next startup"
+        )))
+    }
+
     /// Removes a set that has been written from the queue and from the dirty index.
     fn mark_written(&self, written: &WriteSet, last_record: u64) {
         self.written_back.store(last_record, Ordering::Release);
@@ -152,80 +185,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         }
     }
 
-    /// Writes a set of dirty data. The storage engine can reject data that is already logged,
-    /// because a concurrent flush may have run out of disk space.
-    fn put_dirty(&self, dirty: &WriteSet, when_full: WhenFull) -> Result<(), EngineError> {
-        let mut is_waiting = false;
-        loop {
-            let written = self.storage.write(dirty);
-            let reason = match written {
-                Err(EngineError::NoSpace(reason)) if when_full == WhenFull::Wait => reason,
-                final_result => {
-                    if is_waiting {
-                        self.full_disk.end_wait();
-                    }
-                    return final_result;
-                }
-            };
-
-            // After the first failure, release the reserved space and tell the operator.
-            if !is_waiting {
-                is_waiting = true;
-                self.free_disk_space();
-                tracing::error!(
-                    reason,
-                    "a logged write is waiting for disk space; other writes are rejected until it \
-                     has been applied"
-                );
-            }
-
-            let may_retry = self.full_disk.wait(&reason);
-            if !may_retry || self.is_stuck() {
-                return Err(EngineError::NoSpace(format!(
-                    "{reason}; the write will be applied at the next startup"
-                )));
-            }
-        }
-    }
-}
-
-pub(crate) struct WriteBack {
-    signal: Arc<WriteBackSignal>,
-    thread: Option<JoinHandle<()>>,
-}
-
-impl WriteBack {
-    pub(crate) fn start<T: StorageEngine>(
-        database: &Arc<ArcSwap<DatabaseGeneration<T>>>,
-        signal: &Arc<WriteBackSignal>,
-    ) -> std::io::Result<Self> {
-        let database = Arc::clone(database);
-        let thread_signal = Arc::clone(signal);
-
-        let thread = std::thread::Builder::new()
-            .name("write-back".into())
-            .spawn(move || write_back_until_stopped(&database, &thread_signal))?;
-        Ok(Self { signal: Arc::clone(signal), thread: Some(thread) })
-    }
-}
-
-impl Drop for WriteBack {
-    fn drop(&mut self) {
-        self.signal.stop();
-
-        let Some(thread) = self.thread.take() else { return };
-        if thread.join().is_err() {
-            tracing::error!("the write-back thread panicked");
-        }
-    }
-}
-
-fn write_back_until_stopped<T: StorageEngine>(
-    database: &ArcSwap<DatabaseGeneration<T>>,
-    signal: &WriteBackSignal,
-) {
-    while signal.wait() {
-        let written = database.load_full().write_back(WhenFull::Wait);
-        kvstore_storage::job_health::record("move logged writes to the storage engine", &written);
+    /// If the flushed position is unreadable, this assumes that nothing has been flushed.
+    fn flushed_record_number(&self) -> u64 {
+        self.last_flushed_record().map_or(0, |record| record.number)
     }
 }

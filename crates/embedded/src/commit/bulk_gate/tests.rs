@@ -6,6 +6,7 @@ use futures_util::FutureExt as _;
 use kvstore_types::{Item, Key, Mutation};
 
 use super::*;
+use crate::{commit::bulk_permit::POLL_INTERVAL, engine::write_pressure::WritePressure};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const MEDIUM: usize = 100_000;
@@ -43,9 +44,11 @@ async fn slow_prefetch_counts_as_progress() {
     let permit = enter(&BulkGate::new(HOUR), LARGE).await.unwrap().unwrap();
     let last_progress = || *permit.lane.last_progress.lock();
     let before = last_progress();
-    permit.during(async {}).await;
+    permit.await_prefetch(async {}).await;
     assert_eq!(last_progress(), before);
-    permit.during(kvstore_testkit::until("progress", async || last_progress() > before)).await;
+    permit
+        .await_prefetch(kvstore_testkit::until("progress", async || last_progress() > before))
+        .await;
 }
 
 #[test]
@@ -81,5 +84,5 @@ async fn limited_rate_delays_only_the_later_writes_of_a_lane() {
         assert_eq!([passes(bytes).await, passes(bytes).await], [true, false], "{bytes} bytes");
     }
     let permit = enter(&gate, LARGE).await.unwrap().unwrap();
-    assert_eq!(permit.reserve(HOUR), permit.throttled_until, "the delay is limited");
+    assert_eq!(permit.take_time_slot(HOUR), permit.throttled_until, "the delay is limited");
 }

@@ -20,10 +20,8 @@ use crate::{
     log::commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry},
     tables::{
         ReadMode, ScanRange, StorageEngine, Table,
-        layout::{
-            ValuePlacement, decode_expiry, expiry_key, first_expiry_key_after, key_after,
-            parse_expiry_key,
-        },
+        entry_record::ValuePlacement,
+        layout::{decode_expiry, expiry_key, first_expiry_key_after, key_after, parse_expiry_key},
     },
     write_back::writer::WhenFull,
 };
@@ -95,8 +93,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         // only if time has advanced.
         let position = Position { stamp: before.stamp.max(proposed_stamp), ..before };
 
-        let due = expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp);
-        let keys = self.deletions_for_indexed(due)?;
+        let removable =
+            expired_entries.iter().filter(|expired| expired.expires_at <= position.stamp);
+        let keys = self.deletions_for_indexed(removable)?;
         let (evictions, freed_bytes) = self.expired_idempotency_records(confirmed)?;
         let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
 

@@ -40,4 +40,17 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         self.storage.checkpoint(dir)
     }
+
+    /// Starts a flush, so that more of the log can be deleted. If the flush fails, the next write
+    /// reports the error.
+    pub(crate) fn start_flush(&self) {
+        let wait = false;
+        let _ = self.storage.flush(wait);
+    }
+
+    /// Flushes the data that has been written back, and waits until the flush has finished.
+    pub(super) fn flush_and_wait(&self) -> Result<(), EngineError> {
+        let wait = true;
+        self.storage.flush(wait)
+    }
 }

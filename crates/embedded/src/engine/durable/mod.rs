@@ -8,28 +8,42 @@
 //! *shortfall* is the amount of retained log that must be deleted so that new writes fit.
 
 mod admission;
+mod apply;
+mod archive_ids;
+mod archive_reader;
 mod archive_source;
 mod commit;
 pub(crate) mod database;
 mod delete_expired;
+mod dirty_keys;
+mod disk_health;
 mod flush;
 mod idempotency;
+mod internal_writes;
+mod log_purge;
 mod memory_sharing;
 mod open;
+mod owned_snapshot;
 mod page;
+mod page_builder;
+mod partial_read;
 mod prefetch;
 mod read;
 mod read_many;
 pub(crate) mod read_only;
+mod read_stored;
 mod read_view;
 mod recover;
 mod replica;
 mod shared_reservations;
 mod snapshot;
+mod space_budget;
 mod startup;
+pub(crate) mod stored_meta;
 #[cfg(test)]
 mod tests;
 mod verify;
+mod warm_cache;
 
 use std::{
     path::{Path, PathBuf},
@@ -55,8 +69,10 @@ pub use self::open::OpenLogParams;
 use self::{
     archive_source::EngineArchiveSource,
     database::{DatabaseGeneration, EngineContext},
+    log_purge::PurgeOutcome,
     memory_sharing::MemorySharing,
-    snapshot::{SnapshotSource, ViewScope},
+    owned_snapshot::SnapshotSource,
+    snapshot::ViewScope,
 };
 use crate::{
     commit::restore::restore,
@@ -68,7 +84,7 @@ use crate::{
     },
     log::change_feed::ChangeFeed,
     tables::StorageEngine,
-    write_back::writer::WriteBack,
+    write_back::thread::WriteBack,
 };
 
 pub struct DurableEngine<T: StorageEngine> {
@@ -124,12 +140,12 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
     fn reclaim(
         &self,
-        due: &[ExpiredEntry],
+        expired: &[ExpiredEntry],
         confirmed: Timestamp,
         proposed_stamp: Timestamp,
     ) -> Result<ReclaimCounts, EngineError> {
         let _writer = self.lock_writer();
-        self.database.load().reclaim(due, confirmed, proposed_stamp)
+        self.database.load().reclaim(expired, confirmed, proposed_stamp)
     }
 
     fn restore(
@@ -220,7 +236,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
             budget: self.context.config.budget.clone(),
             scan_time: self.time_limits().scan,
         };
-        snapshot::owned(source, now).map(Some)
+        owned_snapshot::owned_snapshot(source, now).map(Some)
     }
 
     fn time_limits(&self) -> &'static TimeLimits {
@@ -317,11 +333,10 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
 
         // Delete old log files. After a failed write, try to free the full size of the reserve,
         // because the measured free space does not reflect quotas and may show no shortfall.
-        // Only flushed records can be deleted, so `purge_log` returns whether a flush would help.
         let is_rejecting = self.context.full_disk.rejection_reason().is_some();
         let shortfall_bytes =
             if is_rejecting { reserve::RUNNING_BYTES } else { database.shortfall_bytes() };
-        let needs_flush = database.purge_log(shortfall_bytes);
+        let purge = database.purge_log(shortfall_bytes);
 
         if let Err(error) = database.check_health() {
             return database.record_write_error(&error);
@@ -330,7 +345,7 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         drop(writer);
 
         database.replenish_reserve();
-        if needs_flush {
+        if purge == PurgeOutcome::NeedsFlush {
             database.start_flush();
         }
         Ok(())

@@ -14,15 +14,16 @@ use parking_lot::Mutex;
 
 use super::{
     DurableEngine,
-    database::{DatabaseGeneration, EngineContext, stored_tip},
+    database::{DatabaseGeneration, EngineContext},
     memory_sharing::MemorySharing,
     startup::start_standalone,
+    stored_meta::stored_tip,
 };
 use crate::{
     config::EmbeddedConfig,
     data_dir::{
         data_directory::DataDirectory,
-        identity::DirectoryOwner,
+        format::DirectoryOwner,
         open_errors::{startup_error, unusable},
     },
     disk::{free_space::FreeSpaceMonitor, reserve, usage::used_bytes_at},
@@ -32,7 +33,7 @@ use crate::{
         wal::RecordId,
     },
     tables::StorageEngine,
-    write_back::writer::WriteBack,
+    write_back::thread::WriteBack,
 };
 
 /// The information needed to open the Raft log in a cluster node's data directory.

@@ -13,42 +13,24 @@
 
 use bytes::Bytes;
 use kvstore_storage::{Budget, EngineError, ValueReservation};
-use kvstore_types::{
-    Entry, Header, Key, Projection, Timestamp, Value, limits::INLINE_VALUE_BYTES_MAX,
-};
+use kvstore_types::{Entry, Key, Projection, Timestamp, Value, limits::INLINE_VALUE_BYTES_MAX};
 
 use super::{
     database::DatabaseGeneration,
-    read_view::{ReadView, decode_live_record, decode_record, entry, for_each_record},
+    read_view::{ReadView, decode_live_record, decode_record, entry},
 };
 use crate::{
     engine::ReadTier,
-    entry_cache::{
-        dirty_index::{EntryCacheLookup, FillTicket},
-        key_state::CachedHeader,
-    },
-    limits::SMALL_VALUE_BYTES_MAX,
+    entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
     log::commit_record::is_out_of_line,
-    tables::{ReadMode, StorageEngine, Table, layout::EntryRecord},
+    tables::{ReadMode, StorageEngine, Table, entry_record::EntryRecord},
 };
 
 /// The time at which to evaluate expiry if expired entries must be found too.
-const BEFORE_ANY_EXPIRY: Timestamp = Timestamp::ZERO;
+pub(super) const BEFORE_ANY_EXPIRY: Timestamp = Timestamp::ZERO;
 
 pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
-}
-
-/// Reads a value directly from the storage engine, whether or not it has expired.
-pub(super) fn read_stored_value<T: StorageEngine>(
-    storage: &T,
-    key: &Key,
-) -> Result<Option<Bytes>, EngineError> {
-    let view = ReadView { storage, snapshot: storage.snapshot(), mode: ReadMode::Uncached };
-    let stored = view.stored(key)?;
-    decode_live_record(key, stored.as_deref(), BEFORE_ANY_EXPIRY)?
-        .map(|record| view.value(key, &record))
-        .transpose()
 }
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
@@ -85,8 +67,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         budget: &Budget,
     ) -> Result<Option<Entry>, EngineError> {
         let ticket = match self.cache.find(key, projection, tier)? {
-            EntryCacheLookup::Hit(known) => {
-                let Some(mut entry) = known.into_live_entry(key, projection, now) else {
+            EntryCacheLookup::Hit(state) => {
+                let Some(mut entry) = state.into_live_entry(key, projection, now) else {
                     return Ok(None);
                 };
 
@@ -115,16 +97,15 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let Some(record) = record.filter(|record| record.header.is_live(now)) else {
             return Ok(None);
         };
-        match (projection, inline_value) {
-            (Projection::Header, _) => Ok(Some(entry(key, &record, None))),
-            (Projection::Full, Some(value)) => {
-                Ok(Some(Entry::new(key.clone(), record.header, value)))
-            }
-            (Projection::Full, None) => {
-                drop(stored);
-                self.get_out_of_line(key, now, tier, budget)
-            }
+        if projection == Projection::Header {
+            return Ok(Some(entry(key, &record, None)));
         }
+        if let Some(value) = inline_value {
+            return Ok(Some(Entry::new(key.clone(), record.header, value)));
+        }
+
+        drop(stored);
+        self.get_out_of_line(key, now, tier, budget)
     }
 
     /// Caches the result of a lookup unless the value is stored out of line. Returns the value, or
@@ -147,48 +128,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         Some(value)
     }
 
-    pub(super) fn uncached_keys(&self, keys: &[Key]) -> Vec<Key> {
-        keys.iter().filter(|key| self.ticket_for_lookup(key).is_some()).cloned().collect()
-    }
-
-    /// Returns a ticket for filling the cache if only a lookup in the storage engine can find the
-    /// state of a key.
-    fn ticket_for_lookup(&self, key: &Key) -> Option<FillTicket> {
-        let ticket = self.cache.ticket_if_missing(key)?;
-        (!self.storage.lacks_entry(key.as_bytes())).then_some(ticket)
-    }
-
-    /// Loads the keys that are not cached yet with one batched lookup.
-    pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
-        let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
-            keys.iter().filter_map(|key| Some((key, self.ticket_for_lookup(key)?))).unzip();
-
-        let mut tickets = tickets.iter();
-        let mut out_of_line = Vec::new();
-        for_each_record(&self.storage, &keys, None, ReadMode::Cached, |key, record| {
-            // The keys are visited in order, and each has a ticket.
-            if let Some(ticket) = tickets.next() {
-                self.fill_cache(ticket, key, record.as_ref());
-            }
-
-            let value_len = record.map_or(0, |record| record.header.value_len);
-            if is_out_of_line(value_len) && value_len <= SMALL_VALUE_BYTES_MAX as u64 {
-                out_of_line.push(key.clone());
-            }
-            Ok(())
-        })?;
-
-        // Reading an out-of-line value offers it to the cache. Each value is dropped before the
-        // next is read, so the reads use an unlimited budget.
-        for key in &out_of_line {
-            self.get_out_of_line(key, BEFORE_ANY_EXPIRY, ReadTier::Disk, &Budget::default())?;
-        }
-        Ok(())
-    }
-
     /// Reads an entry whose value is stored out of line. The record and the value must come from
     /// the same snapshot, because an overwrite deletes the old value.
-    fn get_out_of_line(
+    pub(super) fn get_out_of_line(
         &self,
         key: &Key,
         now: Timestamp,
@@ -229,47 +171,5 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             let value = Value::from_stored(value.clone(), entry.media_type.clone());
             self.cache.fill(&ticket, key, Some((*header, value)));
         }
-    }
-
-    /// Returns the header stored for a key, even if the entry has expired.
-    pub(super) fn stored_header(
-        &self,
-        key: &Key,
-        tier: ReadTier,
-    ) -> Result<Option<Header>, EngineError> {
-        match self.cache.peek_header(key) {
-            CachedHeader::Present(header) => return Ok(Some(header)),
-            CachedHeader::Absent => return Ok(None),
-            CachedHeader::Unknown => {}
-        }
-
-        if self.storage.lacks_entry(key.as_bytes()) {
-            return Ok(None);
-        }
-        if tier == ReadTier::Cache {
-            return Err(EngineError::WouldBlock);
-        }
-
-        let stored = self.storage.get(Table::Entries, key.as_bytes(), None, read_mode(tier))?;
-        Ok(decode_record(key, stored.as_deref())?.map(|record| record.header))
-    }
-
-    /// Returns the value of an existing key, even if it has expired. The caller must account for
-    /// its memory.
-    pub(super) fn stored_value(&self, key: &Key) -> Result<Value, EngineError> {
-        let value = self.stored_value_if_present(key, ReadTier::Disk, &Budget::default())?;
-        value.ok_or_else(|| EngineError::Corrupt(format!("the value of key {key} is missing")))
-    }
-
-    pub(super) fn stored_value_if_present(
-        &self,
-        key: &Key,
-        tier: ReadTier,
-        budget: &Budget,
-    ) -> Result<Option<Value>, EngineError> {
-        let entry = self.get(key, Projection::Full, BEFORE_ANY_EXPIRY, tier, budget)?;
-        Ok(entry.and_then(|Entry { value, media_type, .. }| {
-            Some(Value::from_stored(value?, media_type))
-        }))
     }
 }

@@ -6,7 +6,8 @@ use kvstore_types::{Entry, Key, Projection, Timestamp};
 
 use super::{
     database::DatabaseGeneration,
-    read_view::{PartialRead, ReadView, decode_record},
+    partial_read::PartialRead,
+    read_view::{ReadView, decode_record},
 };
 use crate::{
     engine::ReadTier,

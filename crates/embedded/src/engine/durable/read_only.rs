@@ -6,16 +6,12 @@ use bytes::Bytes;
 use kvstore_storage::{EngineError, OpenError};
 use kvstore_types::{Key, Revision, Timestamp};
 
-use super::{
-    database::{WAL_DIR, stored_tip},
-    read::read_stored_value,
-    recover,
-};
+use super::{database::WAL_DIR, read_stored::read_stored_value, recover, stored_meta::stored_tip};
 use crate::{
     data_dir::{data_directory, open_errors::file_error},
     limits::CHECK_MEMORY_MB,
     log::wal::{RecordId, WalRecovery, mark::AppliedPosition},
-    tables::{StorageEngine, layout::AppliedLogTip},
+    tables::{StorageEngine, applied_tip::AppliedLogTip},
 };
 
 /// The memory needed to read a single record, in MiB.

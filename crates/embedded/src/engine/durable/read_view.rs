@@ -4,16 +4,12 @@
 use std::borrow::Borrow;
 
 use bytes::Bytes;
-use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
-use kvstore_types::{Entry, Key, Projection, Timestamp};
+use kvstore_storage::EngineError;
+use kvstore_types::{Entry, Key, Timestamp};
 
 use crate::{
-    entry_cache::key_state::CachedKeyState,
     limits::LOOKUP_KEYS_MAX,
-    tables::{
-        ReadMode, StorageEngine, Table,
-        layout::{EntryRecord, value_key},
-    },
+    tables::{ReadMode, StorageEngine, Table, entry_record::EntryRecord, layout::value_key},
     util::mapped,
 };
 
@@ -71,73 +67,6 @@ impl<'a, T: StorageEngine> ReadView<'a, T> {
         }
 
         Ok(mapped::copy(&stored))
-    }
-
-    /// Completes a read with the keys that were not in memory. Calls `on_read` for each entry that
-    /// it reads from the storage engine.
-    pub(super) fn get_many(
-        &self,
-        read: PartialRead<'_>,
-        on_read: impl Fn(&Entry),
-    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let PartialRead { mut entries, mut reservation, unknown, now } = read;
-        let (keys, indexes): (Vec<&Key>, Vec<usize>) = unknown.into_iter().unzip();
-
-        let mut indexes = indexes.into_iter();
-        for_each_record(self.storage, &keys, Some(&self.snapshot), self.mode, |key, record| {
-            // The keys are visited in order, so the next index belongs to this key.
-            let Some(slot) = indexes.next().and_then(|index| entries.get_mut(index)) else {
-                return Err(EngineError::Read(format!("the response has no place for key {key}")));
-            };
-            let Some(record) = record.filter(|record| record.header.is_live(now)) else {
-                return Ok(());
-            };
-
-            reservation.reserve(key, record.header.value_len)?;
-            let value = self.value(key, &record)?;
-            let found = slot.insert(entry(key, &record, Some(value)));
-            on_read(found);
-            Ok(())
-        })?;
-        Ok(reservation.attach(entries))
-    }
-}
-
-/// A read of several keys that has only the entries that are in memory so far.
-pub(super) struct PartialRead<'a> {
-    entries: Vec<Option<Entry>>,
-    reservation: ResponseReservation,
-    /// The keys that must be read from the storage engine, with their indexes in `entries`.
-    unknown: Vec<(&'a Key, usize)>,
-    now: Timestamp,
-}
-
-impl<'a> PartialRead<'a> {
-    /// Looks up each key with `find`, which returns `None` if the key's state is not in memory.
-    /// `find` may copy a value, so memory for each entry is reserved before the next lookup.
-    pub(super) fn new(
-        keys: &'a [Key],
-        now: Timestamp,
-        budget: &Budget,
-        find: impl Fn(&Key) -> Option<CachedKeyState>,
-    ) -> Result<Self, EngineError> {
-        let mut reservation = ResponseReservation::new(budget);
-        let mut entries = Vec::with_capacity(keys.len());
-        let mut unknown = Vec::new();
-
-        for key in keys {
-            let state = find(key);
-            if state.is_none() {
-                unknown.push((key, entries.len()));
-            }
-
-            let found = state.and_then(|state| state.into_live_entry(key, Projection::Full, now));
-            if let Some(entry) = &found {
-                reservation.reserve(key, entry.header.value_len)?;
-            }
-            entries.push(found);
-        }
-        Ok(Self { entries, reservation, unknown, now })
     }
 }
 

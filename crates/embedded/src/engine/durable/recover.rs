@@ -9,7 +9,10 @@ use std::{path::Path, sync::Arc};
 
 use kvstore_storage::{EngineError, OpenError, Position};
 
-use super::database::{DatabaseGeneration, EngineContext, WAL_DIR, stored_tip};
+use super::{
+    database::{DatabaseGeneration, EngineContext, WAL_DIR},
+    stored_meta::stored_tip,
+};
 use crate::{
     data_dir::open_errors::{file_error, startup_error},
     log::{
@@ -23,8 +26,8 @@ use crate::{
             mark::{self, AppliedPosition, StoredHighWaterMark, missing_writes_error},
         },
     },
-    tables::{StorageEngine, layout::AppliedLogTip},
-    write_back::{write_set::FillLevel, writer::WhenFull},
+    tables::{StorageEngine, applied_tip::AppliedLogTip},
+    write_back::{dirty_queue::FillLevel, writer::WhenFull},
 };
 
 /// A database whose log has been replayed.

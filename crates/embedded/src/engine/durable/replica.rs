@@ -14,18 +14,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     DurableEngine,
-    database::{DatabaseGeneration, stored_meta, stored_tip},
+    database::DatabaseGeneration,
+    stored_meta::{stored_meta, stored_tip},
     verify::verify,
 };
 use crate::{
-    data_dir::identity::{DataFeature, allow_feature},
+    data_dir::format::{DataFeature, allow_feature},
     engine::{
         applied_state::AppliedState as _,
         replica::{Replica, SnapshotOrigin},
     },
     limits::{CHECK_MEMORY_MB, EXACT_SPACE_CHECK_BYTES},
     log::{archive_retention::RetainedLog, commit_record::CommitRecord, wal::RecordId},
-    tables::{StorageEngine, layout::AppliedLogTip},
+    tables::{StorageEngine, applied_tip::AppliedLogTip},
     write_back::writer::WhenFull,
 };
 

@@ -4,12 +4,7 @@
 //! it.
 //!
 //! The view copies those keys from the queue of dirty changes into a sorted *overlay*, which takes
-//! precedence over the snapshot. What happens first depends on the read:
-//!
-//! - A view for any read tries to write back the whole queue.
-//! - A scan does so only if it needs more than `SCAN_DIRTY_CHANGES_MAX` changes.
-//! - A read that must not block (any tier but `Disk`) fails with `WouldBlock` if the queue is
-//!   longer than that limit or stays locked.
+//! precedence over the snapshot.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,18 +14,18 @@ use parking_lot::MutexGuard;
 
 use super::{
     database::DatabaseGeneration,
-    page::{DirtyKeyOverlay, PageBuilder, covers},
+    dirty_keys::{DirtyKeyOverlay, covers},
+    page::read_page,
+    page_builder::PageBuilder,
+    partial_read::PartialRead,
     read::read_mode,
-    read_view::{PartialRead, ReadView},
+    read_view::ReadView,
 };
 use crate::{
     engine::{EngineSnapshot, ReadTier},
     limits::{SCAN_DIRTY_CHANGES_MAX, SCAN_WRITE_BACK_CHANGES_MIN},
     tables::StorageEngine,
-    write_back::{
-        signal::Urgency,
-        write_set::{DirtyKey, DirtyQueue},
-    },
+    write_back::{dirty_queue::DirtyQueue, signal::Urgency, write_set::DirtyKey},
 };
 
 /// How long an async worker waits for the lock on the queue of dirty changes. A small commit
@@ -57,23 +52,6 @@ pub(super) enum ViewScope<'a> {
     AnyRead,
 }
 
-/// The data that a snapshot borrows from.
-pub(super) struct SnapshotSource<T> {
-    pub(super) database: Arc<DatabaseGeneration<T>>,
-    /// The budget for the snapshot's responses.
-    pub(super) budget: Budget,
-    /// The time limit for a page.
-    pub(super) scan_time: Duration,
-}
-
-/// Takes a snapshot that keeps its database open.
-pub(super) fn owned<T: StorageEngine>(
-    owner: SnapshotSource<T>,
-    now: Timestamp,
-) -> Result<Arc<dyn EngineSnapshot>, EngineError> {
-    Ok(Arc::new(OwnedSnapshot::try_new(Box::new(owner), |owner| owner.view(now))?))
-}
-
 impl<T: StorageEngine> DatabaseGeneration<T> {
     /// Returns a view of all applied writes for the reads in `scope`.
     pub(super) fn view<'a>(
@@ -84,22 +62,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         budget: &'a Budget,
         scan_time: Duration,
     ) -> Result<AppliedView<'a, T>, EngineError> {
-        let mut queue = match tier {
-            ReadTier::Disk => self.dirty.lock(),
-            _ => self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?,
-        };
+        let mut queue = self.lock_dirty_queue(tier)?;
         let change_count = queue.change_count();
-        let has_many_changes = change_count > SCAN_DIRTY_CHANGES_MAX;
-        if has_many_changes && tier != ReadTier::Disk {
-            return Err(EngineError::WouldBlock);
-        }
 
-        let should_write_back = match scope {
-            // Such a view can live for seconds, so it should not keep dirty values in memory.
-            ViewScope::AnyRead => true,
-            ViewScope::Scan(_) => has_many_changes && needs_too_many_changes(&queue, scope),
-        };
-        if should_write_back {
+        if should_write_back(&queue, scope) {
             // If the storage engine rejects writes, the overlay has to hold all of these keys.
             MutexGuard::unlocked(&mut queue, || self.try_write_back());
         }
@@ -129,6 +95,33 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             scan_time,
         })
     }
+
+    /// Locks the queue of dirty changes. Only a `Disk` read may wait for the lock or search a long
+    /// queue, so the other tiers fail with `WouldBlock` in those cases.
+    fn lock_dirty_queue(&self, tier: ReadTier) -> Result<MutexGuard<'_, DirtyQueue>, EngineError> {
+        if tier == ReadTier::Disk {
+            return Ok(self.dirty.lock());
+        }
+
+        let queue = self.dirty.try_lock_for(LOCK_TIMEOUT).ok_or(EngineError::WouldBlock)?;
+        if queue.change_count() > SCAN_DIRTY_CHANGES_MAX {
+            return Err(EngineError::WouldBlock);
+        }
+        Ok(queue)
+    }
+}
+
+/// Returns whether to write back the dirty changes instead of sorting them into an overlay.
+fn should_write_back(queue: &DirtyQueue, scope: ViewScope<'_>) -> bool {
+    match scope {
+        // Such a view can live for seconds, so it should not keep dirty values in memory.
+        ViewScope::AnyRead => true,
+        ViewScope::Scan(_) if queue.change_count() <= SCAN_DIRTY_CHANGES_MAX => false,
+        ViewScope::Scan(_) => {
+            let first_beyond_limit = needed_changes(queue, scope).nth(SCAN_DIRTY_CHANGES_MAX);
+            first_beyond_limit.is_some()
+        }
+    }
 }
 
 /// Returns the changes that could affect the reads in `scope`.
@@ -142,12 +135,6 @@ fn needed_changes<'a>(
     })
 }
 
-/// Returns whether `scope` needs more than [`SCAN_DIRTY_CHANGES_MAX`] changes. Such a number of
-/// changes is written back instead of being sorted into an overlay.
-fn needs_too_many_changes(queue: &DirtyQueue, scope: ViewScope<'_>) -> bool {
-    needed_changes(queue, scope).nth(SCAN_DIRTY_CHANGES_MAX).is_some()
-}
-
 impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
     fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let read = PartialRead::new(keys, self.now, self.budget, |key| {
@@ -158,48 +145,8 @@ impl<T: StorageEngine> EngineSnapshot for AppliedView<'_, T> {
 
     fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
         let builder = PageBuilder::new(scan, self.now, self.budget, self.scan_time);
-        let mut page = builder.read(&self.view, &self.dirty)?;
+        let mut page = read_page(builder, &self.view, &self.dirty)?;
         page.value.applied = self.applied;
         Ok(page)
-    }
-}
-
-type BorrowedSnapshot<'a> = Box<dyn EngineSnapshot + 'a>;
-
-/// Hides the type of the storage engine, because `self_cell` does not support type parameters.
-trait SnapshotOwner: Send + Sync {
-    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError>;
-}
-
-impl<T: StorageEngine> SnapshotOwner for SnapshotSource<T> {
-    fn view(&self, now: Timestamp) -> Result<BorrowedSnapshot<'_>, EngineError> {
-        let view = self.database.view(
-            ViewScope::AnyRead,
-            now,
-            ReadTier::Disk,
-            &self.budget,
-            self.scan_time,
-        )?;
-        Ok(Box::new(view))
-    }
-}
-
-// Stores a view together with the `SnapshotSource` from which the view borrows, so that the
-// snapshot can outlive the call that created it.
-self_cell::self_cell!(
-    struct OwnedSnapshot {
-        owner: Box<dyn SnapshotOwner>,
-        #[covariant]
-        dependent: BorrowedSnapshot,
-    }
-);
-
-impl EngineSnapshot for OwnedSnapshot {
-    fn get_many(&self, keys: &[Key]) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.borrow_dependent().get_many(keys)
-    }
-
-    fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, EngineError> {
-        self.borrow_dependent().read_range(scan)
     }
 }

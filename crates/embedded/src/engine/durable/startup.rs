@@ -18,8 +18,8 @@ use crate::{
     data_dir::{
         TokenPolicy,
         data_directory::DataDirectory,
+        format::{DataFeature, allow_feature},
         format_1_mark,
-        identity::{DataFeature, allow_feature},
         open_errors::{file_error, startup_error, unusable},
     },
     limits::{RESTORED_REVISIONS_SKIPPED, TRUNCATED_REVISIONS_SKIPPED},

@@ -115,11 +115,11 @@ impl Engine for MemoryEngine {
             Some(ExpiredEntry { expires_at, revision: header.revision, key: key.clone() })
         });
 
-        let mut due: Vec<_> =
+        let mut page: Vec<_> =
             expired.filter(|entry| after.is_none_or(|after| entry > after)).collect();
-        due.sort();
-        due.truncate(limit);
-        Ok(due)
+        page.sort();
+        page.truncate(limit);
+        Ok(page)
     }
 
     fn set_stamp(&self, stamp: Timestamp, meta: &[(&str, &[u8])]) -> Result<(), EngineError> {

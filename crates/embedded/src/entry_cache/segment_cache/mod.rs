@@ -11,6 +11,7 @@
 //! 500 MiB while its values changed from 240 to 1,000 bytes. The price of segments is that a reader
 //! must copy what it needs.
 
+mod index_slot;
 mod ring;
 mod shard;
 #[cfg(test)]
@@ -24,10 +25,7 @@ use std::{
 use foldhash::fast::RandomState;
 use parking_lot::RwLock;
 
-use self::{
-    ring::NewRecord,
-    shard::{CHANCES_PER_USE, Shard},
-};
+use self::{index_slot::CHANCES_PER_USE, ring::NewRecord, shard::Shard};
 use crate::limits::{CACHE_SHARD_BYTES_MAX, CACHE_SHARD_BYTES_MIN, CACHE_SHARDS_MAX};
 
 pub(super) struct SegmentCache {

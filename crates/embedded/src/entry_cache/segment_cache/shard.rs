@@ -1,28 +1,22 @@
 //! The index and the eviction policy of one shard. To free space, the shard *cleans* its oldest
 //! segment: the surviving records move to the newest segment, and the others are evicted.
 //!
-//! A record survives while it has *chances* left. Each use adds two chances, up to four, and each
-//! cleaning that evicts takes one away (*aging*). For example, a record that starts without chances
-//! and is read once survives two such cleanings, and the third one evicts it.
+//! A record survives while it has *chances* left. Each use adds chances, and each cleaning that
+//! evicts takes one away (*aging*).
 //!
 //! A replaced or removed record stays in its segment as *garbage*. A cleaning that only collects
 //! garbage keeps all other records and does not age them.
 
-use std::{
-    hash::BuildHasher,
-    sync::atomic::{AtomicU8, Ordering},
-};
+use std::hash::BuildHasher;
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-use super::ring::{NewRecord, RecordAddress, SEGMENT_BYTES, SegmentRing, StoredRecord};
+use super::{
+    index_slot::IndexSlot,
+    ring::{NewRecord, SEGMENT_BYTES, SegmentRing, StoredRecord},
+};
 use crate::limits::CLEANED_SEGMENTS_MAX;
-
-/// Each use lets a record survive this many more cleanings.
-pub(super) const CHANCES_PER_USE: u8 = 2;
-/// A low limit lets a new working set replace an old one quickly.
-const CHANCES_MAX: u8 = 4;
 
 pub(super) struct Shard {
     ring: SegmentRing,
@@ -30,12 +24,6 @@ pub(super) struct Shard {
     hasher: RandomState,
     /// The size of the records that the index refers to. The others are garbage.
     live_bytes: usize,
-}
-
-struct IndexSlot {
-    address: RecordAddress,
-    /// The number of cleanings that the record will survive without another use.
-    chances: AtomicU8,
 }
 
 /// The records that stay in the cache when their segment is cleaned.
@@ -74,7 +62,7 @@ impl Shard {
 
         let Some(address) = self.ring.append(record) else { return };
         self.live_bytes += record.size();
-        let slot = IndexSlot { address, chances: AtomicU8::new(chances) };
+        let slot = IndexSlot::new(address, chances);
         self.index.insert_unique(hash, slot, |slot| slot.hash(&self.ring, &self.hasher));
     }
 
@@ -83,6 +71,7 @@ impl Shard {
         let Some((slot, _)) = self.find(hash, record.key) else { return false };
         let chances = slot.record_use();
 
+        // Only a payload of the same size can be overwritten in place.
         let is_overwritten = self.ring.overwrite(slot.address, record).is_some();
         if !is_overwritten {
             self.remove(hash, record.key);
@@ -109,19 +98,23 @@ impl Shard {
     /// If all records were in use, cleaning would copy each several times before the first
     /// eviction.
     pub(super) fn age_until_half_is_unused(&mut self) {
-        while self.index.iter().filter(|slot| slot.is_unused()).count() < self.index.len() / 2 {
+        while self.unused_count() < self.index.len() / 2 {
             for slot in &mut self.index {
                 slot.age();
             }
         }
     }
 
+    fn unused_count(&self) -> usize {
+        self.index.iter().filter(|slot| slot.is_unused()).count()
+    }
+
     /// Returns whether the shard stays within `capacity` if it adds a record and evicts nothing.
     pub(super) fn fits(&self, record: NewRecord<'_>, capacity: u64) -> bool {
         let segment_bytes = if self.ring.has_room_for(record) { 0 } else { SEGMENT_BYTES };
         // The record may double the size of the index.
-        let index_bytes = self.index.allocation_size();
-        self.allocated_bytes() + u64::from(segment_bytes) + index_bytes as u64 <= capacity
+        let index_growth_bytes = self.index.allocation_size() as u64;
+        self.allocated_bytes() + u64::from(segment_bytes) + index_growth_bytes <= capacity
     }
 
     /// Returns whether the shard must shrink to fit into `capacity`. It may always keep one
@@ -192,14 +185,7 @@ impl Shard {
             };
 
             let slot = entry.get_mut();
-            let survives = match survivors {
-                Survivors::All => true,
-                Survivors::RecentlyUsed => {
-                    let was_used = !slot.is_unused();
-                    slot.age();
-                    was_used
-                }
-            };
+            let survives = survivors == Survivors::All || slot.spend_chance();
 
             let new_address = if survives { self.ring.append(record.to_new()) } else { None };
             if let Some(new_address) = new_address {
@@ -226,33 +212,5 @@ impl Shard {
             rebuilt.insert_unique(slot_hash(&slot), slot, slot_hash);
         }
         self.index = rebuilt;
-    }
-}
-
-impl IndexSlot {
-    /// Returns the new number of chances. Concurrent uses may count as one, which is harmless.
-    #[inline]
-    fn record_use(&self) -> u8 {
-        let before = self.chances.load(Ordering::Relaxed);
-        let after = (before + CHANCES_PER_USE).min(CHANCES_MAX);
-        // Readers of a busy key should not keep writing to its slot.
-        if after != before {
-            self.chances.store(after, Ordering::Relaxed);
-        }
-        after
-    }
-
-    fn is_unused(&self) -> bool {
-        self.chances.load(Ordering::Relaxed) == 0
-    }
-
-    fn age(&mut self) {
-        let chances = self.chances.get_mut();
-        *chances = chances.saturating_sub(1);
-    }
-
-    fn hash(&self, ring: &SegmentRing, hasher: &RandomState) -> u64 {
-        let record = ring.get(self.address).expect("each slot refers to a record in the ring");
-        hasher.hash_one(record.key)
     }
 }

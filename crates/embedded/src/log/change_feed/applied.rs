@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kvstore_types::{FeedCursor, Value};
 
 use crate::log::{
+    change_feed::key_index::{KeyIndex, scan_for_prefix},
     commit_record::{CommitRecord, KeyChange, NewState},
     wal::{LogOffset, RecordId},
 };
@@ -30,9 +31,14 @@ pub(super) struct AppliedRecord {
     pub(super) has_values: bool,
     /// The offset at which the next record starts.
     pub(super) next: LogOffset,
-    /// The key index, which lists the positions in `keys` sorted by key. A record for a single
-    /// watcher has none. A shared record builds its index on the first search.
-    by_key: Option<OnceLock<Box<[u32]>>>,
+    search: PrefixSearch,
+}
+
+enum PrefixSearch {
+    /// The record has a single watcher, so an index would not pay off.
+    Scan,
+    /// The first search builds the index.
+    Indexed(OnceLock<KeyIndex>),
 }
 
 impl AppliedRecord {
@@ -43,7 +49,14 @@ impl AppliedRecord {
         keys: Vec<KeyChange>,
         next: LogOffset,
     ) -> Self {
-        Self { id, predecessor_incarnation, keys, has_values: true, next, by_key: None }
+        Self {
+            id,
+            predecessor_incarnation,
+            keys,
+            has_values: true,
+            next,
+            search: PrefixSearch::Scan,
+        }
     }
 
     /// Returns the cursor after this record in the history of `store`.
@@ -77,7 +90,7 @@ impl AppliedRecord {
             keys,
             has_values,
             next,
-            by_key: Some(OnceLock::new()),
+            search: PrefixSearch::Indexed(OnceLock::new()),
         })
     }
 
@@ -90,47 +103,13 @@ impl AppliedRecord {
     /// starting at index `from`.
     pub(super) fn matching_indexes(&self, prefix: &str, from: usize) -> Vec<usize> {
         let is_index_faster = !prefix.is_empty() && self.keys.len() >= INDEXED_CHANGES_MIN;
-        if is_index_faster && let Some(by_key) = &self.by_key {
-            let by_key = by_key.get_or_init(|| self.indexes_by_key());
-            return self.search_index(by_key, prefix, from);
+        if is_index_faster && let PrefixSearch::Indexed(index) = &self.search {
+            let index = index.get_or_init(|| KeyIndex::new(&self.keys));
+            return index.search(&self.keys, prefix, from);
         }
 
         scan_for_prefix(&self.keys, prefix, from)
     }
-
-    /// Like [`Self::matching_indexes`], but uses a binary search in the key index.
-    fn search_index(&self, by_key: &[u32], prefix: &str, from: usize) -> Vec<usize> {
-        let first = by_key.partition_point(|index| self.key_at(*index) < prefix);
-        let matches =
-            by_key.iter().skip(first).take_while(|index| self.key_at(**index).starts_with(prefix));
-
-        let mut unread: Vec<_> =
-            matches.map(|index| *index as usize).filter(|index| *index >= from).collect();
-        unread.sort_unstable();
-        unread
-    }
-
-    /// Returns the key that an element of the key index refers to. The lookup cannot fail, because
-    /// the index is built from `keys`, which never changes.
-    fn key_at(&self, index: u32) -> &str {
-        self.keys.get(index as usize).map_or("", |change| change.key.as_str())
-    }
-
-    fn indexes_by_key(&self) -> Box<[u32]> {
-        // Indexes fit in `u32`, because the size of a group is limited and each change takes more
-        // than a byte.
-        let mut indexes: Vec<u32> = (0..).take(self.keys.len()).collect();
-        indexes
-            .sort_unstable_by_key(|index| self.keys.get(*index as usize).map(|change| &change.key));
-        indexes.into()
-    }
-}
-
-/// Like [`AppliedRecord::matching_indexes`], but examines every change from index `from` onward.
-pub(super) fn scan_for_prefix(changes: &[KeyChange], prefix: &str, from: usize) -> Vec<usize> {
-    let unread = changes.iter().enumerate().skip(from);
-    let matches = unread.filter(|(_, change)| change.key.as_str().starts_with(prefix));
-    matches.map(|(index, _)| index).collect()
 }
 
 /// Returns the cursor after the record `id`. `store` identifies the store that issues the cursor,

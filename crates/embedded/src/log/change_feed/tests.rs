@@ -1,14 +1,23 @@
 //! Tests what watchers read and how much I/O that takes.
 
-use std::sync::atomic::Ordering;
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
-use kvstore_types::{ChangeEvent, Header, Key, Projection, Revision, Timestamp};
+use kvstore_storage::EngineError;
+use kvstore_types::{
+    ChangeEvent, FeedPage, FeedQuery, Header, Key, Projection, Revision, Timestamp,
+};
 use tempfile::TempDir;
 
-use super::*;
-use crate::log::{
-    commit_record::{KeyChange, NewState},
-    wal::WalRecovery,
+use super::{registration::WatchRegistration, *};
+use crate::{
+    engine::ReadTier,
+    log::{
+        commit_record::{KeyChange, NewState},
+        wal::WalRecovery,
+    },
 };
 
 const STORE: &str = "0123456789abcdef0123456789abcdef";

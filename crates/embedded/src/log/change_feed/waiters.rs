@@ -13,7 +13,7 @@
 //! 5. `remove` unregisters the watcher, which registers again once it has read everything.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -21,77 +21,13 @@ use foldhash::HashMap;
 use kvstore_types::FeedCursor;
 use tokio::sync::oneshot;
 
+use super::{
+    matching_records::MatchingRecords,
+    prefix_watchers::{PrefixWatchers, WatcherWakeup},
+};
+
 /// The minimum interval between the scheduled reads of two watchers.
 const WAKEUP_INTERVAL: Duration = Duration::from_micros(500);
-/// The maximum number of matching records reported to a watcher at once.
-const MATCHES_MAX: usize = 64;
-
-/// Notifies a watcher that a matching change exists.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct WatcherWakeup {
-    /// Nothing matched up to this cursor.
-    pub(crate) after: FeedCursor,
-    /// The time at which the watcher may start reading.
-    pub(crate) read_at: Instant,
-}
-
-/// The positions of the records that match a woken watcher, which let it skip all other records.
-#[derive(Debug, Clone, Default)]
-pub struct MatchingRecords {
-    /// The cursor before each matching record.
-    cursors: Vec<FeedCursor>,
-    /// No other records match up to this cursor.
-    end: FeedCursor,
-}
-
-impl MatchingRecords {
-    /// Returns the cursor before the next matching record, or `None` if there is nothing to skip.
-    pub(super) fn skip(&self, from: &FeedCursor) -> Option<FeedCursor> {
-        let is_inside_record = from.changes > 0;
-        let is_past_known_records = from.record >= self.end.record;
-        if is_inside_record || is_past_known_records {
-            return None;
-        }
-
-        // If no match is left, everything up to `end` can be skipped.
-        let next_index = self.cursors.partition_point(|cursor| cursor.record < from.record);
-        let target = self.cursors.get(next_index).unwrap_or(&self.end);
-        (target.record > from.record).then_some(*target)
-    }
-}
-
-/// The watchers of one prefix.
-#[derive(Default)]
-struct PrefixWatchers {
-    /// The wakeup channels of the watchers that have not been woken, by ID.
-    asleep: BTreeMap<u64, oneshot::Sender<WatcherWakeup>>,
-    /// The watchers that were woken but have not read yet, by ID. Each value is the number of the
-    /// record that precedes the watcher's first match. Watchers with lower IDs were woken earlier.
-    woken: BTreeMap<u64, u64>,
-    /// The cursor before each matching record, starting at the earliest record that a woken watcher
-    /// still needs.
-    cursors: VecDeque<FeedCursor>,
-}
-
-impl PrefixWatchers {
-    /// Notes that the record after `cursor` matches. Several keys of one record count once.
-    fn add_match(&mut self, cursor: FeedCursor) {
-        if self.cursors.back().is_none_or(|last| last.record < cursor.record) {
-            self.cursors.push_back(cursor);
-        }
-    }
-
-    /// Drops the matches that no woken watcher needs any longer.
-    fn drop_obsolete_matches(&mut self) {
-        let Some((_, &earliest_needed)) = self.woken.first_key_value() else {
-            self.cursors.clear();
-            return;
-        };
-
-        let obsolete = self.cursors.partition_point(|cursor| cursor.record < earliest_needed);
-        self.cursors.drain(..obsolete);
-    }
-}
 
 #[derive(Default)]
 pub(super) struct FeedWaiters {
@@ -99,10 +35,7 @@ pub(super) struct FeedWaiters {
     /// lookup for each length that is in use.
     by_length: BTreeMap<usize, HashMap<Box<str>, PrefixWatchers>>,
     last_id: u64,
-    /// The next free time slot for a woken watcher.
-    next_read_at: Option<Instant>,
-    /// The number of watchers, across all prefixes, that were woken but have not read yet.
-    woken: u32,
+    slots: TimeSlots,
     closed: bool,
 }
 
@@ -114,14 +47,14 @@ impl FeedWaiters {
     /// Registers a watcher for `prefix` and returns its ID and wakeup channel. After `close`, the
     /// returned channel is already closed.
     pub(super) fn add(&mut self, prefix: &str) -> (u64, oneshot::Receiver<WatcherWakeup>) {
-        let (wake, woken) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.last_id += 1;
         if !self.closed {
             let prefixes = self.by_length.entry(prefix.len()).or_default();
             let watchers = prefixes.entry(prefix.into()).or_default();
-            watchers.asleep.insert(self.last_id, wake);
+            watchers.add(self.last_id, sender);
         }
-        (self.last_id, woken)
+        (self.last_id, receiver)
     }
 
     /// Returns the matching records up to `end` for a woken watcher, or `None` if all watchers have
@@ -133,14 +66,7 @@ impl FeedWaiters {
         end: FeedCursor,
     ) -> Option<MatchingRecords> {
         let watchers = self.by_length.get(&prefix.len())?.get(prefix)?;
-        let after = watchers.woken.get(&id)?;
-        let first = watchers.cursors.partition_point(|cursor| cursor.record < *after);
-
-        let mut unread = watchers.cursors.range(first..).copied();
-        let cursors = unread.by_ref().take(MATCHES_MAX).collect();
-        // If there are too many matches, the report ends before the first one that is left out.
-        let first_omitted = unread.next();
-        Some(MatchingRecords { cursors, end: first_omitted.unwrap_or(end) })
+        watchers.matches(id, end)
     }
 
     /// Unregisters a watcher, whether or not it was woken.
@@ -148,15 +74,12 @@ impl FeedWaiters {
         let Some(prefixes) = self.by_length.get_mut(&prefix.len()) else { return };
         let Some(watchers) = prefixes.get_mut(prefix) else { return };
 
-        // A watcher is in only one of the two maps.
-        watchers.asleep.remove(&id);
-        let was_woken = watchers.woken.remove(&id).is_some();
-        if was_woken {
-            self.woken = self.woken.saturating_sub(1);
+        if watchers.is_woken(id) {
+            self.slots.release();
         }
-        watchers.drop_obsolete_matches();
+        watchers.remove(id);
 
-        if watchers.woken.is_empty() && watchers.asleep.is_empty() {
+        if watchers.is_empty() {
             prefixes.remove(prefix);
         }
         if prefixes.is_empty() {
@@ -173,20 +96,13 @@ impl FeedWaiters {
 
         let now = Instant::now();
         for key in keys {
-            let lengths = self.by_length.range_mut(..=key.len());
-            let matches =
-                lengths.filter_map(|(length, prefixes)| prefixes.get_mut(key.get(..*length)?));
-            for watchers in matches {
+            for (&length, prefixes) in self.by_length.range_mut(..=key.len()) {
+                // The length may fall inside a multibyte character of the key.
+                let Some(prefix) = key.get(..length) else { continue };
+                let Some(watchers) = prefixes.get_mut(prefix) else { continue };
+
                 watchers.add_match(after);
-
-                while let Some((id, wake)) = watchers.asleep.pop_first() {
-                    self.woken += 1;
-                    let read_at = take_time_slot(&mut self.next_read_at, self.woken, now);
-
-                    watchers.woken.insert(id, after.record);
-                    // Sending fails only if the watcher is no longer waiting.
-                    let _ = wake.send(WatcherWakeup { after, read_at });
-                }
+                watchers.wake(after, || self.slots.take(now));
             }
         }
     }
@@ -194,15 +110,13 @@ impl FeedWaiters {
     /// Wakes all watchers and discards their matches, so that each one must read the log itself.
     /// The watchers that were asleep resume from the cursor `after`.
     pub(super) fn interrupt(&mut self, after: FeedCursor) {
-        let read_at = Instant::now();
-        let prefixes =
-            std::mem::take(&mut self.by_length).into_values().flat_map(HashMap::into_values);
-        for wake in prefixes.flat_map(|watchers| watchers.asleep.into_values()) {
-            // Sending fails only if the watcher is no longer waiting.
-            let _ = wake.send(WatcherWakeup { after, read_at });
+        let wakeup = WatcherWakeup { after, read_at: Instant::now() };
+        for prefixes in std::mem::take(&mut self.by_length).into_values() {
+            for watchers in prefixes.into_values() {
+                watchers.interrupt(wakeup);
+            }
         }
-
-        self.woken = 0;
+        self.slots.taken = 0;
     }
 
     /// Releases all current and future watchers.
@@ -212,21 +126,35 @@ impl FeedWaiters {
     }
 }
 
-/// Returns the next free time slot for a read, and advances `next_read_at` past it. The delay is
-/// limited to one slot per woken watcher, so that no watcher waits for the slots of watchers that
-/// have already left.
-fn take_time_slot(next_read_at: &mut Option<Instant>, woken_count: u32, now: Instant) -> Instant {
-    let read_at = match *next_read_at {
-        Some(free_slot) => free_slot.clamp(now, now + WAKEUP_INTERVAL * woken_count),
-        None => now,
-    };
-    *next_read_at = Some(read_at + WAKEUP_INTERVAL);
-    read_at
+/// Gives each woken watcher its own time to read, [`WAKEUP_INTERVAL`] after the previous one.
+#[derive(Default)]
+struct TimeSlots {
+    next_free: Option<Instant>,
+    /// The number of watchers that were woken but have not read yet.
+    taken: u32,
+}
+
+impl TimeSlots {
+    fn take(&mut self, now: Instant) -> Instant {
+        self.taken += 1;
+
+        // No watcher waits for the slots of watchers that have already left.
+        let latest = now + WAKEUP_INTERVAL * self.taken;
+        let slot = self.next_free.unwrap_or(now).clamp(now, latest);
+        self.next_free = Some(slot + WAKEUP_INTERVAL);
+        slot
+    }
+
+    const fn release(&mut self) {
+        self.taken = self.taken.saturating_sub(1);
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::collections::VecDeque;
+
+    use super::{super::prefix_watchers::MATCHES_MAX, *};
 
     #[test]
     fn wakes_only_watchers_whose_prefix_matches() {

@@ -46,25 +46,29 @@ impl LogReader {
     /// headers of one segment.
     pub(crate) fn offset_after(&self, record: u64) -> io::Result<Option<LogOffset>> {
         let wanted = record + 1;
-        for name in segment::list(&self.dir, &self.store)?.into_iter().rev() {
-            let first = match first_number(&name) {
-                // The segment was purged concurrently.
-                Err(error) if error.kind() == ErrorKind::NotFound => None,
-                first => first?,
-            };
+        let Some((name, first)) = self.find_segment(wanted)? else { return Ok(None) };
+        let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { return Ok(None) };
 
-            // Try an earlier segment if this one has no readable record or starts too late.
-            let Some(first) = first else { continue };
-            let Some(records_to_skip) = wanted.checked_sub(first) else { continue };
-
-            let Some(mut reader) = self.open(&name, FIRST_RECORD)? else { return Ok(None) };
-            for _ in 0..records_to_skip {
-                let skipped = reader.next_without_values()?;
-                if skipped.is_err() {
-                    return Ok(None);
-                }
+        for _ in first..wanted {
+            let skipped = reader.next_without_values()?;
+            if skipped.is_err() {
+                return Ok(None);
             }
-            return Ok(Some(LogOffset { segment: name.number, offset: reader.offset() }));
+        }
+        Ok(Some(LogOffset { segment: name.number, offset: reader.offset() }))
+    }
+
+    /// Returns the last segment that starts at or before `record`, and its first record's number.
+    fn find_segment(&self, record: u64) -> io::Result<Option<(SegmentName, u64)>> {
+        for name in segment::list(&self.dir, &self.store)?.into_iter().rev() {
+            match first_number(&name) {
+                Ok(Some(first)) if first <= record => return Ok(Some((name, first))),
+                // The segment starts too late or has no readable record.
+                Ok(_) => {}
+                // The segment was purged concurrently.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(None)
     }

@@ -24,28 +24,31 @@
 //!
 //! # Disk space
 //!
-//! Syncing a record is faster if the record overwrites zeros that are already on disk. The current
-//! segment therefore has records up to `offset`, and prepared space from there up to `zeros_until`.
-//! Once the segment is half full, a background thread prepares the next one (`preallocator.rs`).
-//! A segment is *closed* when the log moves on, and only closed segments can be deleted (*purged*).
+//! Once the current segment is half full, a background thread prepares the next
+//! (`preallocator.rs`). A segment is *closed* when the log moves on, and only closed segments can
+//! be deleted (*purged*).
 
+mod active_segment;
 mod closed;
+mod corrupt_tail;
 mod log_reader;
 pub(crate) mod mark;
 mod preallocator;
+mod prepared_segment;
 mod reader;
 mod record;
+mod record_sequence;
+mod record_writer;
 mod recovery;
 mod segment;
+mod segment_scan;
 mod stats;
 mod tail;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
     sync::Arc,
     time::Instant,
@@ -53,11 +56,16 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::create_private_dir;
-use rustix::{
-    fs::{FallocateFlags, fallocate},
-    io::Errno,
-};
 
+use self::{
+    active_segment::{ActiveSegment, SMALL_RECORD_BYTES},
+    closed::ClosedSegments,
+    preallocator::Preallocator,
+    prepared_segment::PreparedSegment,
+    record::{ALIGNMENT, RecordHeader},
+    record_writer::RecordWriter,
+    segment::{FIRST_RECORD, SegmentName},
+};
 pub use self::{
     closed::ClosedSegment,
     log_reader::{LogOffset, LogReader},
@@ -65,26 +73,12 @@ pub use self::{
     recovery::WalRecovery,
     stats::LogStats,
 };
-use self::{
-    closed::ClosedSegments,
-    preallocator::{Preallocator, PreparedSegment, ZeroFill},
-    record::{ALIGNMENT, HEADER_BYTES, RecordHeader},
-    segment::{FIRST_RECORD, SegmentName},
-};
 pub(crate) use self::{log_reader::RecordReader, record::RecordId, segment::SEGMENT_BYTES};
 use crate::{
     config::ChangeRetention,
-    disk::{file_system::overwrites_in_place, full_disk::is_disk_full, usage::free_bytes_at},
-    limits::{SHORT_SEGMENT_BYTES, SHORT_SEGMENT_FREE_BYTES},
+    disk::{file_system::overwrites_in_place, full_disk::is_disk_full},
 };
 
-/// Records up to this size are written over pre-zeroed space. Larger records are limited by disk
-/// throughput, so zeroing would only double the bytes written.
-const SMALL_RECORD_BYTES: u64 = 64 << 10;
-/// Larger parts of a record are written directly instead of being copied into the buffer.
-const COPIED_BYTES_MAX: usize = 64 << 10;
-/// The buffer shrinks back to this size after each record.
-const BUFFER_BYTES_MAX: usize = 1 << 20;
 const SYNC_METRIC: &str = "kvstore_log_sync_seconds";
 
 /// An error from appending a record.
@@ -105,17 +99,11 @@ pub struct WriteAheadLog {
     last: RecordId,
     /// The random incarnation ID that was chosen when the log was opened.
     incarnation: u64,
-    current: PreparedSegment,
-    /// The offset of the next record in the current segment.
-    offset: u64,
-    /// The bytes in the current segment that belong to large records.
-    large_bytes: u64,
+    current: ActiveSegment,
     closed: ClosedSegments,
     preallocator: Preallocator,
     /// Whether preallocation of the next segment has been requested.
     is_next_requested: bool,
-    /// Whether the file system benefits from segments that are filled with zeros in advance.
-    zero_fills: bool,
     buffer: Vec<u8>,
     stats: Arc<LogStats>,
     sync_seconds: metrics::Histogram,
@@ -142,13 +130,13 @@ impl WriteAheadLog {
             store: store.to_owned(),
             last,
             incarnation: getrandom::u64().map_err(io::Error::other)?,
-            current: PreparedSegment { file: name.create(store)?, name, zeros_until: FIRST_RECORD },
-            offset: FIRST_RECORD,
-            large_bytes: 0,
+            current: ActiveSegment::new(
+                PreparedSegment::create(name, store)?,
+                overwrites_in_place(dir),
+            ),
             closed,
             preallocator: Preallocator::start(store.to_owned())?,
             is_next_requested: false,
-            zero_fills: overwrites_in_place(dir),
             buffer: Vec::new(),
             stats: Arc::default(),
             sync_seconds: metrics::histogram!(SYNC_METRIC),
@@ -191,16 +179,6 @@ impl WriteAheadLog {
         Ok(header.id)
     }
 
-    /// Returns the offset of the next record, unless that record starts a new segment.
-    pub const fn end(&self) -> LogOffset {
-        LogOffset { segment: self.current.name.number, offset: self.offset }
-    }
-
-    /// Returns a reader that can be used concurrently with appends.
-    pub fn reader(&self) -> LogReader {
-        LogReader::new(&self.dir, &self.store)
-    }
-
     /// Returns the header for a record with these contents that follows the last record.
     fn next_header<'a>(
         &self,
@@ -219,15 +197,40 @@ impl WriteAheadLog {
 
     /// Allocates space for a record of this size, in a new segment if necessary.
     fn make_room(&mut self, bytes: u64) -> io::Result<()> {
-        let is_segment_full = self.segment_has_records() && self.offset + bytes > SEGMENT_BYTES;
-        if is_segment_full {
+        if self.current.is_too_full_for(bytes) {
             self.next_segment()?;
-        } else if self.should_end_early(bytes) {
+        } else if self.current.should_end_early(bytes) {
             // If no file can be created, the current segment may still have space.
             let _ = self.next_segment();
         }
 
-        self.allocate(bytes)
+        self.current.allocate(bytes)
+    }
+
+    /// Closes the current segment and continues in the next one.
+    fn next_segment(&mut self) -> io::Result<()> {
+        let next = self.preallocator.take(self.next_name())?;
+        let next = ActiveSegment::new(next, self.current.zero_fills);
+        let previous = std::mem::replace(&mut self.current, next);
+        self.closed.push(previous.name(), self.last.number, previous.file_bytes());
+        self.is_next_requested = false;
+        Ok(())
+    }
+
+    fn next_name(&self) -> SegmentName {
+        SegmentName::new(&self.dir, &self.store, self.current.name().number + 1)
+    }
+
+    fn write<'a>(
+        &mut self,
+        header: &RecordHeader,
+        entry_headers: &[u8],
+        values: impl Iterator<Item = &'a Bytes>,
+    ) -> io::Result<()> {
+        let offset = self.current.offset;
+        let checksum_seed = self.current.name().seed(offset);
+        let writer = RecordWriter::new(&self.current.prepared.file, offset, &mut self.buffer);
+        writer.write(header, checksum_seed, entry_headers, values)
     }
 
     /// Classifies a failed write. The append can be retried only if the disk is full and the
@@ -238,7 +241,7 @@ impl WriteAheadLog {
             return AppendError::Failed(error);
         }
 
-        match self.erase_partial_record() {
+        match self.current.erase_partial_record() {
             Ok(()) => AppendError::NoSpace(error),
             Err(_) => AppendError::Failed(error),
         }
@@ -246,7 +249,7 @@ impl WriteAheadLog {
 
     fn sync(&self) -> io::Result<()> {
         let started = Instant::now();
-        self.current.file.sync_data()?;
+        self.current.prepared.file.sync_data()?;
         self.sync_seconds.record(started.elapsed());
         Ok(())
     }
@@ -254,144 +257,34 @@ impl WriteAheadLog {
     /// Moves the end of the log past a record that has become durable.
     fn advance(&mut self, id: RecordId, bytes: u64) {
         self.last = id;
-        self.offset += bytes;
-        if bytes > SMALL_RECORD_BYTES {
-            self.large_bytes += bytes;
-        }
-
+        self.current.advance(bytes);
         self.stats.record_append(bytes);
         self.update_size_stats();
     }
 
     /// Starts preallocating the next segment once the current one is more than half full.
     fn request_next_segment_if_due(&mut self) {
-        if self.is_next_requested || self.offset <= SEGMENT_BYTES / 2 {
+        if self.is_next_requested || self.current.offset <= SEGMENT_BYTES / 2 {
             return;
         }
 
-        let has_mostly_small_records = self.large_bytes < self.offset / 2;
-        let zero_fill = if self.zero_fills && has_mostly_small_records {
-            ZeroFill::Zeros
-        } else {
-            ZeroFill::None
-        };
         self.is_next_requested = true;
-        self.preallocator.request(self.next_name(), zero_fill);
+        self.preallocator.request(self.next_name(), self.current.zero_fill_for_next());
     }
 
-    const fn segment_has_records(&self) -> bool {
-        self.offset > FIRST_RECORD
+    /// Returns the offset of the next record, unless that record starts a new segment.
+    pub const fn end(&self) -> LogOffset {
+        LogOffset { segment: self.current.name().number, offset: self.current.offset }
     }
 
-    /// Returns whether to start a new segment for a record of this size because disk space is low.
-    /// Only a closed segment can be deleted, so shorter segments free space sooner.
-    fn should_end_early(&self, bytes: u64) -> bool {
-        // Measuring the free space takes a system call, so it is done only for a record that
-        // reaches the next multiple of the short size.
-        let reaches_multiple = self.offset % SHORT_SEGMENT_BYTES + bytes >= SHORT_SEGMENT_BYTES;
-        if !self.segment_has_records() || !reaches_multiple {
-            return false;
-        }
-
-        free_bytes_at(&self.current.name.path) < SHORT_SEGMENT_FREE_BYTES
-    }
-
-    fn next_name(&self) -> SegmentName {
-        SegmentName::new(&self.dir, &self.store, self.current.name.number + 1)
-    }
-
-    /// Closes the current segment and continues in the next one.
-    fn next_segment(&mut self) -> io::Result<()> {
-        let next = self.preallocator.take(self.next_name())?;
-        let previous = std::mem::replace(&mut self.current, next);
-        let file_bytes = previous.zeros_until.max(self.offset);
-        self.closed.push(&previous.name, self.last.number, file_bytes);
-
-        self.offset = FIRST_RECORD;
-        self.large_bytes = 0;
-        self.is_next_requested = false;
-        Ok(())
-    }
-
-    /// Allocates disk space for the next record before any of it is written.
-    fn allocate(&mut self, bytes: u64) -> io::Result<()> {
-        let end = self.offset + bytes;
-        if end <= self.current.zeros_until {
-            return Ok(());
-        }
-
-        // Ignore other errors. Some file systems do not support `fallocate`, and on a broken disk
-        // the write itself will fail.
-        let allocated = fallocate(&self.current.file, FallocateFlags::empty(), self.offset, bytes);
-        if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) = allocated {
-            return Err(error.into());
-        }
-
-        if self.zero_fills && bytes <= SMALL_RECORD_BYTES {
-            self.zero_fill_until(end);
-        }
-
-        // If zeroing was skipped or failed, the record is written past the zeroed region. Advance
-        // `zeros_until` anyway, to keep later zeroing from overwriting the record.
-        self.current.zeros_until = self.current.zeros_until.max(end);
-        Ok(())
-    }
-
-    /// Extends the zeroed region to at least `end`. Zeroing is only an optimization, so this gives
-    /// up at the first error.
-    fn zero_fill_until(&mut self, end: u64) {
-        while self.current.zeros_until < end {
-            let Ok(()) = self.current.add_zeros() else { return };
-        }
+    /// Returns a reader that can be used concurrently with appends.
+    pub fn reader(&self) -> LogReader {
+        LogReader::new(&self.dir, &self.store)
     }
 
     /// Returns whether the disk has space for a small record.
     pub(crate) fn has_space(&mut self) -> bool {
-        self.allocate(SMALL_RECORD_BYTES).is_ok()
-    }
-
-    /// Removes a partially written record. Later records may not overwrite all of it, and recovery
-    /// would take the remainder for corruption.
-    fn erase_partial_record(&mut self) -> io::Result<()> {
-        self.current.file.set_len(self.offset)?;
-        self.current.zeros_until = self.offset;
-        self.current.file.sync_data()
-    }
-
-    /// Writes a record at the end of the log. Small parts are collected in the buffer to save
-    /// system calls, and large parts are written directly.
-    fn write<'a>(
-        &mut self,
-        header: &RecordHeader,
-        entry_headers: &[u8],
-        values: impl Iterator<Item = &'a Bytes>,
-    ) -> io::Result<()> {
-        let file = &self.current.file;
-        let mut offset = self.offset;
-        self.buffer.clear();
-        self.buffer.extend_from_slice(&header.encode(self.current.name.seed(offset)));
-
-        for part in std::iter::once(entry_headers).chain(values.map(|value| &value[..])) {
-            if part.len() > COPIED_BYTES_MAX {
-                write_and_clear(file, &mut self.buffer, &mut offset)?;
-                write_and_advance(file, part, &mut offset)?;
-                continue;
-            }
-
-            self.buffer.extend_from_slice(part);
-            if self.buffer.len() > BUFFER_BYTES_MAX {
-                write_and_clear(file, &mut self.buffer, &mut offset)?;
-            }
-        }
-
-        let unpadded_bytes =
-            HEADER_BYTES as u64 + u64::from(header.entry_headers_len) + header.values_len;
-        let padding = (unpadded_bytes..header.record_bytes()).map(|_| 0);
-        self.buffer.extend(padding);
-        write_and_advance(file, &self.buffer, &mut offset)?;
-
-        self.buffer.shrink_to(BUFFER_BYTES_MAX);
-        Ok(())
+        self.current.allocate(SMALL_RECORD_BYTES).is_ok()
     }
 
     /// Deletes segments that contain only records up to `number`, unless they are retained for
@@ -423,7 +316,7 @@ impl WriteAheadLog {
 
     /// Returns the part of the retention that the current segment does not cover.
     const fn retention_of_closed_segments(&self, retention: &ChangeRetention) -> ChangeRetention {
-        ChangeRetention { bytes: retention.bytes.saturating_sub(self.offset), ..*retention }
+        ChangeRetention { bytes: retention.bytes.saturating_sub(self.current.offset), ..*retention }
     }
 
     /// Returns the closed segments, oldest first.
@@ -437,22 +330,9 @@ impl WriteAheadLog {
     }
 
     fn update_size_stats(&self) {
-        self.stats.record_size(self.closed.bytes() + self.offset, self.closed.retained_since());
+        self.stats
+            .record_size(self.closed.bytes() + self.current.offset, self.closed.retained_since());
     }
-}
-
-/// Writes `bytes` at `offset` and moves `offset` past them.
-fn write_and_advance(file: &File, bytes: &[u8], offset: &mut u64) -> io::Result<()> {
-    file.write_all_at(bytes, *offset)?;
-    *offset += bytes.len() as u64;
-    Ok(())
-}
-
-/// Like [`write_and_advance`], but also empties the buffer.
-fn write_and_clear(file: &File, buffer: &mut Vec<u8>, offset: &mut u64) -> io::Result<()> {
-    write_and_advance(file, buffer, offset)?;
-    buffer.clear();
-    Ok(())
 }
 
 const _: () = assert!(

@@ -1,21 +1,11 @@
-//! A background thread that creates and zero-fills the next segment while the current one is in
-//! use. It also deletes obsolete segments.
+//! A background thread that creates and zero-fills the next log file (*segment*) while the current
+//! one is in use, which makes later syncs faster. It also deletes obsolete segments.
 //!
-//! When a file grows or one of its blocks is written for the first time, the file system updates
-//! its journal, and a sync must wait for that update too. Overwriting zeros that are already on
-//! disk avoids this cost. PostgreSQL uses the same technique (`wal_init_zero`). Copy-on-write file
-//! systems do not benefit, so segments are not zero-filled on them.
-//!
-//! At most one segment is being prepared or ready at a time:
-//!
-//! 1. The writer calls `request`, which sets `requested`.
-//! 2. The thread creates and fills the file, and then replaces `requested` with `ready`.
-//! 3. The writer calls `take`, which cuts the filling short, waits for `ready` and clears it.
+//! The log's writer calls `request` well before it needs the next segment, and `take` once it does.
+//! At most one segment is being prepared or ready at a time.
 
 use std::{
-    fs::{self, File},
-    io,
-    os::unix::fs::FileExt as _,
+    fs, io,
     path::PathBuf,
     sync::Arc,
     thread::JoinHandle,
@@ -24,27 +14,15 @@ use std::{
 
 use parking_lot::{Condvar, Mutex};
 
-use super::segment::{FIRST_RECORD, SEGMENT_BYTES, SegmentName};
+use super::{
+    prepared_segment::PreparedSegment,
+    segment::{SEGMENT_BYTES, SegmentName},
+};
 use crate::{disk::usage::free_bytes_at, limits::ZERO_FILL_FREE_BYTES_MIN};
 
-/// Zeros are written and synced in chunks of this size. A log sync may have to wait for one chunk.
-const CHUNK_BYTES: u64 = 1 << 20;
-/// The size of each write. Linux may cache a larger write as one unit (a folio), all of which every
-/// later append and sync would have to process.
-const WRITE_BYTES: usize = 16 << 10;
-static ZEROS: [u8; WRITE_BYTES] = [0; WRITE_BYTES];
 /// The minimum pause between chunks. Each pause also lasts at least as long as the previous chunk
 /// took, so zero-filling uses the disk at most half of the time.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
-
-/// A segment file that is ready for appending.
-pub(super) struct PreparedSegment {
-    pub(super) name: SegmentName,
-    pub(super) file: File,
-    /// The end of the region that is zero-filled or already allocated to records. Zero-filling
-    /// continues from here.
-    pub(super) zeros_until: u64,
-}
 
 /// The state that the writer and the preallocation thread share.
 #[derive(Default)]
@@ -53,22 +31,28 @@ struct Shared {
     changed: Condvar,
 }
 
-#[derive(Clone)]
-struct SegmentRequest {
-    name: SegmentName,
-    zero_fill: ZeroFill,
-}
-
 #[derive(Default)]
 struct PreallocationState {
-    /// The segment that is waiting for the thread or being prepared. It stays set until the result
-    /// is in `ready`, so that the same segment is not requested twice.
-    requested: Option<SegmentRequest>,
-    ready: Option<io::Result<PreparedSegment>>,
+    next: NextSegment,
     /// The writer is waiting for the segment, so zero-filling should stop early.
     is_urgent: bool,
     deletable: Vec<PathBuf>,
     is_stopping: bool,
+}
+
+#[derive(Default)]
+enum NextSegment {
+    #[default]
+    NotRequested,
+    /// The segment is waiting for the thread or being prepared.
+    Requested(SegmentRequest),
+    Ready(io::Result<PreparedSegment>),
+}
+
+#[derive(Clone)]
+struct SegmentRequest {
+    name: SegmentName,
+    zero_fill: ZeroFill,
 }
 
 /// Whether a segment is filled with zeros.
@@ -80,23 +64,36 @@ pub(super) enum ZeroFill {
     None,
 }
 
-impl PreallocationState {
+impl NextSegment {
+    /// Requests a segment, unless one is already requested or ready.
     fn request(&mut self, name: SegmentName, zero_fill: ZeroFill) {
-        if self.ready.is_none() && self.requested.is_none() {
-            self.requested = Some(SegmentRequest { name, zero_fill });
+        if matches!(self, Self::NotRequested) {
+            *self = Self::Requested(SegmentRequest { name, zero_fill });
         }
     }
 
+    fn take_if_ready(&mut self) -> Option<io::Result<PreparedSegment>> {
+        match std::mem::take(self) {
+            Self::Ready(result) => Some(result),
+            not_ready => {
+                *self = not_ready;
+                None
+            }
+        }
+    }
+}
+
+impl PreallocationState {
     /// Returns the segment that the thread should create now, if any.
-    fn pending_request(&self) -> Option<&SegmentRequest> {
-        if self.ready.is_some() || self.is_stopping {
-            return None;
+    const fn pending_request(&self) -> Option<&SegmentRequest> {
+        match &self.next {
+            NextSegment::Requested(request) if !self.is_stopping => Some(request),
+            _ => None,
         }
-        self.requested.as_ref()
     }
 
-    fn is_idle(&self) -> bool {
-        !self.is_stopping && self.deletable.is_empty() && self.pending_request().is_none()
+    const fn has_work(&self) -> bool {
+        self.is_stopping || !self.deletable.is_empty() || self.pending_request().is_some()
     }
 }
 
@@ -118,7 +115,7 @@ impl Preallocator {
 
     /// Requests a segment, unless one is already requested or ready.
     pub(super) fn request(&self, name: SegmentName, zero_fill: ZeroFill) {
-        self.shared.state.lock().request(name, zero_fill);
+        self.shared.state.lock().next.request(name, zero_fill);
         self.shared.changed.notify_all();
     }
 
@@ -129,16 +126,16 @@ impl Preallocator {
     pub(super) fn take(&self, name: SegmentName) -> io::Result<PreparedSegment> {
         let mut state = self.shared.state.lock();
         // Discard an earlier failure and try again, because its cause may be gone.
-        if matches!(state.ready, Some(Err(_))) {
-            state.ready = None;
+        if matches!(state.next, NextSegment::Ready(Err(_))) {
+            state.next = NextSegment::NotRequested;
         }
 
-        state.request(name, ZeroFill::None);
+        state.next.request(name, ZeroFill::None);
         state.is_urgent = true;
         self.shared.changed.notify_all();
 
         loop {
-            if let Some(prepared) = state.ready.take() {
+            if let Some(prepared) = state.next.take_if_ready() {
                 state.is_urgent = false;
                 return prepared;
             }
@@ -167,7 +164,7 @@ impl Drop for Preallocator {
 
         // Delete a segment that was prepared but never used. This is best effort, because the next
         // startup would delete the empty segment anyway.
-        let unused = self.shared.state.lock().ready.take();
+        let unused = self.shared.state.lock().next.take_if_ready();
         if let Some(Ok(PreparedSegment { name, .. })) = unused {
             let _ = fs::remove_file(name.path);
         }
@@ -178,7 +175,7 @@ impl Drop for Preallocator {
 fn run(shared: &Shared, store: &str) {
     loop {
         let mut state = shared.state.lock();
-        shared.changed.wait_while(&mut state, |state| state.is_idle());
+        shared.changed.wait_while(&mut state, |state| !state.has_work());
         let deletable = std::mem::take(&mut state.deletable);
         let request = state.pending_request().cloned();
         let is_stopping = state.is_stopping;
@@ -187,8 +184,7 @@ fn run(shared: &Shared, store: &str) {
         if let Some(request) = request {
             let prepared = prepare_segment(request, store, shared);
             let mut state = shared.state.lock();
-            state.requested = None;
-            state.ready = Some(prepared);
+            state.next = NextSegment::Ready(prepared);
             shared.changed.notify_all();
         }
 
@@ -200,19 +196,36 @@ fn run(shared: &Shared, store: &str) {
 }
 
 fn prepare_segment(
-    SegmentRequest { name, zero_fill }: SegmentRequest,
+    request: SegmentRequest,
     store: &str,
     shared: &Shared,
 ) -> io::Result<PreparedSegment> {
-    let file = name.create(store)?;
-    let mut prepared = PreparedSegment { name, file, zeros_until: FIRST_RECORD };
-
-    if zero_fill == ZeroFill::Zeros
-        && free_bytes_at(&prepared.name.path) >= ZERO_FILL_FREE_BYTES_MIN
+    let mut segment = PreparedSegment::create(request.name, store)?;
+    if request.zero_fill == ZeroFill::Zeros
+        && free_bytes_at(&segment.name.path) >= ZERO_FILL_FREE_BYTES_MIN
     {
-        prepared.fill(shared);
+        fill_with_zeros(&mut segment, shared);
     }
-    Ok(prepared)
+    Ok(segment)
+}
+
+/// Fills the segment with zeros, one chunk at a time. Stops early if the writer is waiting for the
+/// segment or the log is closing.
+fn fill_with_zeros(segment: &mut PreparedSegment, shared: &Shared) {
+    while segment.zeros_until < SEGMENT_BYTES {
+        let started = Instant::now();
+        let written = segment.add_zeros().and_then(|()| segment.file.sync_data());
+        if written.is_err() {
+            // Zeroing is only an optimization. If the disk is full, the next append reports it.
+            return;
+        }
+
+        let mut state = shared.state.lock();
+        if state.is_urgent || state.is_stopping {
+            return;
+        }
+        shared.changed.wait_for(&mut state, started.elapsed().max(PAUSE_MIN));
+    }
 }
 
 fn delete_segments(paths: Vec<PathBuf>) {
@@ -222,38 +235,5 @@ fn delete_segments(paths: Vec<PathBuf>) {
         if let Err(error) = removed {
             tracing::warn!(path = %path.display(), %error, "could not delete an obsolete log file");
         }
-    }
-}
-
-impl PreparedSegment {
-    /// Fills the segment with zeros, one chunk at a time. Stops early if the writer is waiting for
-    /// the segment or the log is closing.
-    fn fill(&mut self, shared: &Shared) {
-        while self.zeros_until < SEGMENT_BYTES {
-            let started = Instant::now();
-            let written = self.add_zeros().and_then(|()| self.file.sync_data());
-            if written.is_err() {
-                // Zeroing is only an optimization. If the disk is full, the next append reports it.
-                return;
-            }
-
-            let mut state = shared.state.lock();
-            if state.is_urgent || state.is_stopping {
-                return;
-            }
-            shared.changed.wait_for(&mut state, started.elapsed().max(PAUSE_MIN));
-        }
-    }
-
-    /// Extends the zero-filled region to the next chunk boundary.
-    pub(super) fn add_zeros(&mut self) -> io::Result<()> {
-        let until = (self.zeros_until + 1).next_multiple_of(CHUNK_BYTES);
-        while self.zeros_until < until {
-            // Each write ends at a multiple of `WRITE_BYTES`, so the first one may be shorter.
-            let (_, zeros) = ZEROS.split_at(self.zeros_until as usize % WRITE_BYTES);
-            self.file.write_all_at(zeros, self.zeros_until)?;
-            self.zeros_until += zeros.len() as u64;
-        }
-        Ok(())
     }
 }

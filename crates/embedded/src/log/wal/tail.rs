@@ -1,74 +1,19 @@
-//! Examines the bytes after the last readable record of a segment, and quarantines them.
+//! Searches the bytes after the last readable record of a log file (*segment*). The result tells
+//! recovery whether these bytes are unused space, a torn write, or corruption before valid records.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _, Seek as _, SeekFrom},
     ops::RangeInclusive,
-    path::{Path, PathBuf},
 };
-
-use kvstore_storage::create_private_dir;
 
 use super::{
     record::{ALIGNMENT, HEADER_BYTES, RecordHeader},
-    segment::{self, FIRST_RECORD, SegmentName},
+    segment::{FIRST_RECORD, SegmentName},
 };
 
 /// A tail is read in chunks of this size.
 const CHUNK_BYTES: u64 = 1 << 20;
-
-/// The unreadable tail of a log.
-#[derive(Debug, Clone)]
-pub struct CorruptTail {
-    pub(crate) file: PathBuf,
-    pub(crate) offset: u64,
-    /// The length of the tail, up to its last nonzero byte.
-    pub(crate) bytes: u64,
-    pub(crate) reason: String,
-    /// Whether valid records follow, which means that the corrupt data had been acknowledged.
-    pub has_later_records: bool,
-    /// The segments after the corrupt one.
-    pub(super) later: Vec<SegmentName>,
-}
-
-impl std::fmt::Display for CorruptTail {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let after = if self.has_later_records { ", and valid records follow" } else { "" };
-        write!(f, "{} from offset {}: {}{after}", self.file.display(), self.offset, self.reason)
-    }
-}
-
-impl CorruptTail {
-    /// Copies the tail to `quarantine_dir` and moves the later segments there. Returns the path of
-    /// the copy.
-    pub(super) fn quarantine(&self, quarantine_dir: &Path) -> io::Result<PathBuf> {
-        create_private_dir(quarantine_dir)?;
-        let quarantined = unused_path(quarantine_dir, &self.file, self.offset)?;
-        self.copy_to(&quarantined)?;
-
-        for name in &self.later {
-            // A preallocated segment that was never used contains only zeros.
-            if has_only_zeros_after_header(name)? {
-                fs::remove_file(&name.path)?;
-            } else {
-                fs::rename(&name.path, unused_path(quarantine_dir, &name.path, 0)?)?;
-            }
-        }
-
-        segment::sync_parent(&quarantined)?;
-        segment::sync_parent(&self.file)?;
-        Ok(quarantined)
-    }
-
-    fn copy_to(&self, path: &Path) -> io::Result<()> {
-        let mut from = File::open(&self.file)?;
-        from.seek(SeekFrom::Start(self.offset))?;
-
-        let mut to = File::create_new(path)?;
-        io::copy(&mut from.take(self.bytes), &mut to)?;
-        to.sync_all()
-    }
-}
 
 /// The result of scanning past an offset at which no record could be read.
 pub(super) struct TailScan {
@@ -125,7 +70,7 @@ impl TailScan {
     }
 }
 
-fn has_only_zeros_after_header(name: &SegmentName) -> io::Result<bool> {
+pub(super) fn has_only_zeros_after_header(name: &SegmentName) -> io::Result<bool> {
     Ok(TailScan::scan(name, FIRST_RECORD, None)?.written_until == FIRST_RECORD)
 }
 
@@ -154,16 +99,4 @@ fn valid_headers(
         let header = RecordHeader::decode(bytes, name.seed(offset))?;
         Some((offset, header))
     })
-}
-
-/// Returns an unused path in `quarantine_dir` for the part of a segment that starts at `offset`.
-fn unused_path(quarantine_dir: &Path, segment: &Path, offset: u64) -> io::Result<PathBuf> {
-    let name = segment.file_name().ok_or(io::ErrorKind::InvalidInput)?.to_string_lossy();
-    for number in 1..=u32::MAX {
-        let path = quarantine_dir.join(format!("{name}-from-{offset}-{number}"));
-        if !path.exists() {
-            return Ok(path);
-        }
-    }
-    Err(io::ErrorKind::AlreadyExists.into())
 }

@@ -163,17 +163,17 @@ impl TestLog {
 fn failed_zero_fill_does_not_overwrite_later_records() {
     let test_log = TestLog::new();
     let mut log = test_log.open();
-    log.zero_fills = true;
-    let path = log.current.name.path.clone();
+    log.current.zero_fills = true;
+    let path = log.current.prepared.name.path.clone();
     // A read-only file makes zero-filling fail, as a full disk would.
     let writable =
-        std::mem::replace(&mut log.current.file, fs::File::open(path).expect("readable"));
-    log.allocate(4096).expect("space for just the record");
-    log.current.file = writable;
+        std::mem::replace(&mut log.current.prepared.file, fs::File::open(path).expect("readable"));
+    log.current.allocate(4096).expect("space for just the record");
+    log.current.prepared.file = writable;
     assert!(
-        log.current.zeros_until >= log.offset + 4096,
+        log.current.prepared.zeros_until >= log.current.offset + 4096,
         "zero-filling would resume at {}",
-        log.current.zeros_until
+        log.current.prepared.zeros_until
     );
 }
 
@@ -236,9 +236,11 @@ fn torn_last_record_is_truncated_and_quarantined() {
         let (entry_headers, values) = contents(number);
         log.append(&entry_headers, values.iter()).expect("appended");
     }
-    let start = log.offset as usize;
+    let start = log.current.offset as usize;
     // The value contains records of this same log, as a stored copy of the log would.
-    let copy = Bytes::from(fs::read(&log.current.name.path).expect("readable")[..start].repeat(20));
+    let copy = Bytes::from(
+        fs::read(&log.current.prepared.name.path).expect("readable")[..start].repeat(20),
+    );
     log.append(b"torn", [copy.clone(), Bytes::from(vec![1; 900])].iter()).expect("appended");
     drop(log);
     let (path, end) = test_log.newest();

@@ -3,10 +3,10 @@
 
 use kvstore_types::{Header, Key};
 
-use super::IntegrityCheck;
+use super::state::IntegrityCheck;
 use crate::{
     rocksdb::column_families::ENTRIES,
-    tables::layout::{EntryRecord, ValuePlacement},
+    tables::entry_record::{EntryRecord, ValuePlacement},
 };
 
 impl IntegrityCheck<'_> {

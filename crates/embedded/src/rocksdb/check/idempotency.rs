@@ -13,7 +13,7 @@
 
 use kvstore_types::{IdempotencyKey, IdempotencyRecord};
 
-use super::{IntegrityCheck, read_options};
+use super::state::{IntegrityCheck, read_options};
 use crate::{
     rocksdb::column_families::IDEMPOTENCY,
     tables::layout::{

@@ -3,11 +3,14 @@
 
 use kvstore_types::{Header, Key, Revision, Timestamp};
 
-use super::{IntegrityCheck, OwningEntry, read_options};
+use super::state::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     engine::ExpiredEntry,
     rocksdb::column_families::{ENTRIES, EXPIRY},
-    tables::layout::{EntryRecord, ValuePlacement, decode_expiry, expiry_key, parse_expiry_key},
+    tables::{
+        entry_record::{EntryRecord, ValuePlacement},
+        layout::{decode_expiry, expiry_key, parse_expiry_key},
+    },
 };
 
 impl IntegrityCheck<'_> {

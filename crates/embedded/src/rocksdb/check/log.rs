@@ -4,7 +4,7 @@ use std::{fmt::Display, io, path::Path};
 
 use kvstore_storage::Position;
 
-use super::IntegrityCheck;
+use super::state::IntegrityCheck;
 use crate::{
     engine::durable::read_only::ReadOnlyDatabase,
     log::{

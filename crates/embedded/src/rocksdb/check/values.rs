@@ -3,10 +3,13 @@
 
 use kvstore_types::Key;
 
-use super::{IntegrityCheck, OwningEntry, read_options};
+use super::state::{IntegrityCheck, OwningEntry, read_options};
 use crate::{
     rocksdb::column_families::{ENTRIES, VALUES},
-    tables::layout::{EntryRecord, ValuePlacement, parse_value_key, value_key},
+    tables::{
+        entry_record::{EntryRecord, ValuePlacement},
+        layout::{parse_value_key, value_key},
+    },
 };
 
 impl IntegrityCheck<'_> {

@@ -4,7 +4,7 @@
 
 use rocksdb::DBRawIterator;
 
-use super::{IntegrityCheck, read_options};
+use super::state::{IntegrityCheck, read_options};
 
 type RowVisitor<'v, 'a> = &'v mut dyn FnMut(&mut IntegrityCheck<'a>, &[u8], &[u8]);
 

@@ -16,18 +16,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::rocksdb::blob_checksums::masked;
+use crate::rocksdb::format_1::fragment::Fragment;
 
 const BLOCK_BYTES: u64 = 32 << 10;
-/// The size of a fragment header: checksum, length and type.
-const HEADER_BYTES: u64 = 7;
 /// The size of the sequence number and count at the start of a record.
 const BATCH_HEADER_BYTES: usize = 12;
-
-/// Fragment types, for a complete record and for the first and last part of one.
-const FULL: u8 = 1;
-const FIRST: u8 = 2;
-const LAST: u8 = 4;
 
 /// Returns the non-empty log files of a database in order. In format 2, all of them are empty.
 pub(super) fn files(database: &Path) -> io::Result<Vec<PathBuf>> {
@@ -67,7 +60,7 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
     // Each change takes more than one byte, which bounds the plausible sequence numbers.
     let max_plausible_sequence = recovered.saturating_add(file.metadata()?.len());
     let mut scan = LogScanner {
-        contents: LogFileSummary::default(),
+        summary: LogFileSummary::default(),
         offset: 0,
         batch_header: None,
         is_after_corruption: false,
@@ -80,11 +73,11 @@ pub(super) fn read(file: &Path, recovered: u64) -> io::Result<LogFileSummary> {
         scan.scan_block(&block);
         block.clear();
     }
-    Ok(scan.contents)
+    Ok(scan.summary)
 }
 
 struct LogScanner {
-    contents: LogFileSummary,
+    summary: LogFileSummary,
     offset: u64,
     /// The first bytes of the record that is being parsed.
     batch_header: Option<Vec<u8>>,
@@ -99,7 +92,7 @@ impl LogScanner {
         self.is_after_corruption = false;
         while let [first, after_first @ ..] = block {
             if let Some((fragment, rest)) = Fragment::parse(block) {
-                self.add_fragment(fragment);
+                self.add_fragment(&fragment);
                 block = rest;
             } else {
                 self.skip_byte(*first);
@@ -113,24 +106,25 @@ impl LogScanner {
     fn skip_byte(&mut self, byte: u8) {
         self.offset += 1;
         if byte != 0 {
-            self.contents.written_until = self.offset;
+            self.summary.written_until = self.offset;
         }
 
         self.batch_header = None;
         self.is_after_corruption = true;
     }
 
-    fn add_fragment(&mut self, Fragment { kind, data }: Fragment<'_>) {
-        self.offset += HEADER_BYTES + data.len() as u64;
-        self.contents.written_until = self.offset;
+    fn add_fragment(&mut self, fragment: &Fragment<'_>) {
+        self.offset += fragment.file_bytes();
+        self.summary.written_until = self.offset;
 
-        if matches!(kind, FULL | FIRST) {
+        if fragment.starts_record() {
             self.batch_header = Some(Vec::new());
         }
         if let Some(batch_header) = &mut self.batch_header {
-            batch_header.extend(data.iter().take(BATCH_HEADER_BYTES - batch_header.len()));
+            let missing_bytes = BATCH_HEADER_BYTES - batch_header.len();
+            batch_header.extend(fragment.data.iter().take(missing_bytes));
         }
-        if matches!(kind, FULL | LAST) {
+        if fragment.ends_record() {
             self.finish_record();
         }
     }
@@ -142,35 +136,11 @@ impl LogScanner {
 
         // After a corrupt byte, this record may really be part of a stored value.
         let is_plausible = self.recovered < last && last <= self.max_plausible_sequence;
-        if !self.is_after_corruption || is_plausible {
-            self.contents.last = self.contents.last.max(last);
-            self.contents.end = self.offset;
+        if self.is_after_corruption && !is_plausible {
+            return;
         }
-    }
-}
-
-/// A record, or the part of a record that lies in one block.
-struct Fragment<'a> {
-    kind: u8,
-    data: &'a [u8],
-}
-
-impl<'a> Fragment<'a> {
-    /// Parses the fragment at the start of `block`, and returns it with the remaining bytes.
-    fn parse(block: &'a [u8]) -> Option<(Self, &'a [u8])> {
-        const KIND_BYTES: usize = 1;
-
-        let (checksum, after_checksum) = block.split_first_chunk::<4>()?;
-        let (length, after_length) = after_checksum.split_first_chunk::<2>()?;
-        let data_len = usize::from(u16::from_le_bytes(*length));
-
-        // The checksum also covers the type byte.
-        let (covered, remaining) = after_length.split_at_checked(KIND_BYTES + data_len)?;
-        let (&kind, data) = covered.split_first()?;
-
-        let is_valid =
-            (FULL..=LAST).contains(&kind) && *checksum == masked(crc32c::crc32c(covered));
-        is_valid.then_some((Self { kind, data }, remaining))
+        self.summary.last = self.summary.last.max(last);
+        self.summary.end = self.offset;
     }
 }
 

@@ -1,5 +1,5 @@
-//! Checks that RocksDB can recover all acknowledged writes of a database in data format 1, which uses
-//! RocksDB's own write-ahead log.
+//! Checks that RocksDB can recover all acknowledged writes of a database in data format 1, which
+//! uses RocksDB's own write-ahead log.
 //!
 //! RocksDB's recovery silently drops everything after corruption in its log. This module therefore
 //! reads the log itself, and looks for complete records after the ones that RocksDB recovers. It

@@ -12,8 +12,8 @@ use kvstore_types::{IdempotencyRecord, Key};
 use rocksdb::{DB, Direction, ErrorKind, IteratorMode, ReadOptions, WriteBatch};
 
 use crate::{
-    data_dir::identity::DATA_FORMAT,
-    engine::durable::database::decode_tip,
+    data_dir::format::DATA_FORMAT,
+    engine::durable::stored_meta::decode_tip,
     limits::RESTORED_REVISIONS_SKIPPED,
     log::commit_record::idempotency_bytes,
     rocksdb::{
@@ -23,9 +23,12 @@ use crate::{
         errors::{read_error, write_error},
         options::{SharedResources, without_wal},
     },
-    tables::layout::{
-        EntryRecord, POSITION_KEY, QUEUE_PREFIX, ValuePlacement, encode_expiry, expiry_key,
-        idempotency_record_key, parse_queue_key,
+    tables::{
+        entry_record::{EntryRecord, ValuePlacement},
+        layout::{
+            POSITION_KEY, QUEUE_PREFIX, encode_expiry, expiry_key, idempotency_record_key,
+            parse_queue_key,
+        },
     },
 };
 

@@ -1,5 +1,5 @@
-//! A Bloom filter that several threads can read and fill at once. All bits of a key are in one word,
-//! so a lookup needs a single memory access.
+//! A Bloom filter that several threads can read and fill at once. All bits of a key are in one
+//! word, so a lookup needs a single memory access.
 
 use std::{
     hash::BuildHasher,

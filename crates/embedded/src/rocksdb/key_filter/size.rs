@@ -1,5 +1,5 @@
-//! Chooses the size of a Bloom filter over all keys, and decides whether a new filter would be enough
-//! of an improvement to justify the scan that builds it.
+//! Chooses the size of a Bloom filter over all keys, and decides whether a new filter would be
+//! enough of an improvement to justify the scan that builds it.
 
 use crate::limits::KEY_FILTER_BYTES_MIN;
 

@@ -8,13 +8,13 @@ use super::*;
 fn corruption_in_applied_records_is_skipped() {
     let test_log = TestLog::new();
     let mut log = test_log.open();
-    let mut ends = vec![log.offset];
+    let mut ends = vec![log.current.offset];
     for _ in 0..12 {
         let (entry_headers, values) = contents(log.next().number);
         log.append(&entry_headers, values.iter()).expect("appended");
-        ends.push(log.offset);
+        ends.push(log.current.offset);
     }
-    let (path, incarnation) = (log.current.name.path.clone(), log.incarnation);
+    let (path, incarnation) = (log.current.prepared.name.path.clone(), log.incarnation);
     drop(log);
     let intact = fs::read(&path).expect("readable");
     let offset = |record: usize| usize::try_from(ends[record]).expect("small");

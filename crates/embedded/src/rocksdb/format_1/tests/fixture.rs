@@ -24,8 +24,9 @@ use crate::{
         options::SharedResources,
         sst_file_options::SstFileOptions,
     },
-    tables::layout::{
-        EntryRecord, POSITION_KEY, expiry_key, idempotency_record_key, queue_key, value_key,
+    tables::{
+        entry_record::EntryRecord,
+        layout::{POSITION_KEY, expiry_key, idempotency_record_key, queue_key, value_key},
     },
 };
 

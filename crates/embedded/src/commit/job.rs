@@ -1,0 +1,55 @@
+//! The jobs that wait in the queue of the committer, which is the thread that applies all writes.
+
+use std::sync::Arc;
+
+use kvstore_storage::{EngineError, StoreError, WriteSize};
+use kvstore_types::{RestoreBatch, RestoreOutcome};
+use tokio::sync::oneshot;
+
+use super::{bulk_permit::BulkPermit, delivery::OutcomeDelivery};
+use crate::engine::WriteProposal;
+
+pub(super) enum CommitterJob {
+    Write(PendingWrite),
+    Restore(PendingRestore),
+    Task(CommitterTask),
+}
+
+/// Work that runs on the committer thread between two groups. A fatal error stops the store.
+pub(crate) type CommitterTask = Box<dyn FnOnce() -> Result<(), EngineError> + Send>;
+
+pub(super) struct PendingWrite {
+    pub(super) proposal: WriteProposal,
+    /// The approximate size of the batch in bytes, which counts toward `GROUP_BYTES_MAX`.
+    pub(super) weight: usize,
+    /// The permit of a bulk write, or `None` for a small write.
+    pub(super) permit: Option<Box<BulkPermit>>,
+    pub(super) reply: oneshot::Sender<OutcomeDelivery>,
+}
+
+/// Entries to restore. They are never grouped with other jobs, because a store receives no other
+/// writes during a restore.
+pub(super) struct PendingRestore {
+    pub(super) batch: Arc<RestoreBatch>,
+    pub(super) reply: oneshot::Sender<Result<RestoreOutcome, StoreError>>,
+}
+
+impl PendingWrite {
+    pub(super) fn is_large(&self) -> bool {
+        self.permit.as_ref().is_some_and(|permit| permit.size == WriteSize::Large)
+    }
+}
+
+impl CommitterJob {
+    /// Sends an error to the caller of a job that was never started.
+    pub(super) fn reject(self, error: StoreError) {
+        // Sending fails only if the caller is no longer waiting.
+        match self {
+            Self::Write(PendingWrite { proposal, reply, .. }) => {
+                drop(reply.send(OutcomeDelivery::new(proposal, Err(error))));
+            }
+            Self::Restore(PendingRestore { reply, .. }) => drop(reply.send(Err(error))),
+            Self::Task(_) => {}
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The writes that the store makes on its own behalf, at startup or to correct its clock. A
+//! *position* is the revision and the timestamp (`stamp`) that the store has reached.
+
+use kvstore_storage::{EngineError, Position};
+use kvstore_types::{Key, Revision, Timestamp};
+
+use super::database::DatabaseGeneration;
+use crate::{
+    commit::group_changes::previous_entry,
+    engine::ReadTier,
+    log::commit_record::{CommitRecord, KeyChange, NewState},
+    tables::StorageEngine,
+};
+
+impl<T: StorageEngine> DatabaseGeneration<T> {
+    /// Advances the revision counter so that the revisions of lost writes are not reused. `lost` is
+    /// the position of the last write that is known to be lost. Later writes may have been lost
+    /// too, so the counter skips another `revisions` as a margin.
+    pub(crate) fn skip_revisions(&self, lost: Position, revisions: u64) -> Result<(), EngineError> {
+        let before = self.position();
+        let revision = Revision(before.revision.max(lost.revision).0.saturating_add(revisions));
+        let position = Position { revision, stamp: before.stamp.max(lost.stamp) };
+        self.commit(CommitRecord { position, ..self.empty_record() })
+    }
+
+    /// Sets the timestamp of the last write, which may move it backward.
+    pub(crate) fn set_stamp(
+        &self,
+        stamp: Timestamp,
+        meta: &[(&str, &[u8])],
+    ) -> Result<(), EngineError> {
+        let position = Position { stamp, ..self.position() };
+        let meta = meta.iter().map(|(name, value)| ((*name).to_owned(), value.to_vec())).collect();
+        self.commit(CommitRecord { position, meta, ..self.empty_record() })
+    }
+
+    /// Deletes the access document if it exists, so that a store's tokens do not grant access to a
+    /// store restored from its backup.
+    pub(crate) fn delete_access_document(&self) -> Result<(), EngineError> {
+        let key = Key::of_access_document();
+        let Some(header) = self.stored_header(&key, ReadTier::Disk)? else { return Ok(()) };
+
+        let mut record = self.empty_record();
+        record.position.revision = record.position.revision.next();
+        record.keys.push(KeyChange {
+            key,
+            before: Some(previous_entry(header)),
+            after: NewState::Deleted(record.position.revision),
+        });
+        self.commit(record)
+    }
+}
