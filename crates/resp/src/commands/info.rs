@@ -1,20 +1,19 @@
-//! `INFO` and `MEMORY USAGE`, which monitoring tools send.
+//! Implements `INFO`, which client libraries and monitoring tools send.
 
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use kvstore_service::Collection;
-use kvstore_types::{CollectionKind, Projection, Timestamp};
+use kvstore_types::Timestamp;
 
-use super::{info_constants::constant_lines, scan};
+use super::{
+    info_constants::constant_lines,
+    info_process::{cpu_section, memory_section},
+    scan,
+};
 use crate::{
     data::databases::DatabaseNumber,
-    error::{CommandError, SYNTAX},
-    handler::{
-        arguments::{keyword, parse_integer, split},
-        command::{CommandContext, CommandResult},
-        subcommands::Subcommands,
-    },
+    error::CommandError,
+    handler::command::{CommandContext, CommandResult},
     node::{
         channels::SubscriptionKind,
         keyspace::KeyCount,
@@ -25,13 +24,7 @@ use crate::{
     protocol::reply::Reply,
 };
 
-pub(super) const MEMORY: Subcommands = Subcommands { command: "memory", arities: &[("usage", -3)] };
-
-/// The approximate size of an entry's header: its version, revision and timestamps.
-const ENTRY_HEADER_BYTES: u64 = 48;
 const SECONDS_PER_DAY: u64 = 86_400;
-/// The number of fields in `/proc/self/stat` between the program's name and its CPU times.
-const FIELDS_BEFORE_CPU_TIMES: usize = 11;
 
 /// Determines how `INFO` obtains the numbers in its Keyspace section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,71 +192,4 @@ fn keyspace_section(counts: Vec<KeyCount>) -> String {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={with_field_ttls}\n")
     });
     lines.collect()
-}
-
-fn memory_section() -> String {
-    let [memory, peak] = proc_bytes("/proc/self/status", ["VmRSS:", "VmHWM:"]);
-    let [system] = proc_bytes("/proc/meminfo", ["MemTotal:"]);
-
-    let sizes = [
-        ("used_memory", memory),
-        ("used_memory_rss", memory),
-        ("used_memory_peak", peak),
-        ("total_system_memory", system),
-    ];
-    let lines =
-        sizes.map(|(name, bytes)| format!("{name}:{bytes}\n{name}_human:{}M\n", bytes >> 20));
-    lines.concat() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
-}
-
-fn cpu_section() -> String {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The program's name is in parentheses, and can itself contain spaces and parentheses.
-    let after_name = stat.rsplit(')').next().unwrap_or_default();
-    let times = after_name.split_whitespace().skip(FIELDS_BEFORE_CPU_TIMES);
-
-    // Linux reports these times in hundredths of a second.
-    let lines = ["user", "sys"].into_iter().zip(times).filter_map(|(mode, ticks)| {
-        Some(format!("used_cpu_{mode}:{:.6}\n", ticks.parse::<f64>().ok()? / 100.0))
-    });
-    lines.collect()
-}
-
-/// Reads sizes from a file in `/proc`. A size that the system does not report counts as 0.
-fn proc_bytes<const N: usize>(path: &str, names: [&str; N]) -> [u64; N] {
-    let status = std::fs::read_to_string(path).unwrap_or_default();
-    names.map(|name| {
-        let kib = status.lines().find_map(|line| {
-            line.strip_prefix(name)?.trim().strip_suffix(" kB")?.parse::<u64>().ok()
-        });
-        kib.unwrap_or(0) * 1_024
-    })
-}
-
-/// Reports the uncompressed size of an entry. That size is known without sampling, so `SAMPLES` is
-/// only validated.
-pub(super) fn memory(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([subcommand], arguments) = split(arguments)?;
-    let ("usage", [name, options @ ..]) = (&*keyword(subcommand), arguments) else {
-        return MEMORY.other(subcommand, arguments.len());
-    };
-
-    for option in options.chunks(2) {
-        let ([option, samples], _) = split(option)?;
-        if keyword(option) != "samples" || parse_integer(samples)? < 0 {
-            return Err(SYNTAX);
-        }
-    }
-
-    let key = context.key(name)?;
-    let Some(content) = context.view.get(&key, Projection::Header)? else { return Ok(Reply::Null) };
-
-    let mut size = key.as_bytes().len() as u64 + ENTRY_HEADER_BYTES;
-    size += context.view.value_len(&key)?.unwrap_or(0);
-    if let Some(kind) = CollectionKind::of(content.media_type.as_ref()) {
-        let mut collection = Collection::open(context.view, key, kind)?;
-        size += collection.paged_bytes().unwrap_or(0);
-        size += collection.groups(context.view).size()?.bytes;
-    }
-    Ok(size.into())
 }

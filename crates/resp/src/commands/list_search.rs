@@ -72,8 +72,8 @@ pub(super) fn lrem(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     })
 }
 
-/// Finds up to `limit` elements that equal `payload`. Returns the ranges of adjacent matches, in the
-/// order of the search.
+/// Finds up to `limit` elements that equal `payload`. Returns the ranges of adjacent matches, in
+/// the order of the search.
 fn find_runs(
     context: &mut CommandContext<'_>,
     list: &Collection,

@@ -19,13 +19,22 @@ use crate::{
     protocol::parse::RespParser,
 };
 
+#[derive(PartialEq, Eq)]
+pub(super) enum InputProgress {
+    Executed,
+    NoCompleteCommand,
+}
+
 impl RespConnection<'_> {
     /// Runs one iteration of the main loop, which executes the fully received commands up to the
-    /// per-iteration limits. Returns `false` if there was no complete command.
-    pub(super) async fn process_input(&mut self, parser: &mut RespParser) -> io::Result<bool> {
+    /// per-iteration limits.
+    pub(super) async fn process_input(
+        &mut self,
+        parser: &mut RespParser,
+    ) -> io::Result<InputProgress> {
         let limits = self.update_input_limits();
         self.track_new_input();
-        let has_backlog = self.socket.input.len() >= ITERATION_BYTES_MAX;
+        let has_excess_input = self.socket.input.len() >= ITERATION_BYTES_MAX;
 
         let ParsedCommands { argument_ranges, ends, parsed_bytes, protocol_error } =
             parse_commands(parser, &mut self.socket.input, limits);
@@ -42,8 +51,10 @@ impl RespConnection<'_> {
         } else {
             self.execute_pipeline(&requests).await?;
         }
-        // If the input exceeds one iteration, this node and not the client delays the pipeline.
-        if has_backlog || requests.len() == ITERATION_COMMANDS_MAX {
+
+        // If the input exceeds one iteration, this node and not the client delays the pipeline. A
+        // connection that is due to close then gets more time.
+        if has_excess_input || requests.len() == ITERATION_COMMANDS_MAX {
             self.extend_release();
         }
 
@@ -63,7 +74,7 @@ impl RespConnection<'_> {
         drop(bytes);
         self.end_iteration(has_commands).await?;
         self.socket.set_subscriber(None);
-        Ok(has_commands)
+        Ok(if has_commands { InputProgress::Executed } else { InputProgress::NoCompleteCommand })
     }
 
     #[inline]

@@ -6,7 +6,10 @@ use std::{future::poll_fn, io, task::Poll, time::Instant};
 
 use kvstore_net::{ConnectionCloser, RequestTracker};
 
-use crate::{connection::state::RespConnection, protocol::parse::RespParser};
+use crate::{
+    connection::{iteration::InputProgress, state::RespConnection},
+    protocol::parse::RespParser,
+};
 
 impl RespConnection<'_> {
     /// Runs the connection's main loop. Returns `Ok` if the server closes the connection and the
@@ -43,12 +46,12 @@ impl RespConnection<'_> {
                 // The future is boxed, so that an idle connection does not hold its memory.
                 // Allocating first lets the compiler build it in place.
                 let iteration = Box::write(Box::new_uninit(), self.process_input(&mut parser));
-                let made_progress = match Box::into_pin(iteration).await {
+                let progress = match Box::into_pin(iteration).await {
                     // The client still gets the replies to its earlier commands.
                     Err(error) if self.is_deliberate_close(&error) => break,
                     result => result?,
                 };
-                self.track_incomplete_command(made_progress);
+                self.track_incomplete_command(progress);
             }
 
             // `release` tracks the closing of a connection whose node is stopping or cannot serve.
@@ -76,8 +79,8 @@ impl RespConnection<'_> {
 
     /// Starts or stops the time limit for receiving the rest of a command.
     #[inline]
-    fn track_incomplete_command(&mut self, made_progress: bool) {
-        if made_progress || self.socket.input.is_empty() {
+    fn track_incomplete_command(&mut self, progress: InputProgress) {
+        if progress == InputProgress::Executed || self.socket.input.is_empty() {
             self.incomplete_since = None;
         } else {
             self.incomplete_since.get_or_insert_with(Instant::now);

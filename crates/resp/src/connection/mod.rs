@@ -32,4 +32,4 @@ pub(crate) mod state;
 pub(crate) mod subscriptions;
 mod unsubscribe;
 mod waiting;
-pub(crate) mod watch;
+mod watch;

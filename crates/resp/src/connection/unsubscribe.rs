@@ -14,8 +14,8 @@ use crate::{
 };
 
 impl RespConnection<'_> {
-    /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty, ends
-    /// all subscriptions of this kind.
+    /// Ends subscriptions at a new barrier, and returns the confirmations. If `names` is empty,
+    /// ends all subscriptions of this kind.
     pub(crate) fn unsubscribe(
         &mut self,
         command: &'static str,

@@ -113,7 +113,7 @@ impl RedisHash {
         plain_pairs.chain(indexed_pairs)
     }
 
-    /// Returns whether the hash would show the same JSON values after its conversion to a collection.
+    /// Returns whether the hash would show the same JSON values as a collection.
     pub(crate) fn has_only_strings(&self) -> bool {
         self.pairs().flatten().all(HashElement::is_plain_string)
     }

@@ -93,28 +93,22 @@ impl ForwardedPlan {
         let retries = rest.take_varint()?.try_into().map_err(|_| INVALID)?;
 
         let operations = match layout {
-            MIXED => take_list(rest, |rest| take_operations(body, rest.take_u8()?, rest))?
-                .into_iter()
-                .flatten()
-                .collect(),
+            MIXED => take_mixed_operations(body, rest)?,
             _ => take_operations(body, layout, rest)?,
         };
 
-        // An earlier version may omit these fields.
+        // An earlier version may omit the remaining fields.
         let first_attempt_flag = rest.take_u8().ok();
         let time_left = rest.take_varint().ok().map(Duration::from_millis);
-        let is_from_earlier_version = first_attempt_flag.is_none();
-        let is_first_attempt = first_attempt_flag == Some(1);
-        let origin = if is_first_attempt {
-            CommandOrigin::Follower
-        } else {
-            CommandOrigin::FollowerAfterConflict
+        let origin = match first_attempt_flag {
+            Some(1) => CommandOrigin::Follower,
+            _ => CommandOrigin::FollowerAfterConflict,
         };
+        // A follower that omits the flag also expects the results of all operations.
+        let accepts_partial_results = first_attempt_flag.is_some();
 
         let plan = TransactionPlan {
-            // The leader may run only the first operations and return their results, but a
-            // follower of an earlier version expects all results.
-            may_end_early: operations.len() > 1 && !is_from_earlier_version,
+            may_end_early: operations.len() > 1 && accepts_partial_results,
             deadline: time_left.and_then(|time| Instant::now().checked_add(time)),
             is_removal_batch: layout == REMOVAL_BATCH,
             origin,
@@ -150,6 +144,14 @@ fn put_operations(out: &mut Vec<u8>, operations: &[Operation]) {
         out.put_bytes(call.spec.name.as_bytes());
         put_list(out, &call.arguments, |out, argument| out.put_bytes(argument));
     });
+}
+
+fn take_mixed_operations(body: &Bytes, rest: &mut &[u8]) -> Result<Vec<Operation>, DecodeError> {
+    let parts = take_list(rest, |rest| {
+        let layout = rest.take_u8()?;
+        take_operations(body, layout, rest)
+    })?;
+    Ok(parts.into_iter().flatten().collect())
 }
 
 fn take_operations(

@@ -111,8 +111,8 @@ impl ReadSlice<'_> {
 
         let memory_before = context.state.meter.bytes();
         let result = match operation {
-            // A simple read skips the memory accounting of `Operation::run`. Its reply mostly refers
-            // to values that the view has reserved, and its handler accounts for any copies.
+            // A simple read skips the memory accounting of `Operation::run`. Its reply mostly
+            // refers to values that the view has reserved, and its handler accounts for any copies.
             Operation::Command(call @ CommandCall { spec, arguments })
                 if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
                     && !uses_paged_collection(context, call) =>

@@ -31,8 +31,8 @@ const FAILED: u8 = 2;
 const COMMITTED: u8 = 3;
 
 impl TransactionOutcome {
-    /// Encodes the response. Returns `None` if the leader declines the request, so that the follower
-    /// runs the transaction itself.
+    /// Encodes the response. Returns `None` if the leader declines the request, so that the
+    /// follower runs the transaction itself.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::with_capacity(64);
         let mut details = Vec::new();

@@ -98,7 +98,7 @@ impl Executor<'_> {
     /// Schedules the operations after the first `finished` ones, in two parts.
     fn schedule_unfinished_writes(&mut self, operations: &Operations, finished: usize) {
         // Leading reads form the first part together, because they take no locks. A leading write
-        // forms it alone, because it was interrupted and may be slow, so it must lock only its keys.
+        // forms it alone, because it was interrupted and may be slow, and must lock few keys.
         let unfinished = operations.iter().skip(finished);
         let leading_reads = unfinished.take_while(|operation| !self.needs_transaction(operation));
         let second_part_start = finished + leading_reads.count().max(1);

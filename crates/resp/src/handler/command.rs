@@ -39,7 +39,7 @@ pub(crate) struct CommandSpec {
     pub(crate) kind: CommandKind,
     pub(crate) keys: KeyPositions,
     pub(crate) read_requirement: ReadRequirement,
-    /// One bit for each [`CommandFlag`].
+    /// One bit for each `CommandFlag`.
     pub(crate) flags: u32,
     pub(crate) handler: CommandHandler,
     pub(crate) options: CommandOptions,

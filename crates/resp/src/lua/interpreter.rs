@@ -175,21 +175,38 @@ impl Interpreter {
         let command: &mut CommandCallback<'_> =
             &mut |lua, arguments, count| commands.run(lua, arguments, count);
 
-        // The runner returns `true` with the script's result, `false` with the text and the line of
-        // the script's own error, or nil after a fatal error.
-        let (has_succeeded, result, line): (Option<bool>, Value, Option<i64>) =
-            COMMAND.set(command, || quota.enforce(lua, || self.runner.call(inputs)))?;
-
-        match (has_succeeded, &result) {
-            (Some(true), _) => Ok(LuaValueExporter::new(quota, budget).reply(&result)),
-            (Some(false), Value::String(text)) => {
+        let returned = COMMAND.set(command, || quota.enforce(lua, || self.runner.call(inputs)))?;
+        match ScriptEnd::from_runner(returned) {
+            ScriptEnd::Returned(value) => Ok(LuaValueExporter::new(quota, budget).reply(&value)),
+            ScriptEnd::Raised { text, line } => {
                 let position =
                     line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
                 let text =
                     format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha);
                 Ok(Err(text.into()))
             }
-            _ => Err(mlua::Error::runtime("the script was stopped")),
+            ScriptEnd::Stopped => Err(mlua::Error::runtime("the script was stopped")),
+        }
+    }
+}
+
+/// How a script has ended, according to the runner.
+enum ScriptEnd {
+    Returned(Value),
+    Raised {
+        text: LuaString,
+        line: Option<i64>,
+    },
+    /// A command has failed with an error that the script must not catch.
+    Stopped,
+}
+
+impl ScriptEnd {
+    fn from_runner((has_succeeded, result, line): (Option<bool>, Value, Option<i64>)) -> Self {
+        match (has_succeeded, result) {
+            (Some(true), value) => Self::Returned(value),
+            (Some(false), Value::String(text)) => Self::Raised { text, line },
+            _ => Self::Stopped,
         }
     }
 }

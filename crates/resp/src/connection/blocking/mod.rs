@@ -5,15 +5,14 @@
 //! An `io::Error` closes the connection, whereas an error inside `CommandResults` becomes the
 //! reply.
 
-pub(crate) mod attempt;
+mod attempt;
+mod call;
 mod give_up;
 mod wait;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
-use bytes::Bytes;
 use kvstore_service::Caller;
-use kvstore_types::{CollectionKind, limits::ITEM_OVERHEAD_BYTES};
 use tokio::time::Instant;
 
 use self::{
@@ -21,41 +20,19 @@ use self::{
     wait::{AttemptTicket, NextStep, WaitCause, WaitEnd},
 };
 use crate::{
-    commands::stream_reads::{ReadCommand, StreamRead},
     connection::{request::RespRequest, state::RespConnection},
-    data::databases::DatabaseNumber,
     error::CommandError,
     execution::operation::CommandResults,
-    handler::{call::CommandCall, properties::KeyPositions},
-    node::{memory_shares::waiting_commands_full, state::RespNode, wait_queues::QueuedClient},
+    node::memory_shares::waiting_commands_full,
     protocol::reply::Reply,
 };
 
-/// A blocking command can wait on this many keys without reserving memory. Each further key needs a
-/// reservation for its entry in the wait queue.
-const UNRESERVED_KEYS_MAX: usize = 8;
-
-/// A blocking command with the kind of collection that it waits for.
-pub(crate) struct BlockingCall {
-    call: CommandCall,
-    kind: CollectionKind,
-    timeout: Option<Duration>,
-}
+pub(crate) use self::call::BlockingCall;
 
 enum AttemptOutcome {
     /// The command ends with this result.
     Finished(CommandResults),
     KeepWaiting(WaitCause),
-}
-
-impl BlockingCall {
-    /// Returns `None` if the command does not block, or has an error that its handler will report.
-    pub(crate) fn parse(request: &RespRequest<'_>) -> Option<Self> {
-        let waits = request.spec?.options.waits?;
-        let call = request.call()?;
-        let (kind, timeout) = waits(&call.arguments)?;
-        Some(Self { call, kind, timeout })
-    }
 }
 
 impl RespConnection<'_> {
@@ -90,18 +67,17 @@ impl RespConnection<'_> {
     async fn repeat_attempts(
         &mut self,
         caller: &Arc<Caller>,
-        BlockingCall { call, kind, timeout }: BlockingCall,
+        blocking: BlockingCall,
     ) -> io::Result<CommandResults> {
         let node = self.node;
-        let key_count = call.spec.key_names(&call.arguments).count();
-        let bytes = key_count.saturating_sub(UNRESERVED_KEYS_MAX) * ITEM_OVERHEAD_BYTES;
-        let Some(_reservation) = node.shares.waiting_commands.reserve(bytes as u64) else {
+        let Some(_reservation) = node.shares.waiting_commands.reserve(blocking.queue_bytes())
+        else {
             return Ok(CommandResults::one(Err(waiting_commands_full())));
         };
 
-        let mut queued = join_wait_queues(node, &call, self.client.database, kind, key_count);
-        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
-        let mut call = RepeatedCall { call, was_admitted: false };
+        let mut queued = blocking.join_wait_queues(node, self.client.database);
+        let deadline = blocking.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
+        let mut call = RepeatedCall { call: blocking.call, was_admitted: false };
         let mut ticket = AttemptTicket::default();
         // A cluster node that is cut off is not told about new elements, so the client makes one
         // more attempt before it reports a timeout.
@@ -163,31 +139,6 @@ impl RespConnection<'_> {
         let error = if error.is_outcome_unknown() { self.close_or_reply(error)? } else { error };
         Ok(AttemptOutcome::Finished(CommandResults::one(Err(error))))
     }
-}
-
-/// Adds a client to the queues of the keys that its command waits for.
-fn join_wait_queues<'a>(
-    node: &'a RespNode,
-    call: &CommandCall,
-    database: DatabaseNumber,
-    kind: CollectionKind,
-    key_count: usize,
-) -> QueuedClient<'a> {
-    // `BLMOVE` and `BRPOPLPUSH` wait only for their source key.
-    let awaited = if call.spec.keys == KeyPositions::FirstTwo { 1 } else { key_count };
-    let keys = call.keys(database).take(awaited).map(|(key, _)| key);
-    node.waiters.join(keys, kind, consumer_group(call))
-}
-
-/// Returns the consumer group that an `XREADGROUP` names.
-fn consumer_group(call: &CommandCall) -> Option<Bytes> {
-    if call.spec.keys != KeyPositions::GroupStreams {
-        return None;
-    }
-
-    let (group, _consumer) =
-        StreamRead::parse(&call.arguments, ReadCommand::ReadGroup).ok()?.group?;
-    Some(group.clone())
 }
 
 /// Returns whether an attempt has found nothing.

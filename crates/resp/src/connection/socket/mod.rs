@@ -4,7 +4,7 @@
 mod backlog;
 mod output;
 mod receive;
-pub(crate) mod write;
+mod write;
 
 use std::{io, sync::Arc};
 
