@@ -35,7 +35,7 @@ pub use admission::rejections::PendingRejection;
 pub use admission::session::{ResourceDemand, Session, SessionPauseGuard};
 pub use admission::uploads::Upload;
 pub use change_feed::changes::{ChangesPage, ChangesQuery, Watcher};
-pub use change_feed::messages::Channel;
+pub use change_feed::channel::Channel;
 pub use collections::{
     AppendElements, AppendExtras, AppendOutcome, AppendStage, Collection, CollectionSettings,
     Consumer, ConsumerGroup, Element, ElementsOutcome, ElementsPage, ElementsQuery, FieldDeadline,

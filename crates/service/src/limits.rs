@@ -222,3 +222,9 @@ pub(crate) const STAGED_COLLECTION_SECONDS: u64 = 3_600;
 pub(crate) const ELEMENT_SEGMENT_BYTES: usize = 16 << 10;
 /// The pages and records that an append of one raw element may write beyond `max_body_bytes`.
 pub(crate) const APPEND_OVERHEAD_BYTES_MAX: usize = 2 * INLINE_HEAD_BYTES_MAX;
+
+/// A retry count with which a read or a transaction is repeated until its deadline.
+pub(crate) const UNLIMITED_RETRIES: u32 = u32::MAX;
+
+/// The estimated work of a transaction that makes only a few small operations.
+pub(crate) const SMALL_TRANSACTION_STEPS: usize = 1;

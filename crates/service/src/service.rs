@@ -1,20 +1,19 @@
 //! Defines `Service`, which holds the state that all operations share, such as the store, the
 //! limits and the memory budget.
 
+mod checks;
+mod writes;
+
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use kvstore_storage::{
-    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, SpaceClass,
-    Store, StoreError, SystemClock, TimeLimits, WriteGate as _, limits::CLOCK_TOLERANCE_MICROS,
+    ArchiveControl, Budget, Clock, CompactionProgress, RejectionReason, Reservation, Store,
+    SystemClock, TimeLimits,
 };
-use kvstore_types::{
-    CollectionKind, Consistency, FailedCondition, FailedPatch, Key, Outcome, Projection, Revision,
-    Timestamp, Ttl, Value, WriteBatch, limits,
-};
-
+use kvstore_types::{Consistency, FailedCondition, FailedPatch, Revision, Timestamp, limits};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -22,19 +21,11 @@ use crate::{
     Caller, CollectionSettings, OtherNodes, Permission, ServiceError, SlowLog, SlowRequest,
     TokenCache,
     administration::{backup_limiter::BackupLimiter, backup_tracker::BackupTracker},
-    admission::{
-        load::NodeLoad,
-        low_space::{LowSpacePolicy, SpaceClaim, is_disk_full},
-        rejections,
-        uploads::Uploads,
-    },
-    collections::{SharedPages, check_inline_head},
+    admission::{load::NodeLoad, low_space::LowSpacePolicy, rejections, uploads::Uploads},
+    collections::SharedPages,
     limits::{REQUESTS_MAX_DEFAULT, WATCHERS_MAX_DEFAULT},
     transactions::state::TransactionState,
 };
-
-/// The size of the largest chunk in which a value is sent.
-const SENT_CHUNK_BYTES_MAX: u64 = 64 << 10;
 
 /// The configurable limits of the service.
 #[derive(Debug, Clone, Copy)]
@@ -191,27 +182,6 @@ impl Service {
         self.store.time().unwrap_or_else(|| self.now())
     }
 
-    /// Checks that a write would not vanish at once, although its client expects it to stay.
-    ///
-    /// # Errors
-    /// Fails if the TTL is a deadline that has passed on the store clock but not on the system clock.
-    pub fn check_ttl(&self, ttl: Option<Ttl>, item: Option<usize>) -> Result<(), ServiceError> {
-        let Some(deadline) = ttl.and_then(Ttl::deadline) else { return Ok(()) };
-
-        let system_time = self.now();
-        let store_time = self.store_clock();
-        let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
-
-        let has_passed_only_in_store = system_time < deadline && deadline <= store_time;
-        if ahead_micros > CLOCK_TOLERANCE_MICROS && has_passed_only_in_store {
-            return Err(ServiceError::ExpiryPassed {
-                ahead_seconds: ahead_micros / 1_000_000,
-                item,
-            });
-        }
-        Ok(())
-    }
-
     /// Returns the revision up to which this node has applied all changes.
     #[must_use]
     pub fn applied_revision(&self) -> Revision {
@@ -256,125 +226,6 @@ impl Service {
     #[must_use]
     pub fn reports_applied_revision(&self) -> bool {
         self.store.capabilities().store_wide_order
-    }
-
-    /// Checks a value that a client wants to store. In particular, a client must not be able to
-    /// copy or forge a reference to the parts of a collection.
-    pub(crate) fn check_value(
-        &self,
-        value: &Value,
-        item: Option<usize>,
-    ) -> Result<(), ServiceError> {
-        self.check_value_size(value.len(), item)?;
-
-        let Some(kind) = CollectionKind::of(value.media_type.as_ref()) else { return Ok(()) };
-        check_inline_head(kind, &value.bytes).map_err(|reason| {
-            ServiceError::InvalidCollection {
-                reason: format!("{reason}; add elements with the elements endpoint instead"),
-                item,
-            }
-        })?;
-
-        if self.store.supports_collections() {
-            Ok(())
-        } else {
-            Err(RejectionReason::UpgradeIncomplete.into())
-        }
-    }
-
-    pub(crate) fn check_value_size(
-        &self,
-        bytes: usize,
-        item: Option<usize>,
-    ) -> Result<(), ServiceError> {
-        if bytes <= self.limits.value_bytes_max {
-            return Ok(());
-        }
-        Err(ServiceError::ValueTooLarge { bytes, limit: self.limits.value_bytes_max, item })
-    }
-
-    /// Replaces "out of memory" with a permanent error if the values of these keys would not fit
-    /// even on an idle server.
-    pub(crate) async fn classify_read_error(
-        &self,
-        error: ServiceError,
-        keys: &[Key],
-    ) -> ServiceError {
-        if keys.len() < 2 || error.reason() != Some(RejectionReason::MemoryFull) {
-            return error;
-        }
-
-        // Reads may use three quarters of the budget. Compare against only five eighths, because
-        // each value needs some memory in addition to the bytes that are counted below.
-        let limit = self.budget.limit() / 8 * 5;
-        let mut total = 0;
-        let mut largest = 0;
-        for key in keys {
-            let Ok(entry) = self.store.read(key, Projection::Header, Consistency::Stale).await
-            else {
-                break;
-            };
-            let length = entry.map_or(0, |entry| entry.header.value_len);
-
-            // A value exists twice while it is being read, and one chunk of up to 64 KiB exists
-            // twice while it is being sent.
-            total += length + length.min(SENT_CHUNK_BYTES_MAX);
-            largest = length.max(largest);
-            if total + largest > limit {
-                return StoreError::TooLarge { limit }.into();
-            }
-        }
-        error
-    }
-
-    /// Rejects the writes whose commit has not started, near the end of a shutdown.
-    pub async fn reject_waiting_writes(&self) {
-        // The waits end while the store's call is still pending, because on a follower that call
-        // also waits for the leader. The store itself closes when it is first polled.
-        let end_waits = async { self.transactions.end_waits() };
-        tokio::join!(self.store.reject_waiting_writes(), end_waits);
-    }
-
-    /// Writes the batch of one request, after the transactions that hold its keys.
-    pub(crate) async fn write(
-        &self,
-        batch: &Arc<WriteBatch>,
-        class: SpaceClass,
-    ) -> Result<BatchWriteOutcome, ServiceError> {
-        if let Some(wait) = self.transactions.wait_for(batch) {
-            wait.await;
-        }
-        self.write_ignoring_locks(batch, class.into()).await
-    }
-
-    /// Writes a batch whose key locks the caller holds or has checked. `claim` matters only if the
-    /// store is low on disk space.
-    pub(crate) async fn write_ignoring_locks(
-        &self,
-        batch: &Arc<WriteBatch>,
-        claim: SpaceClaim,
-    ) -> Result<BatchWriteOutcome, ServiceError> {
-        let outcome = match self.store.write(Arc::clone(batch)).await {
-            // The low-space policy may accept the batch after all. A batch of deletes has nothing
-            // to gain from it, because the store already treats that batch as a removal.
-            Err(error) if is_disk_full(&error) && !batch.only_deletes() => {
-                // Boxing keeps this rare case from enlarging the future of every write.
-                Box::pin(self.low_space.write(&*self.store, batch, claim, error)).await?
-            }
-            Ok(applied @ Outcome::Applied(_)) => {
-                self.low_space.record_success(batch);
-                applied
-            }
-            result => result?,
-        };
-
-        match outcome {
-            Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
-            Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
-            Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
-            Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
-            Outcome::IdempotencyMismatch => Err(ServiceError::IdempotencyMismatch),
-        }
     }
 }
 

@@ -1,13 +1,9 @@
-//! Authorization: the permissions of a caller and the checks that enforce them. Authentication
-//! happens elsewhere.
+//! Defines `Caller`, an authenticated identity with its permissions and its rate limit.
+//! `caller/checks.rs` enforces the permissions.
 //!
-//! Two kinds of keys are hidden from all clients: the keys of published messages, and *parts*,
-//! which hold the elements of large collections. The *head* of a collection is the value under the
-//! collection's own key.
-//!
-//! A *grant* gives permissions for some key prefixes, or for all keys if it lists no prefix. The
-//! `reserve` permission lets a caller keep writing when free disk space is below the threshold at
-//! which other new data is rejected.
+//! A *grant* gives permissions for some key prefixes, or for all keys if it lists no prefix.
+
+mod checks;
 
 use std::{
     num::NonZeroU32,
@@ -18,22 +14,14 @@ use std::{
 };
 
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
-use kvstore_storage::{RejectionReason, SpaceClass};
-use kvstore_types::{Key, KeyRange, Mutation, Timestamp, WriteBatch};
+use kvstore_storage::RejectionReason;
+use kvstore_types::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Permission, PermissionGrant, ServiceError, TokenRecord,
-    change_feed::messages,
-    collections::{is_part, is_staged_head},
-};
+use crate::{Permission, PermissionGrant, TokenRecord};
 
 /// The name of the root token, which is also used for callers that need no token.
 pub(crate) const ROOT_NAME: &str = "-";
-/// The maximum number of prefixes listed in a permission error.
-const LISTED_PREFIXES_MAX: usize = 5;
-/// The smallest valid key, at which a range without a lower bound starts.
-const SMALLEST_KEY: &str = "\u{1}";
 
 /// An authenticated identity and its permissions.
 #[derive(Debug)]
@@ -194,145 +182,6 @@ impl Caller {
         }
         Ok(allowed)
     }
-
-    /// Checks that the caller has a permission, regardless of key prefixes.
-    ///
-    /// # Errors
-    /// Fails if the permission is missing or the token has been revoked.
-    pub fn check(&self, permission: Permission) -> Result<(), ServiceError> {
-        if self.is_revoked() {
-            // The token was revoked while the request was in flight.
-            return Err(ServiceError::TokenRevoked);
-        }
-
-        if self.has(permission) {
-            Ok(())
-        } else {
-            Err(ServiceError::Forbidden { permission, keys: Box::default() })
-        }
-    }
-
-    /// Returns whether the caller may read the value of `key`.
-    #[must_use]
-    pub fn may_read(&self, key: &Key) -> bool {
-        self.may_read_str(key.as_str())
-    }
-
-    pub(crate) fn may_read_str(&self, key: &str) -> bool {
-        !self.is_revoked()
-            && !messages::is_reserved(key)
-            && !is_part(key)
-            && self.covers(Permission::Read, |prefix| key.starts_with(prefix))
-    }
-
-    pub(crate) fn may_use_reserve(&self, key: &str) -> bool {
-        self.covers(Permission::Reserve, |prefix| key.starts_with(prefix))
-    }
-
-    /// Returns [`SpaceClass::Reserve`] if the caller has the `reserve` permission for every key
-    /// that the batch stores, apart from hidden keys.
-    pub(crate) fn space_class(&self, batch: &WriteBatch) -> SpaceClass {
-        let mut keys = batch
-            .items()
-            .iter()
-            .filter(|item| !matches!(item.mutation, Mutation::Check | Mutation::Delete))
-            .map(|item| item.key.as_str())
-            .filter(|key| !is_part(key) && !messages::is_reserved(key));
-
-        if self.has(Permission::Reserve) && keys.all(|key| self.may_use_reserve(key)) {
-            SpaceClass::Reserve
-        } else {
-            SpaceClass::Ordinary
-        }
-    }
-
-    /// Returns the key prefixes for which the caller has a permission. An empty prefix means all
-    /// keys.
-    ///
-    /// # Errors
-    /// Fails if the caller does not have the permission for any key.
-    pub fn prefixes(&self, permission: Permission) -> Result<Vec<&str>, ServiceError> {
-        self.check(permission)?;
-
-        let listed = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
-        let mut prefixes: Vec<&str> = listed.map(|prefix| &**prefix).collect();
-        if self.grants_with(permission).any(|grant| grant.prefixes.is_empty()) {
-            prefixes.push("");
-        }
-        Ok(prefixes)
-    }
-
-    /// Checks that the caller has a permission for `key`.
-    ///
-    /// # Errors
-    /// Fails if the permission is missing or does not cover the key.
-    pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
-        let name = key.as_str();
-        if messages::is_reserved(name) || is_part(name) {
-            if self.may_stage && is_staged_head(name) {
-                return Ok(());
-            }
-
-            let purpose =
-                if is_part(name) { "the elements of collections" } else { "published messages" };
-            let keys = format!("{name:?}, because that name is reserved for {purpose}");
-            return Err(ServiceError::Forbidden { permission, keys: keys.into() });
-        }
-
-        self.check_keys(permission, || format!("{name:?}"), |prefix| name.starts_with(prefix))
-    }
-
-    /// Checks that the caller has a permission for every key in `range`.
-    pub(crate) fn check_range(
-        &self,
-        permission: Permission,
-        range: &KeyRange,
-    ) -> Result<(), ServiceError> {
-        self.check_keys(permission, || describe_range(range), |prefix| range.lies_within(prefix))
-    }
-
-    fn check_keys(
-        &self,
-        permission: Permission,
-        describe_keys: impl FnOnce() -> String,
-        matches_prefix: impl Fn(&str) -> bool,
-    ) -> Result<(), ServiceError> {
-        self.check(permission)?;
-        if self.covers(permission, matches_prefix) {
-            return Ok(());
-        }
-
-        let listed = self.listed_prefixes(permission);
-        let verb = permission.name();
-        let keys = format!("{}; it may only {verb} keys that start with {listed}", describe_keys());
-        Err(ServiceError::Forbidden { permission, keys: keys.into() })
-    }
-
-    /// Returns whether `permission` is granted for all keys, or for a prefix that matches.
-    fn covers(&self, permission: Permission, matches_prefix: impl Fn(&str) -> bool) -> bool {
-        let covers_all_keys = self.unprefixed_bits & permission as u8 != 0;
-        covers_all_keys
-            || self
-                .grants_with(permission)
-                .any(|grant| grant.prefixes.iter().any(|prefix| matches_prefix(prefix)))
-    }
-
-    fn grants_with(&self, permission: Permission) -> impl Iterator<Item = &PermissionGrant> {
-        self.grants.iter().filter(move |grant| grant.rights.contains(&permission))
-    }
-
-    /// Formats the prefixes of a permission for an error message.
-    fn listed_prefixes(&self, permission: Permission) -> String {
-        let mut prefixes = self.grants_with(permission).flat_map(|grant| &grant.prefixes);
-        let first = prefixes.by_ref().take(LISTED_PREFIXES_MAX);
-        let mut listed: Vec<_> = first.map(|prefix| format!("{prefix:?}")).collect();
-
-        let unlisted_count = prefixes.count();
-        if unlisted_count > 0 {
-            listed.push(format!("{unlisted_count} more"));
-        }
-        listed.join(" or ")
-    }
 }
 
 /// Returns the union of the permissions of `grants`, as a bit set.
@@ -340,16 +189,10 @@ fn permission_bits<'a>(grants: impl Iterator<Item = &'a PermissionGrant>) -> u8 
     grants.flat_map(|grant| &grant.rights).fold(0, |bits, permission| bits | *permission as u8)
 }
 
-/// Describes a range for a permission error.
-fn describe_range(range: &KeyRange) -> String {
-    match range.lower_text() {
-        SMALLEST_KEY => "a range without a prefix".to_owned(),
-        text => format!("part of the range that starts at {text:?}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use kvstore_types::{Key, KeyRange};
+
     use super::*;
 
     fn key(text: &str) -> Key {

@@ -6,5 +6,6 @@ pub(crate) mod caller_cache;
 pub(crate) mod grant;
 mod manage_tokens;
 pub(crate) mod permission;
+mod reload_tokens;
 mod signed_urls;
 pub(crate) mod tokens;

@@ -1,7 +1,7 @@
 //! The change feed for clients. Each call returns the changes that follow those of the previous
 //! call. A client can also request an initial listing of the existing entries.
 //!
-//! **Initial listing.** The cursor consists of a position in the log (`feed`) and the last key that
+//! The cursor consists of a position in the log (`feed`) and the last key that
 //! has been listed (`known`). The invariant is that for every key up to the last listed one, the
 //! client has a state that is at least as recent as the log position. Each page advances both parts
 //! of the cursor. It lists the next entries, and then reads the changes since the log position and
@@ -20,101 +20,20 @@
 //! listing receives all entries again. That page has `reset` set, because no change will report the
 //! keys that were deleted in the gap. The cursor advances only when that page has been returned, so
 //! the flag cannot be lost.
-//!
-//! **Large hashes.** A large collection keeps its elements in hidden entries (*parts*), and the
-//! entry under its key only refers to them. Clients see a hash as one JSON object, so the service
-//! *assembles* that object from the parts before it returns a page.
 
-use std::{sync::Arc, time::Duration};
+mod page;
+mod visible_changes;
+mod watch;
 
-use kvstore_storage::{RejectionReason, Reservation, ReservedRead, StoreError};
-use kvstore_types::{
-    ChangeEvent, ChangesCursor, Consistency, FeedPage, FeedQuery, KeyRange, KnownKeys, Projection,
-    RangeQuery, Revision,
-};
+use std::time::Duration;
+
+use kvstore_storage::{ReservedRead, StoreError};
+use kvstore_types::{ChangeEvent, ChangesCursor, Consistency, KeyRange, KnownKeys, RangeQuery};
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Caller, Permission, ResourceDemand, Service, ServiceError, Session,
-    change_feed::messages,
-    collections::{AssembledPage, WatchedDocuments, is_part},
-    entries::read_range::page::read_page,
-};
-
-/// The delay before retrying a read that failed with a retryable error, such as an exhausted memory
-/// budget.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a read skips changes that its client must not see, before it returns an empty page.
-const SKIP_TIME_MAX: Duration = Duration::from_secs(1);
-/// The factor by which a read reduces its limit if the assembled page would be too large.
-const LIMIT_REDUCTION_FACTOR: usize = 8;
-
-/// The parameters of a change feed request.
-#[derive(Debug, Clone)]
-pub struct ChangesQuery {
-    /// The cursor to continue from. If it is `None`, the feed starts at the current position, with
-    /// an initial listing if `from_beginning` is set.
-    pub after: Option<ChangesCursor>,
-    /// Whether to start by listing the existing entries, and to list them again if the changes
-    /// after the cursor are no longer retained.
-    pub from_beginning: bool,
-    /// Only keys with this prefix are returned.
-    pub prefix: Box<str>,
-    /// A page ends once it has this many changes, but a batch is never split. The page may also
-    /// contain this many listed entries.
-    pub limit: usize,
-    /// Whether entries include their values.
-    pub projection: Projection,
-}
-
-/// One page of changes, in commit order.
-pub struct ChangesPage {
-    /// The listed entries, followed by the changes.
-    pub events: Vec<ChangeEvent>,
-    /// The cursor for the next page. It advances even if there are no events.
-    pub next: ChangesCursor,
-    /// Whether the initial listing is complete and the client has caught up with the changes.
-    pub is_current: bool,
-    /// Whether the listing has restarted, so the client must discard the entries that it received
-    /// earlier.
-    pub is_reset: bool,
-    /// Whether the page contains anything other than a new cursor.
-    pub has_updates: bool,
-    /// The page's memory reservations, which must be held until it has been sent.
-    pub reservations: Vec<Reservation>,
-}
-
-impl ChangesPage {
-    /// Creates a page that contains only a cursor.
-    #[must_use]
-    pub const fn empty(next: ChangesCursor) -> Self {
-        Self {
-            events: Vec::new(),
-            next,
-            is_current: false,
-            is_reset: false,
-            has_updates: false,
-            reservations: Vec::new(),
-        }
-    }
-
-    /// Appends changes and advances the cursor. `last_record` is the sampled end of the log, and
-    /// the client is current if the changes reach it. With `None`, the page is not marked as
-    /// current.
-    fn add_changes(&mut self, changes: ReservedRead<FeedPage>, last_record: Option<u64>) {
-        let ReservedRead { value: changes, reservation } = changes;
-
-        // The changes of keys that are not listed yet are left out, because the listing covers
-        // them.
-        self.events.extend(
-            changes.events.into_iter().filter(|event| self.next.known.contain(event.key())),
-        );
-        self.next.feed = changes.next;
-        self.reservations.push(reservation);
-        self.is_current = last_record.is_some_and(|last| changes.next.record >= last);
-    }
-}
+pub use self::page::{ChangesPage, ChangesQuery};
+use crate::{Service, ServiceError, entries::read_range::page::read_page};
 
 /// A client's subscription to the change feed.
 pub struct Watcher {
@@ -131,121 +50,6 @@ pub struct Watcher {
     revocation: CancellationToken,
     /// The permit that counts a waiting watcher against the watcher limit.
     _permit: Option<OwnedSemaphorePermit>,
-}
-
-impl Session<'_> {
-    /// Creates a watcher for the change feed. Set `waits` if the client will wait for new changes.
-    ///
-    /// # Errors
-    /// Fails if `waits` is set and too many watchers are already waiting, or if the store has no
-    /// change feed.
-    pub async fn watch(&self, query: ChangesQuery, waits: bool) -> Result<Watcher, ServiceError> {
-        let range = KeyRange::prefix(&query.prefix);
-        self.caller.check_range(Permission::Read, &range)?;
-
-        let permit = if waits { Some(self.acquire_watcher_permit()?) } else { None };
-        self.store.check_change_feed()?;
-
-        let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
-        let cursor = match query.after.clone() {
-            Some(cursor) => cursor,
-            None => ChangesCursor { feed: self.store.changes_end().await?, known },
-        };
-
-        Ok(Watcher {
-            service: Service::clone(self),
-            cursor,
-            range,
-            query,
-            is_current: false,
-            is_internal: false,
-            revocation: self.caller.revocation(),
-            _permit: permit,
-        })
-    }
-
-    /// Starts one watcher for the messages of all channels. Pass its events to
-    /// [`Channel::messages`](crate::Channel::messages). It checks no permissions, so the protocol
-    /// must call [`Caller::may_read`] for each client that receives a message.
-    ///
-    /// # Errors
-    /// Fails if the store has no change feed.
-    pub async fn watch_messages(&self) -> Result<Watcher, ServiceError> {
-        self.watch_internally(messages::PREFIX, Projection::Full).await
-    }
-}
-
-impl Service {
-    /// Starts one watcher for the headers of all entries, which checks no permissions.
-    ///
-    /// # Errors
-    /// Fails if the store has no change feed.
-    pub async fn watch_headers(&self) -> Result<Watcher, ServiceError> {
-        self.watch_internally("", Projection::Header).await
-    }
-
-    fn acquire_watcher_permit(&self) -> Result<OwnedSemaphorePermit, RejectionReason> {
-        let permits = Arc::clone(&self.watcher_permits);
-        permits.try_acquire_owned().map_err(|_| RejectionReason::TooManyListeners)
-    }
-
-    async fn watch_internally(
-        &self,
-        prefix: &str,
-        projection: Projection,
-    ) -> Result<Watcher, ServiceError> {
-        let prefix = prefix.into();
-        let query =
-            ChangesQuery { after: None, from_beginning: false, prefix, limit: 1_000, projection };
-
-        // An internal watcher does not count against the limit on waiting clients.
-        let session = self.enter(Caller::unrestricted(), ResourceDemand::Control)?;
-        let waits = false;
-        Ok(Watcher { is_internal: true, ..session.watch(query, waits).await? })
-    }
-
-    /// Returns a token that is canceled when clients must stop waiting, at shutdown.
-    #[must_use]
-    pub const fn stopping(&self) -> &CancellationToken {
-        &self.stopping
-    }
-
-    /// Returns whether the store has a change feed.
-    #[must_use]
-    pub fn has_change_feed(&self) -> bool {
-        !matches!(self.store.check_change_feed(), Err(StoreError::NotSupported(_)))
-    }
-
-    /// Checks that the store's change feed is available.
-    ///
-    /// # Errors
-    /// Fails with the cause if it is not.
-    pub fn check_change_feed(&self) -> Result<(), ServiceError> {
-        Ok(self.store.check_change_feed()?)
-    }
-
-    /// Returns the number of the last log record that this node has applied. A watcher has seen
-    /// that record once its cursor has the same number.
-    ///
-    /// # Errors
-    /// Fails if the store has no change feed.
-    pub async fn last_record(&self) -> Result<u64, ServiceError> {
-        Ok(self.store.changes_end().await?.record)
-    }
-
-    /// See [`crate::Store::latest_revision`].
-    ///
-    /// # Errors
-    /// Fails if the change feed is unavailable.
-    pub async fn latest_revision(&self) -> Result<Revision, ServiceError> {
-        self.store.check_change_feed()?;
-        Ok(self.store.latest_revision().await?)
-    }
-
-    /// Ends all waiting watchers during shutdown.
-    pub fn stop_watchers(&self) {
-        self.stopping.cancel();
-    }
 }
 
 impl Watcher {
@@ -360,8 +164,8 @@ impl Watcher {
         let consistency = Consistency::Linearizable;
         let ReservedRead { value: mut listed, reservation } =
             read_page(&*self.service.store, &scan, consistency).await?;
-        // If assembling makes the page too large or too slow, the page is cut short, and
-        // `shortened_after` is the last key that it still covers.
+        // Converting large hashes to JSON objects can cut the page short. `shortened_after` is then
+        // the last key that it still covers.
         let shortened_after =
             self.service.assemble_documents(&mut listed.entries, projection, consistency).await?;
 
@@ -373,91 +177,4 @@ impl Watcher {
         page.reservations.push(reservation);
         Ok(())
     }
-
-    /// Reads the next changes that the client may see, and waits for them until `deadline`.
-    ///
-    /// Hidden keys, such as the parts of large collections, are removed from each page of the feed.
-    /// The loop reads again if that leaves nothing, if the page cannot be assembled yet, or after a
-    /// retryable error. Skipping ends at `skip_deadline`, and retrying ends at `deadline`.
-    async fn changes_after(
-        &self,
-        cursor: &ChangesCursor,
-        deadline: Instant,
-    ) -> Result<ReservedRead<FeedPage>, ServiceError> {
-        let ChangesQuery { ref prefix, limit, projection, .. } = self.query;
-        let mut query = FeedQuery { after: cursor.feed, prefix: prefix.clone(), limit, projection };
-        let mut documents = WatchedDocuments::default();
-        let skip_deadline = deadline.max(Instant::now() + SKIP_TIME_MAX);
-
-        loop {
-            let wait = deadline.saturating_duration_since(Instant::now());
-            let mut page = match self.read_feed(&query, wait).await {
-                Ok(page) => page,
-                Err(error) => {
-                    wait_to_retry(error, wait).await?;
-                    continue;
-                }
-            };
-            if self.is_internal || page.value.events.is_empty() {
-                return Ok(page);
-            }
-
-            let visible = visible_events(std::mem::take(&mut page.value.events), prefix);
-            match documents.assemble(&self.service, &query, visible).await {
-                Ok(AssembledPage::Events(events)) => {
-                    if !events.is_empty() || Instant::now() >= skip_deadline {
-                        page.value.events = events;
-                        return Ok(page);
-                    }
-                    // Every change was hidden, so keep reading. An empty page would end a long poll
-                    // early, or make the client think that it has caught up.
-                    query.after = page.value.next;
-                }
-                Ok(AssembledPage::Outdated) => {
-                    // A hash has changed again since the last change in this page, and only its
-                    // latest state can be assembled, so the page must extend to that change. A read
-                    // that may wait does not necessarily reach it, but asking for the end of the
-                    // feed makes the store catch up. This happens at most once, because `documents`
-                    // keeps the states that it has read.
-                    let _ = self.service.store.changes_end().await;
-                }
-                Ok(AssembledPage::TooLarge) => {
-                    // The limit shrinks every time, and a page with limit 1 is never too large.
-                    query.limit = (query.limit / LIMIT_REDUCTION_FACTOR).max(1);
-                }
-                Err(error) => wait_to_retry(error, wait).await?,
-            }
-        }
-    }
-
-    /// Reads one unfiltered page, with the messages of each batch in the order of publication.
-    async fn read_feed(
-        &self,
-        query: &FeedQuery,
-        wait: Duration,
-    ) -> Result<ReservedRead<FeedPage>, ServiceError> {
-        let mut page = self.service.store.read_changes(query.clone(), wait).await?;
-        if !self.service.store.capabilities().store_wide_order {
-            messages::sort_within_batches(&mut page.value.events);
-        }
-        Ok(page)
-    }
-}
-
-/// Waits before a retry. Returns `error` instead if it is permanent or no time is left.
-async fn wait_to_retry(error: ServiceError, time_left: Duration) -> Result<(), ServiceError> {
-    if !error.is_retryable() || time_left.is_zero() {
-        return Err(error);
-    }
-    tokio::time::sleep(RETRY_DELAY.min(time_left)).await;
-    Ok(())
-}
-
-/// Returns the changes as a client that watches `prefix` may see them.
-fn visible_events(events: Vec<ChangeEvent>, prefix: &str) -> Vec<ChangeEvent> {
-    events
-        .into_iter()
-        .filter(|event| !event.key().is_of_access_document() && !is_part(event.key().as_str()))
-        .filter_map(|event| messages::for_watcher(event, prefix))
-        .collect()
 }

@@ -5,77 +5,27 @@
 //! gives up. The request with `AppendStage::Commit` moves that collection to the real key, and then
 //! appends its own elements.
 
-use bytes::Bytes;
-use kvstore_types::{
-    CollectionKind, Expiry, GroupRecord, IdempotencyKey, Key, RequestHash, Ttl,
-    limits::{ELEMENTS_MAX, IDEMPOTENCY_KEPT_SECONDS},
-};
+use kvstore_types::{CollectionKind, Expiry, GroupRecord, Key, Ttl};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{
+    append_elements::{ListEnd, add_element, decode_elements, invalid, split_elements},
+    append_idempotency::{Attempt, identify_attempt, write_record},
+    append_request::{AppendElements, AppendExtras, AppendOutcome},
     collection::Collection,
-    element::{Element, format_stream_id, has_members, parse_stream_id},
-    fields::FieldTtl,
-    part_keys::{idempotency_record_key, staged_head_key},
+    element::{DEFAULT_SEQUENCE, Element, has_members, parse_stream_id},
+    part_keys::staged_head_key,
     prefetch::MemberUse,
     staging::{self, AppendStage},
 };
 use crate::{
-    DeletionAudit, LongName, Permission, ServiceError, TransactionView, ViewError,
+    DeletionAudit, Permission, ServiceError, TransactionView, ViewError,
     limits::{APPEND_OVERHEAD_BYTES_MAX, STAGED_COLLECTION_SECONDS},
 };
 
 /// The value of `AppendStep::ttl_code` that clears the expiry. No TTL has this code.
 const NO_TTL_CODE: u64 = 0;
-
-/// A request to add elements to a collection, which is created if it does not exist.
-#[derive(Debug, Clone)]
-pub struct AppendElements {
-    pub key: Key,
-    pub kind: CollectionKind,
-    /// A JSON array.
-    pub elements: Box<RawValue>,
-    /// Whether each element goes to the front of a list.
-    pub at_front: bool,
-    /// Whether the key is deleted first.
-    pub replace: bool,
-    /// An ID to which a stream's last ID is raised afterward.
-    pub last_id: Option<String>,
-    /// The consumer groups to add to a stream afterward.
-    pub groups: Vec<GroupRecord>,
-    pub expiry: Expiry,
-    /// The idempotency key that identifies retries, and the hash of the request.
-    pub idempotency: Option<(IdempotencyKey, RequestHash)>,
-    pub extras: AppendExtras,
-}
-
-/// The parts of an append that only imports and `kvstore undo` use. A follower runs an append with
-/// any of them itself, so the messages between nodes do not carry them.
-#[derive(Debug, Clone, Default)]
-pub struct AppendExtras {
-    pub name: Option<LongName>,
-    /// An element that was not sent as JSON. It follows the others.
-    pub attached: Option<Element>,
-    pub stage: Option<AppendStage>,
-}
-
-/// The outcome of an append.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AppendOutcome {
-    Appended {
-        /// The number of elements after the append.
-        length: u64,
-        /// Whether this is a replay of an earlier request's result.
-        replayed: bool,
-    },
-    /// The key holds something else.
-    WrongType,
-    /// The key exists, so the staged collection was discarded.
-    KeyExists,
-    /// Nothing was changed, for this reason.
-    Invalid(String),
-}
 
 /// An append in the form in which a follower can send it to the leader.
 #[derive(Serialize, Deserialize)]
@@ -95,25 +45,6 @@ pub(super) struct AppendStep {
     /// The line to log if a staged collection replaces a value.
     #[serde(skip)]
     pub(super) audit: Option<DeletionAudit>,
-}
-
-/// The state of an idempotency record. A record holds the hash of a request, followed by the length
-/// of the collection after that request.
-enum IdempotencyRecord {
-    /// No append has used the record with this key.
-    Unused(Key),
-    SameRequest {
-        length: u64,
-    },
-    OtherRequest,
-}
-
-/// The result of looking up an append's idempotency key.
-enum Attempt {
-    /// The append has not been applied yet, and must write these records.
-    First { record_keys: Vec<Key> },
-    /// The append has been applied, and has left the collection with this length.
-    Retry { length: u64 },
 }
 
 impl From<AppendElements> for AppendStep {
@@ -141,9 +72,7 @@ impl From<AppendElements> for AppendStep {
 }
 
 impl AppendStep {
-    /// Appends the elements unless the idempotency key has been used. The idempotency record is
-    /// stored as a hidden entry. It cannot be attached to the batch, because a transaction shares
-    /// its batch with other requests.
+    /// Appends the elements, unless the idempotency key shows that this request has been applied.
     pub(super) fn run(
         &self,
         view: &mut TransactionView,
@@ -160,7 +89,11 @@ impl AppendStep {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<AppendOutcome, ViewError> {
-        let record_keys = match self.identify_attempt(view, key)? {
+        let attempt = match &self.idempotency {
+            Some((name, request_hash)) => identify_attempt(view, key, name, request_hash)?,
+            None => Attempt::First { record_keys: Vec::new() },
+        };
+        let record_keys = match attempt {
             Attempt::First { record_keys } => record_keys,
             Attempt::Retry { length } => {
                 return Ok(AppendOutcome::Appended { length, replayed: true });
@@ -194,58 +127,31 @@ impl AppendStep {
         Ok(AppendOutcome::Appended { length, replayed: false })
     }
 
-    /// Reads the idempotency records. Fails if the key was used for a different request.
-    fn identify_attempt(
-        &self,
-        view: &mut TransactionView,
-        key: &Key,
-    ) -> Result<Attempt, ViewError> {
-        let mut record_keys = Vec::new();
-        let Some((name, request_hash)) = &self.idempotency else {
-            return Ok(Attempt::First { record_keys });
-        };
-
-        // The record's name combines the collection's key and the idempotency key. A key cannot
-        // contain NUL, so the combination is unambiguous.
-        match read_record(view, &format!("{}\0{name}", key.as_str()), request_hash)? {
-            IdempotencyRecord::Unused(record_key) => record_keys.push(record_key),
-            IdempotencyRecord::SameRequest { length } => return Ok(Attempt::Retry { length }),
-            IdempotencyRecord::OtherRequest => return Err(ServiceError::IdempotencyMismatch.into()),
-        }
-
-        // Earlier versions name the record after the idempotency key alone. That record is also
-        // read and written, for retries during an upgrade. All collections share it, so a different
-        // request in that record is not a mismatch.
-        match read_record(view, name, request_hash)? {
-            IdempotencyRecord::Unused(record_key) => record_keys.push(record_key),
-            IdempotencyRecord::SameRequest { length } => return Ok(Attempt::Retry { length }),
-            IdempotencyRecord::OtherRequest => {}
-        }
-        Ok(Attempt::First { record_keys })
-    }
-
     /// Applies the request, and returns the new length of the collection.
     fn append(&self, view: &mut TransactionView, key: &Key) -> Result<u64, ViewError> {
-        let json_elements = self.split_elements()?;
+        let json_elements = split_elements(&self.elements)?;
         let mut collection = self.open(view, key)?;
         let _reservation = view.reserve(self.elements.get().len())?;
-        let elements = self.decode_elements(json_elements)?;
+        let mut elements = decode_elements(self.kind, json_elements)?;
+        elements.extend(self.extras.attached.clone());
 
         // A small hash whose TTLs have all passed would be saved as a JSON object, which the next
         // append could not extend.
-        let is_expiring =
-            |field: &Element| field.deadline().is_some() && !field.has_expired(view.now());
-        let has_field_ttls = self.kind == CollectionKind::Hash && elements.iter().any(is_expiring);
+        let has_field_ttls = self.kind == CollectionKind::Hash
+            && elements
+                .iter()
+                .any(|field| field.deadline().is_some() && !field.has_expired(view.now()));
         if has_field_ttls && !collection.exists() {
             collection = Collection::empty_with_field_ttls(collection.key, None);
         }
 
+        let list_end = if self.at_front { ListEnd::Front } else { ListEnd::Back };
         for (index, element) in elements.iter().enumerate() {
             if has_members(self.kind) {
                 collection
                     .prefetch(view, (&elements, index), |element| self.member_use(element))?;
             }
-            self.add(view, &mut collection, element.clone())?;
+            add_element(view, &mut collection, element.clone(), list_end)?;
         }
 
         self.raise_last_id(&mut collection)?;
@@ -279,40 +185,6 @@ impl AppendStep {
         Collection::open_for_write(view, key, self.kind)
     }
 
-    /// Splits the array, without collecting more elements than the limit allows.
-    fn split_elements(&self) -> Result<Vec<&RawValue>, ViewError> {
-        let mut rest = self.elements.get().trim().strip_prefix('[').ok_or_else(not_an_array)?;
-        let mut elements = Vec::new();
-
-        while rest.trim_start() != "]" {
-            if elements.len() == ELEMENTS_MAX {
-                return Err(invalid(format!("a request can add at most {ELEMENTS_MAX} elements")));
-            }
-
-            let mut values = serde_json::Deserializer::from_str(rest).into_iter();
-            elements.push(values.next().and_then(Result::ok).ok_or_else(not_an_array)?);
-
-            rest = rest.get(values.byte_offset()..).ok_or_else(not_an_array)?.trim_start();
-            rest = rest.strip_prefix(',').unwrap_or(rest);
-        }
-        Ok(elements)
-    }
-
-    /// Returns the elements that were sent as JSON, followed by the attached element.
-    fn decode_elements(&self, json_elements: Vec<&RawValue>) -> Result<Vec<Element>, ViewError> {
-        let mut elements = Vec::new();
-        for (index, json) in json_elements.into_iter().enumerate() {
-            let element = Element::from_request(self.kind, json.get())
-                .map_err(|problem| invalid(format!("element {index} {problem}")))?;
-            elements.push(element);
-        }
-
-        if let Some(attached) = &self.extras.attached {
-            elements.push(attached.clone());
-        }
-        Ok(elements)
-    }
-
     /// Returns the member of an element, and how adding the element uses it.
     fn member_use<'a>(&self, element: &'a Element) -> (&'a [u8], MemberUse) {
         let usage = match self.kind {
@@ -321,41 +193,14 @@ impl AppendStep {
             _ => MemberUse::Edit,
         };
 
-        // The member only guides a prefetch, and `add` rejects an element that has none.
+        // The member only guides a prefetch, and `add_element` rejects an element that has none.
         (element.member(self.kind).unwrap_or_default(), usage)
-    }
-
-    fn add(
-        &self,
-        view: &mut TransactionView,
-        collection: &mut Collection,
-        element: Element,
-    ) -> Result<(), ViewError> {
-        view.check_time()?;
-        match self.kind {
-            CollectionKind::Set => collection.add_member(view, element.payload).map(drop),
-            CollectionKind::SortedSet => {
-                let previous = collection.sort_key_of(view, &element.payload)?;
-                collection.set_score(view, previous, element)
-            }
-            CollectionKind::Hash => {
-                let (field, value) = element
-                    .field_and_value()
-                    .ok_or_else(|| invalid("each element must be a field and its value".into()))?;
-                let ttl = element.deadline().map_or(FieldTtl::Persist, FieldTtl::Until);
-                collection.set_field(view, field, value, ttl).map(drop)
-            }
-            CollectionKind::Stream => add_stream_entry(view, collection, element),
-            _ => collection.insert(view, if self.at_front { 0 } else { collection.len() }, element),
-        }
     }
 
     fn raise_last_id(&self, collection: &mut Collection) -> Result<(), ViewError> {
         let Some(last_id) = &self.last_id else { return Ok(()) };
 
-        // An ID such as `5` means `5-0`.
-        let default_sequence = 0;
-        match parse_stream_id(last_id.as_bytes(), default_sequence) {
+        match parse_stream_id(last_id.as_bytes(), DEFAULT_SEQUENCE) {
             Some(id) if self.kind == CollectionKind::Stream => {
                 collection.set_last_id(collection.last_id().max(id));
                 Ok(())
@@ -384,56 +229,4 @@ impl AppendStep {
         }
         Ok(())
     }
-}
-
-/// Adds an entry to the end of a stream. An entry whose ID is 0 gets the next ID.
-fn add_stream_entry(
-    view: &mut TransactionView,
-    stream: &mut Collection,
-    entry: Element,
-) -> Result<(), ViewError> {
-    let id = if entry.sort_key > 0 { Some(entry.sort_key) } else { stream.next_id(view) };
-    let Some(id) = id.filter(|id| *id > stream.last_id()) else {
-        let last = format_stream_id(stream.last_id());
-        return Err(invalid(format!("each ID must be greater than the stream's last ID, {last}")));
-    };
-
-    stream.insert(view, stream.len(), Element::new(id, entry.payload))
-}
-
-fn read_record(
-    view: &mut TransactionView,
-    name: &str,
-    request_hash: &[u8],
-) -> Result<IdempotencyRecord, ViewError> {
-    let record_key = idempotency_record_key(name);
-    let Some(stored) = view.read_validated_part(&record_key)? else {
-        return Ok(IdempotencyRecord::Unused(record_key));
-    };
-
-    Ok(match stored.split_last_chunk() {
-        Some((stored_hash, length)) if stored_hash == request_hash => {
-            IdempotencyRecord::SameRequest { length: u64::from_le_bytes(*length) }
-        }
-        _ => IdempotencyRecord::OtherRequest,
-    })
-}
-
-fn write_record(
-    view: &mut TransactionView,
-    record_key: &Key,
-    request_hash: &[u8],
-    length: u64,
-) -> Result<(), ViewError> {
-    let stored = Bytes::from([request_hash, &length.to_le_bytes()].concat());
-    let ttl = Ttl::from_seconds(IDEMPOTENCY_KEPT_SECONDS).ok();
-    view.write_part(record_key, Some(stored), ttl)
-}
-
-fn not_an_array() -> ViewError {
-    invalid("elements must be an array".into())
-}
-
-fn invalid(reason: String) -> ViewError {
-    ServiceError::InvalidCollection { reason, item: None }.into()
 }

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use kvstore_types::{CollectionKind, Key, limits::TRANSACTION_ITEMS_MAX};
 
+use super::tree::Direction;
 use super::{
     collection::Collection, element::has_members, group_records::GroupCursor, head::PagedHead,
     reminder_state::ReminderState,
@@ -82,7 +83,7 @@ impl Collection {
 
         for mut range in ranges.iter().cloned() {
             while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, reverse)?;
+                let cells = paged.next_cells(&mut range, Direction::reverse_if(reverse))?;
                 bytes =
                     cells.iter().map(|cell| cell.size(self.kind)).fold(bytes, u64::saturating_add);
                 if bytes > TRIM_COPIED_BYTES_MAX {

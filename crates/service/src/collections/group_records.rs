@@ -1,4 +1,4 @@
-//! Converts the consumer groups of a stream to records and back, for exports, imports and `COPY`.
+//! Converts the consumer groups of a stream to records, for exports and `COPY`.
 //!
 //! An export starts with one record of the stream's counters. Each group then passes through three
 //! *stages*: the group's own record, its consumers, and its pending entries.
@@ -14,12 +14,10 @@ use std::fmt;
 use kvstore_types::{GroupRecord, escape};
 
 use super::{
-    element::{format_stream_id, parse_stream_id},
-    group_tables::StreamGroups,
-    groups::{ConsumerGroup, STREAM},
-    head::StreamCounters,
+    element::format_stream_id, group_directories::STREAM, group_tables::StreamGroups,
+    groups::ConsumerGroup, head::StreamCounters,
 };
-use crate::{ServiceError, ViewError, limits::GROUP_RECORDS_MAX};
+use crate::{ViewError, limits::GROUP_RECORDS_MAX};
 
 // The stages of an export. Their numbers appear in cursors.
 const COUNTERS: u128 = 0;
@@ -54,9 +52,23 @@ impl GroupCursor {
         Self { group, stage, from: 0 }
     }
 
-    /// Returns the cursor that follows the ID `last` within the same stage, if there is one.
-    fn after(self, last: Option<u128>) -> Option<Self> {
-        Some(Self { from: last?.checked_add(1)?, ..self })
+    /// Returns the cursor that follows a consumer or a pending entry.
+    const fn after(self, id: u128) -> Option<Self> {
+        match id.checked_add(1) {
+            Some(from) => Some(Self { from, ..self }),
+            None => self.next_stage(),
+        }
+    }
+
+    /// Returns the cursor that follows all consumers or all pending entries of the group.
+    const fn next_stage(self) -> Option<Self> {
+        if self.stage == CONSUMERS {
+            return Some(Self::start_of(self.group, PENDING));
+        }
+        match self.group.checked_add(1) {
+            Some(next_group) => Some(Self::start_of(next_group, GROUP)),
+            None => None,
+        }
     }
 }
 
@@ -84,11 +96,6 @@ impl StreamGroups<'_> {
             cursor = self.export_stage(position, wanted, &mut records)?;
         }
         Ok((records, cursor))
-    }
-
-    /// Creates or updates what the records describe.
-    pub(super) fn import(&mut self, records: &[GroupRecord]) -> Result<(), ViewError> {
-        records.iter().try_for_each(|record| self.import_record(record))
     }
 
     /// Appends up to `wanted` records of one stage, and returns the cursor that follows them.
@@ -121,14 +128,15 @@ impl StreamGroups<'_> {
         }
 
         // Each of the remaining stages continues until a call finds no more records.
-        if cursor.stage == CONSUMERS {
-            let last = self.export_consumers(&group, cursor.from, wanted, records)?;
-            return Ok(cursor.after(last).or(Some(GroupCursor::start_of(id, PENDING))));
+        let last_id = if cursor.stage == CONSUMERS {
+            self.export_consumers(&group, cursor.from, wanted, records)?
+        } else {
+            self.export_pending(&mut group, cursor.from, wanted, records)?
+        };
+        match last_id {
+            Some(last_id) => Ok(cursor.after(last_id)),
+            None => Ok(cursor.next_stage()),
         }
-
-        let last = self.export_pending(&mut group, cursor.from, wanted, records)?;
-        let next_group = id.checked_add(1).map(|next| GroupCursor::start_of(next, GROUP));
-        Ok(cursor.after(last).or(next_group))
     }
 
     /// Appends a group's consumers from an ID on, and returns the ID of the last one.
@@ -163,8 +171,7 @@ impl StreamGroups<'_> {
         records: &mut Vec<GroupRecord>,
     ) -> Result<Option<u128>, ViewError> {
         let group_name = to_text(&group.name);
-        let only_consumer = None;
-        let entries = self.pending((group, only_consumer), from, wanted)?;
+        let entries = self.pending((group, None), from, wanted)?;
 
         for entry in &entries {
             records.push(GroupRecord::Pending {
@@ -177,59 +184,8 @@ impl StreamGroups<'_> {
         }
         Ok(entries.last().map(|entry| entry.id))
     }
-
-    fn import_record(&mut self, record: &GroupRecord) -> Result<(), ViewError> {
-        match record {
-            GroupRecord::Stream { entries_added, max_deleted_entry_id } => {
-                let entries_added = self.stream.len().max(*entries_added);
-                let max_deleted_id = parse_id(max_deleted_entry_id)?;
-                self.head()?.counters = StreamCounters { entries_added, max_deleted_id };
-                Ok(())
-            }
-            GroupRecord::Group { name, last_delivered_id, entries_read } => {
-                let mut group = self.group_or_new(&escape::to_bytes(name))?;
-                group.last_delivered_id = parse_id(last_delivered_id)?;
-                group.entries_read = *entries_read;
-                self.save_group(&group)
-            }
-            GroupRecord::Consumer { group, name, seen_time, active_time } => {
-                let group = self.imported_group(group)?;
-                let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(name))?;
-                consumer.seen_time = *seen_time;
-                consumer.active_time = *active_time;
-                self.save_consumer(&consumer)
-            }
-            GroupRecord::Pending { group, consumer, id, delivery_time, deliveries } => {
-                let mut group = self.imported_group(group)?;
-                let mut consumer = self.consumer_or_new(&group, &escape::to_bytes(consumer))?;
-
-                consumer.seen_time = consumer.seen_time.max(*delivery_time);
-                let delivery = (*delivery_time, *deliveries);
-                self.assign((&mut group, &mut consumer), parse_id(id)?, delivery)?;
-
-                self.save_consumer(&consumer)?;
-                self.save_group(&group)
-            }
-            _ => Err(invalid("has an unknown type")),
-        }
-    }
-
-    fn imported_group(&mut self, name: &str) -> Result<ConsumerGroup, ViewError> {
-        self.group(&escape::to_bytes(name))?
-            .ok_or_else(|| invalid("names a group that does not exist"))
-    }
 }
 
 fn to_text(name: &[u8]) -> String {
     escape::to_text(name).into_owned()
-}
-
-fn parse_id(id: &str) -> Result<u128, ViewError> {
-    let default_sequence = 0;
-    parse_stream_id(id.as_bytes(), default_sequence).ok_or_else(|| invalid("has an invalid ID"))
-}
-
-fn invalid(problem: &str) -> ViewError {
-    ServiceError::InvalidCollection { reason: format!("a record in groups {problem}"), item: None }
-        .into()
 }

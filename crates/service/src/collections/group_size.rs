@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kvstore_types::{CollectionKind, Entry};
 
-use super::{collection::Collection, group_tables::StreamGroups, groups::STREAM};
+use super::{collection::Collection, group_directories::STREAM, group_tables::StreamGroups};
 use crate::{Caller, Service, ServiceError, TransactionView, ViewError, limits::GROUP_RECORDS_MAX};
 
 /// The typical size of a pending entry, which has a row in its group and another in its consumer.

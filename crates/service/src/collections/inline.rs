@@ -14,6 +14,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvstore_types::CollectionKind;
 
+use super::json_skipping::{find_quote_or_escape, skip_element, skip_string};
 use super::{
     element::{Element, parse_score, score_key, write_json_string},
     field_deadline::FieldDeadline,
@@ -21,6 +22,8 @@ use super::{
 
 /// The first UTF-8 byte of the characters that stand for binary data in a JSON string.
 const BINARY_ESCAPE_LEAD_BYTE: u8 = 0xF4;
+
+const NO_SORT_KEY: u128 = 0;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct InlineElements {
@@ -77,27 +80,8 @@ impl InlineElements {
         let json = self.slice(index..index + 1)?;
         let is_plain = json.is_ascii() && memchr::memchr(b'\\', json).is_none();
 
-        // ASCII text without escapes needs no JSON parser, because its quotes only delimit strings.
-        // The arms match `"text"`, `["member","score"]` and `["field","value"...]`. The first
-        // argument of each constructor is the sort key. A list keeps the placeholder 0, whereas a
-        // set or a hash gets its real sort key below.
-        let mut element = match (kind, json) {
-            (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) if is_plain => {
-                Element::new(0, Bytes::copy_from_slice(text))
-            }
-            (CollectionKind::SortedSet, [b'[', b'"', text @ .., b'"', b']']) if is_plain => {
-                let (member, rest) = text.split_at(memchr::memchr(b'"', text)?);
-                let score = parse_score(rest.strip_prefix(b"\",\"")?)?;
-                Element::new(score_key(score), Bytes::copy_from_slice(member))
-            }
-            (CollectionKind::Hash, [b'[', b'"', text @ ..]) if is_plain => {
-                let (field, rest) = text.split_at(find_quote_or_escape(text)?);
-                let rest = rest.strip_prefix(b"\",\"")?;
-                let value = rest.get(..find_quote_or_escape(rest)?)?;
-                Element::packed(0, &[field, value])
-            }
-            _ => Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()?,
-        };
+        let mut element =
+            if is_plain { decode_plain(kind, json)? } else { decode_json(kind, json)? };
 
         // The sort key of a set's member is its position in insertion order. An inline head does
         // not store that number, so the members are numbered from 1.
@@ -241,59 +225,39 @@ impl InlineElements {
     }
 }
 
+/// Decodes ASCII text without escapes. It needs no JSON parser, because its quotes only delimit
+/// strings. Only an element of a sorted set gets its sort key here.
+#[inline(always)]
+fn decode_plain(kind: CollectionKind, json: &[u8]) -> Option<Element> {
+    match (kind, json) {
+        // "text"
+        (CollectionKind::List | CollectionKind::Set, [b'"', text @ .., b'"']) => {
+            Some(Element::new(NO_SORT_KEY, Bytes::copy_from_slice(text)))
+        }
+        // ["member","score"]
+        (CollectionKind::SortedSet, [b'[', b'"', text @ .., b'"', b']']) => {
+            let (member, rest) = text.split_at(memchr::memchr(b'"', text)?);
+            let score = parse_score(rest.strip_prefix(b"\",\"")?)?;
+            Some(Element::new(score_key(score), Bytes::copy_from_slice(member)))
+        }
+        // ["field","value"], possibly with a deadline
+        (CollectionKind::Hash, [b'[', b'"', text @ ..]) => {
+            let (field, rest) = text.split_at(find_quote_or_escape(text)?);
+            let rest = rest.strip_prefix(b"\",\"")?;
+            let value = rest.get(..find_quote_or_escape(rest)?)?;
+            Some(Element::packed(NO_SORT_KEY, &[field, value]))
+        }
+        _ => decode_json(kind, json),
+    }
+}
+
+fn decode_json(kind: CollectionKind, json: &[u8]) -> Option<Element> {
+    Element::from_json(kind, std::str::from_utf8(json).ok()?).ok()
+}
+
 /// Appends a comma, unless the next element is the first one.
 fn push_separator(text: &mut Vec<u8>) {
     if !text.is_empty() {
         text.push(b',');
     }
-}
-
-/// Skips a string or an array of strings.
-fn skip_element(json: &[u8]) -> Option<&[u8]> {
-    let Some(mut rest) = json.strip_prefix(b"[") else { return skip_string(json) };
-    loop {
-        match skip_string(rest)? {
-            [b',', next @ ..] => rest = next,
-            end => return end.strip_prefix(b"]"),
-        }
-    }
-}
-
-#[inline(always)]
-fn skip_string(json: &[u8]) -> Option<&[u8]> {
-    let mut rest = json.strip_prefix(b"\"")?;
-    loop {
-        match rest.get(find_quote_or_escape(rest)?..)? {
-            [b'"', after @ ..] => return Some(after),
-            // Skip the backslash and the byte after it, which may be a quote.
-            escape => rest = escape.get(2..)?,
-        }
-    }
-}
-
-/// Tests eight bytes at once, because most strings are too short to repay a call of `memchr`.
-#[inline(always)]
-fn find_quote_or_escape(text: &[u8]) -> Option<usize> {
-    if let Some(word) = text.first_chunk() {
-        let word = u64::from_le_bytes(*word);
-        let found = mark_byte(word, b'"') | mark_byte(word, b'\\');
-        if found != 0 {
-            return Some(found.trailing_zeros() as usize / 8);
-        }
-    }
-
-    memchr::memchr2(b'"', b'\\', text)
-}
-
-/// Returns 0 if no byte of `word` equals `byte`. Otherwise, the lowest byte that equals `byte` is
-/// the lowest one whose high bit is set in the result.
-///
-/// The XOR turns each matching byte into 0. Subtracting 1 from every byte turns such a byte into
-/// 0xFF, and `!difference` excludes the bytes whose high bit was already set. The borrow from a
-/// match can mark higher bytes wrongly, but never a lower one.
-#[inline(always)]
-fn mark_byte(word: u64, byte: u8) -> u64 {
-    const ONES: u64 = u64::from_le_bytes([1; 8]);
-    let difference = word ^ (ONES * u64::from(byte));
-    difference.wrapping_sub(ONES) & !difference & (ONES << 7)
 }

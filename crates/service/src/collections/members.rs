@@ -11,80 +11,14 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvstore_storage::Reservation;
 use kvstore_types::CollectionKind;
 
 use super::{
-    collection::Collection,
-    element::{Element, write_json_string},
-    head::{HeadBody, PagedHead},
-    paged::LeafCell,
-    part_keys::hash,
+    collection::Collection, element::Element, head::HeadBody, leaf_cell::LeafCell, part_keys::hash,
 };
-use crate::{
-    TransactionView, ViewError,
-    limits::{MEMBERS_PER_LOOKUP, MEMBERS_PER_REMOTE_LOOKUP},
-};
-
-/// Tests many members for membership in one collection.
-pub struct MemberFilter<'a> {
-    collection: &'a Collection,
-    /// The sorted hashes of all members, if reading them is cheaper than using the index.
-    hashes: Option<(Vec<u128>, Reservation)>,
-}
-
-impl MemberFilter<'_> {
-    /// Returns whether the collection has a member.
-    pub fn contains(&self, view: &mut TransactionView, member: &[u8]) -> Result<bool, ViewError> {
-        Ok(match &self.hashes {
-            Some((hashes, _)) => hashes.binary_search(&hash(member)).is_ok(),
-            None => self.collection.sort_key_of(view, member)?.is_some(),
-        })
-    }
-}
+use crate::{TransactionView, ViewError};
 
 impl Collection {
-    /// Prepares for about this number of membership tests.
-    pub fn filter(
-        &self,
-        view: &mut TransactionView,
-        tests: u64,
-    ) -> Result<MemberFilter<'_>, ViewError> {
-        let mut filter = MemberFilter { collection: self, hashes: None };
-        let members_per_lookup =
-            if view.reads_locally() { MEMBERS_PER_LOOKUP } else { MEMBERS_PER_REMOTE_LOOKUP };
-
-        // Reading all members pays off if it costs less than one index lookup for each test.
-        if let Some(head) = self.head.paged()
-            && head.length / members_per_lookup < tests
-            && let Some(bytes) = (head.length as usize).checked_mul(size_of::<u128>())
-            && let Ok(reservation) = view.reserve(bytes)
-        {
-            filter.hashes = Some((self.sorted_hashes(view, *head)?, reservation));
-        }
-        Ok(filter)
-    }
-
-    /// Returns the hashes of all members of a paged collection in ascending order.
-    fn sorted_hashes(
-        &self,
-        view: &mut TransactionView,
-        head: PagedHead,
-    ) -> Result<Vec<u128>, ViewError> {
-        let mut paged = self.paged(view, head);
-        let mut range = 0..head.length;
-        let mut hashes = Vec::with_capacity(head.length as usize);
-        let reverse = false;
-        while !range.is_empty() {
-            for cell in &paged.next_cells(&mut range, reverse)? {
-                hashes.push(paged.member_hash(cell)?);
-            }
-        }
-
-        hashes.sort_unstable();
-        Ok(hashes)
-    }
-
     /// Returns the sort key of a member, or `None` if it is not in the collection.
     pub fn sort_key_of(
         &self,
@@ -95,10 +29,9 @@ impl Collection {
             HeadBody::Inline(elements) => {
                 let Some(rank) = elements.position(self.kind, member) else { return Ok(None) };
                 if self.kind == CollectionKind::Hash {
-                    return elements
-                        .sort_key_of_field(rank)
-                        .map(Some)
-                        .ok_or_else(|| self.corruption());
+                    let sort_key =
+                        elements.sort_key_of_field(rank).ok_or_else(|| self.corruption())?;
+                    return Ok(Some(sort_key));
                 }
                 Ok(Some(self.get(view, rank as u64)?.sort_key))
             }
@@ -113,7 +46,8 @@ impl Collection {
         sort_key: u128,
         member: &[u8],
     ) -> Result<u64, ViewError> {
-        Ok(self.locate(view, sort_key, member)?.0)
+        let (rank, _) = self.locate(view, sort_key, member)?;
+        Ok(rank)
     }
 
     /// Like `rank_of_member`, but also returns the cell at that rank if the search has read it.
@@ -139,14 +73,7 @@ impl Collection {
             Some(cell) => cell,
             None => self.cell_at(view, start)?,
         };
-        let has_tie = first.sort_key() == sort_key;
-        let belongs_at_first = !has_tie
-            || match &first {
-                LeafCell::InPage(element) => *element.payload >= *member,
-                // The leaf has only the hash of a large member, which shows equality but no order.
-                LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
-            };
-        if belongs_at_first {
+        if first.sort_key() != sort_key || is_at_or_after(&first, member) {
             return Ok((start, Some(first)));
         }
 
@@ -245,36 +172,17 @@ impl Collection {
     ) -> Result<bool, ViewError> {
         let Some(sort_key) = self.sort_key_of(view, member)? else { return Ok(false) };
         let rank = self.rank_of_member(view, sort_key, member)?;
-        self.remove(view, rank..rank + 1).map(|()| true)
+        self.remove(view, rank..rank + 1)?;
+        Ok(true)
     }
+}
 
-    /// Returns a hash as a JSON object, or `None` if that would exceed `max_value_bytes`. It includes
-    /// the expired fields that have not been reclaimed, so that it depends only on the revision.
-    pub fn document(&self, view: &mut TransactionView) -> Result<Option<Bytes>, ViewError> {
-        let size = self.head.document_bytes().ok_or_else(|| view.inconsistent_parts(&self.key))?;
-        let size = usize::try_from(size).unwrap_or(usize::MAX);
-        if view.check_value_size(size).is_err() {
-            return Ok(None);
-        }
-
-        let reservation = view.reserve(size)?;
-        let mut json = Vec::with_capacity(size);
-        let reverse = false;
-        self.visit(view, 0..self.len(), reverse, |_, element| {
-            // Each element adds `,"field":"value"`. The first one has `{` instead of the comma.
-            for (text, separator) in element.fields().zip([b',', b':']) {
-                json.push(if json.is_empty() { b'{' } else { separator });
-                write_json_string(&text, &mut json);
-            }
-
-            // Stop at the reserved size, which only an inconsistent tree can exceed.
-            Ok::<_, ViewError>(json.len() < size)
-        })?;
-        json.push(b'}');
-
-        if json.len() != size {
-            return Err(view.inconsistent_parts(&self.key));
-        }
-        Ok(Some(reservation.attach(json.into())))
+/// Returns whether a cell's member is known not to sort before `member`.
+#[inline]
+fn is_at_or_after(cell: &LeafCell, member: &[u8]) -> bool {
+    match cell {
+        LeafCell::InPage(element) => *element.payload >= *member,
+        // The leaf has only the hash of a large member, which shows equality but no order.
+        LeafCell::Overflow { member_hash, .. } => *member_hash == hash(member),
     }
 }

@@ -18,68 +18,112 @@
 //! later.
 
 mod append;
+mod append_elements;
+mod append_idempotency;
+mod append_request;
+mod client_heads;
 mod collection;
+mod collection_edits;
+mod collection_reads;
+mod collection_size;
 mod collector;
 mod committed_pages;
 mod copy;
+mod current_documents;
+mod dead_trees;
 mod documents;
 mod element;
 mod element_chunks;
+mod element_cursor;
 mod elements;
+mod elements_page;
 mod expired_fields;
 mod field_deadline;
+mod field_expiry;
+mod field_positions;
+mod field_ttl;
+mod field_ttl_listing;
 #[cfg(test)]
 mod field_ttl_tests;
 mod fields;
+mod forwarded_appends;
 mod forwarded_merges;
+mod group_directories;
+mod group_import;
 mod group_records;
 mod group_size;
 mod group_tables;
 mod groups;
+mod hash_json;
+mod hash_merge;
 mod head;
 mod inline;
+mod json_skipping;
+mod latest_documents;
+mod leaf_cell;
+mod listed_documents;
+mod member_filter;
 mod members;
+mod merged_batch;
 mod page;
 mod page_cache;
+mod page_contents;
+mod page_reader;
 mod paged;
+mod paged_moves;
+mod paged_ranges;
+mod paged_splice;
 mod part_keys;
+mod patch_hash;
 mod patches;
+mod pending_entries;
+mod positions;
 mod prefetch;
+mod reclaim;
+mod reclaim_round;
 mod reminder_state;
 mod reminders;
 mod requests;
 mod save;
 mod scan;
+mod scan_cursor;
+mod scan_index;
 mod settings;
 mod shared_pages;
+mod sorted_table;
 mod split_heads;
 mod staging;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod tree_deletion;
 mod watched;
 
 pub use self::{
-    append::{AppendElements, AppendExtras, AppendOutcome},
+    append_request::{AppendElements, AppendExtras, AppendOutcome},
     collection::Collection,
     element::{Element, format_double, format_stream_id, parse_score, parse_stream_id, score_key},
-    elements::{ElementsOutcome, ElementsPage, ElementsQuery},
-    expired_fields::reclaimed_fields,
+    elements_page::{ElementsOutcome, ElementsPage, ElementsQuery},
     field_deadline::FieldDeadline,
-    fields::{FieldExpiry, FieldTtl},
+    field_ttl::{FieldExpiry, FieldTtl},
     group_size::GroupsSize,
     group_tables::StreamGroups,
-    groups::{Consumer, ConsumerGroup, PendingEntry},
+    groups::{Consumer, ConsumerGroup},
     head::{StreamCounters, has_field_ttls},
-    members::MemberFilter,
+    member_filter::MemberFilter,
+    pending_entries::PendingEntry,
     prefetch::MemberUse,
+    reclaim_round::reclaimed_fields,
     settings::CollectionSettings,
     staging::AppendStage,
 };
 pub(crate) use self::{
+    client_heads::check_inline_head,
+    collection_size::CollectionSize,
     committed_pages::{CheckedPages, CommittedPages},
-    documents::{FieldTtlListing, is_hash_head},
-    head::{CollectionSize, check_inline_head, is_paged_head},
+    documents::is_hash_head,
+    head::is_paged_head,
+    listed_documents::FieldTtlListing,
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
         name_record_keys,

@@ -1,4 +1,4 @@
-//! The stored form of a tree page. Pages are edited as bytes, without decoding their cells.
+//! The stored form of a tree page. This file reads pages, and `page/edit.rs` changes them.
 //!
 //! A page consists of one byte with its level, followed by cells that each have a two-byte length.
 //! Every cell starts with a big-endian sort key, whose width is fixed for the tree. In a leaf
@@ -13,6 +13,9 @@
 //!
 //! Lengths, page numbers and counts are little-endian. An element's *rank* is the number of
 //! elements that precede it in or below a page.
+
+mod decode;
+mod edit;
 
 use std::{ops::Range, sync::Arc};
 
@@ -29,8 +32,6 @@ const NUMBER_BYTES: usize = 6;
 const UNUSED_BITS: u32 = u64::BITS - 8 * NUMBER_BYTES as u32;
 /// The width of a [`ChildRef`].
 const CHILD_BYTES: usize = 2 * NUMBER_BYTES;
-/// The cell size from which the number of cells in a page is estimated.
-const ESTIMATED_CELL_BYTES: usize = 14;
 
 /// A sort key of up to 16 bytes, followed by a [`ChildRef`].
 pub(super) type InnerCell = ArrayVec<u8, { size_of::<u128>() + CHILD_BYTES }>;
@@ -85,22 +86,6 @@ impl TreePage {
     pub(super) fn empty(level: u8) -> Self {
         let bytes = vec![level].into();
         Self(Arc::new(IndexedPage { bytes, offsets: vec![LEVEL_BYTES], count: 0, level }))
-    }
-
-    /// Checks and indexes a page in one pass. Returns `None` unless it is well-formed.
-    pub(super) fn decode(bytes: Bytes, key_bytes: usize) -> Option<Self> {
-        let size = u32::try_from(bytes.len()).ok()?;
-        let (&level, cells) = bytes.split_first()?;
-
-        let mut offsets = Vec::with_capacity(cells.len() / ESTIMATED_CELL_BYTES + 1);
-        let count = if level == 0 {
-            index_leaf_cells(cells, size, key_bytes, &mut offsets)?
-        } else {
-            index_inner_cells(cells, size, key_bytes, &mut offsets)?
-        };
-        offsets.push(size);
-
-        Some(Self(Arc::new(IndexedPage { bytes, offsets, count, level })))
     }
 
     pub(super) fn bytes(&self) -> &Bytes {
@@ -210,138 +195,12 @@ impl TreePage {
         })
     }
 
-    /// Returns the cell that refers to this page in its parent. Returns `None` if the page is empty
-    /// or a number does not fit into the cell.
-    pub(super) fn parent_cell(&self, key_bytes: usize, number: u64) -> Option<InnerCell> {
-        let lowest_key = self.cell(0)?.get(..key_bytes)?;
-
-        let mut cell = InnerCell::try_from(lowest_key).ok()?;
-        cell.try_extend_from_slice(&encode_number(number)?).ok()?;
-        cell.try_extend_from_slice(&encode_number(self.count())?).ok()?;
-        Some(cell)
-    }
-
-    /// Replaces a range of cells. Returns `None` if the range is invalid, a cell has 64 KiB, or a
-    /// cell for an inner page does not refer to any elements.
-    pub(super) fn splice(&self, range: Range<usize>, cells: &[impl AsRef<[u8]>]) -> Option<Self> {
-        let level = self.level();
-        let removed_bytes = self.encoded(range.clone())?.len();
-        let added_bytes: usize = cells.iter().map(|cell| LENGTH_BYTES + cell.as_ref().len()).sum();
-        let mut count = self.count_without(range.clone())?;
-
-        // The cells before the range keep their offsets.
-        let mut bytes = Vec::with_capacity(self.size() - removed_bytes + added_bytes);
-        let mut offsets = Vec::with_capacity(self.0.offsets.len() + cells.len());
-        bytes.push(level);
-        bytes.extend_from_slice(self.encoded(0..range.start)?);
-        offsets.extend_from_slice(self.0.offsets.get(..range.start)?);
-
-        for cell in cells.iter().map(AsRef::as_ref) {
-            offsets.push(bytes.len().try_into().ok()?);
-            bytes.extend_from_slice(&u16::try_from(cell.len()).ok()?.to_le_bytes());
-            bytes.extend_from_slice(cell);
-            count = count.checked_add(if level == 0 { 1 } else { elements_below(cell)? })?;
-        }
-
-        // The cells after the range move by the change in size. If the page shrinks, the shift is a
-        // negative number in two's complement, so the wrapping addition lowers the offsets.
-        let shift = added_bytes.wrapping_sub(removed_bytes) as u32;
-        bytes.extend_from_slice(self.encoded(range.end..self.len())?);
-        offsets.extend(
-            self.0.offsets.get(range.end..)?.iter().map(|offset| offset.wrapping_add(shift)),
-        );
-
-        Some(Self(Arc::new(IndexedPage { bytes: bytes.into(), offsets, count, level })))
-    }
-
-    /// Splits the page before the cell at `index`.
-    pub(super) fn split(&self, index: usize) -> Option<[Self; 2]> {
-        const NOTHING: &[&[u8]] = &[];
-        Some([self.splice(index..self.len(), NOTHING)?, self.splice(0..index, NOTHING)?])
-    }
-
-    /// Returns the number of cells whose middle is in the first half of the page.
-    pub(super) fn middle(&self) -> usize {
-        // This compares `(start + end) / 2` with `size / 2`.
-        let cells = self.0.offsets.array_windows();
-        cells.take_while(|[start, end]| ((start + end) as usize) < self.size()).count()
-    }
-
-    /// Appends the cells of the next page. Returns `None` if that page has another level.
-    pub(super) fn join(&self, right: &Self) -> Option<Self> {
-        if self.level() != right.level() {
-            return None;
-        }
-        self.splice(self.len()..self.len(), &right.cells()?)
-    }
-
-    /// Returns the number of elements that remain if a range of cells is removed.
-    fn count_without(&self, range: Range<usize>) -> Option<u64> {
-        if self.level() == 0 {
-            return self.count().checked_sub(range.len() as u64);
-        }
-
-        let mut count = self.count();
-        for index in range {
-            count = count.checked_sub(self.child(index)?.count)?;
-        }
-        Some(count)
-    }
-
     /// Returns a range of cells with their lengths.
     fn encoded(&self, range: Range<usize>) -> Option<&[u8]> {
         let start = *self.0.offsets.get(range.start)?;
         let end = *self.0.offsets.get(range.end)?;
         self.bytes().get(start as usize..end as usize)
     }
-}
-
-/// Checks the cells of a leaf and records their offsets. Returns the number of elements.
-#[inline]
-fn index_leaf_cells(
-    mut cells: &[u8],
-    page_size: u32,
-    key_bytes: usize,
-    offsets: &mut Vec<u32>,
-) -> Option<u64> {
-    while cells.len() >= LENGTH_BYTES {
-        // `cells` is the unread end of the page, so this is the offset of the next cell.
-        offsets.push(page_size.wrapping_sub(cells.len() as u32));
-        let cell = take_cell(&mut cells)?;
-        if cell.len() < key_bytes {
-            return None;
-        }
-    }
-
-    cells.is_empty().then_some(offsets.len() as u64)
-}
-
-/// Checks the cells of an inner page and records their offsets. Returns the number of elements
-/// below the page.
-#[inline]
-fn index_inner_cells(
-    cells: &[u8],
-    page_size: u32,
-    key_bytes: usize,
-    offsets: &mut Vec<u32>,
-) -> Option<u64> {
-    let length = u16::try_from(key_bytes + CHILD_BYTES).ok()?;
-    let stride = LENGTH_BYTES + usize::from(length);
-    let cells = cells.chunks_exact(stride);
-    if !cells.remainder().is_empty() {
-        return None;
-    }
-
-    let mut count = 0_u64;
-    for cell in cells {
-        if !cell.starts_with(&length.to_le_bytes()) {
-            return None;
-        }
-        count = count.checked_add(elements_below(cell)?)?;
-    }
-
-    offsets.extend((LEVEL_BYTES..page_size).step_by(stride));
-    Some(count)
 }
 
 /// Returns the number of elements that an inner cell refers to. Returns `None` if the cell is too
@@ -369,14 +228,5 @@ fn starts_below(bytes: &[u8], key: &[u8]) -> bool {
     match (bytes.first_chunk(), key.as_array()) {
         (Some(stored), Some(key)) => u64::from_be_bytes(*stored) < u64::from_be_bytes(*key),
         _ => bytes < key,
-    }
-}
-
-/// Encodes a page number or an element count. Returns `None` if it is too large.
-#[inline]
-fn encode_number(number: u64) -> Option<[u8; NUMBER_BYTES]> {
-    match number.to_le_bytes() {
-        [low @ .., 0, 0] => Some(low),
-        _ => None,
     }
 }

@@ -14,6 +14,8 @@
 //! `ID` and `HASH` have 32 hexadecimal digits, `TIME` has 12, and `N` has as many as it needs. The
 //! prefix is specific enough that no key from an earlier version has it by accident.
 
+mod hex;
+
 use std::{
     hash::{Hash, Hasher},
     sync::LazyLock,
@@ -22,6 +24,8 @@ use std::{
 use arrayvec::ArrayString;
 use kvstore_storage::PART_PREFIX as PREFIX;
 use kvstore_types::{Key, KeyRange};
+
+use self::hex::{is_hex, push_hex};
 
 /// The greatest key that sorts before all parts. It is reserved itself, and never stored.
 pub(crate) static BEFORE_PARTS: LazyLock<Key> = LazyLock::new(|| key(PREFIX));
@@ -58,10 +62,8 @@ impl TreeId {
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
-        // `hex_distance` is below 10 only for a hexadecimal digit, so the maximum tests all bytes.
-        // The loop has no branches, which lets the processor test many digits at once.
-        let is_hex = text.bytes().map(hex_distance).fold(0, u8::max) < 10;
-        ArrayString::from(text).ok().filter(|id| is_hex && id.is_full()).map(Self)
+        let digits = ArrayString::from(text).ok()?;
+        (digits.is_full() && is_hex(text)).then_some(Self(digits))
     }
 
     pub(super) fn from_owner_key(key: &Key) -> Option<Self> {
@@ -109,32 +111,6 @@ impl TreeId {
 
         key(&text)
     }
-}
-
-/// Appends the last `digits` hexadecimal digits of a number.
-#[inline(always)]
-fn push_hex<const N: usize>(text: &mut ArrayString<N>, number: u128, digits: usize) {
-    let mut all = [[0; 2]; 16];
-    for (pair, byte) in all.iter_mut().zip(&number.to_be_bytes()) {
-        *pair = [hex_digit(byte >> 4), hex_digit(byte & 15)];
-    }
-
-    let (_, last_digits) = all.as_flattened().split_at(32 - digits);
-    text.push_str(std::str::from_utf8(last_digits).expect("hexadecimal digits are ASCII"));
-}
-
-#[inline(always)]
-const fn hex_digit(value: u8) -> u8 {
-    value.wrapping_add(if value < 10 { b'0' } else { b'a' - 10 })
-}
-
-/// Maps `0` to `9` and `a` to `f` to numbers below 10, and every other byte to a higher number.
-#[inline(always)]
-fn hex_distance(byte: u8) -> u8 {
-    let as_digit = byte.wrapping_sub(b'0');
-    // Adding 4 maps the six letters to 4 through 9, so that `g` is the first to reach 10.
-    let as_letter = byte.wrapping_sub(b'a').saturating_add(4);
-    as_digit.min(as_letter)
 }
 
 /// Reverses [`TreeId::index_key`].

@@ -103,7 +103,7 @@ impl PagedElements<'_> {
         let mut keys = Vec::new();
         let mut bytes = 0;
         for cell in self.tree().cells_of(self, leaves)? {
-            let cell = self.decode(&cell)?;
+            let cell = self.decode(cell)?;
             if let Some(part) = cell.prefetchable_part()
                 && sort_keys.binary_search(&cell.sort_key()).is_ok()
                 && bytes < PART_CACHE_BYTES_MAX as u64 / 2

@@ -32,7 +32,7 @@ pub(super) fn write_reminder(
     let due_ms = deadline.as_millis().clamp(now_ms, next_renewal_ms(key_hash, now_ms));
 
     let reminder = reminder_key(due_ms, key_hash);
-    view.write_part(&reminder, Some(Bytes::copy_from_slice(key.as_bytes())), None)?;
+    view.put_part(&reminder, Bytes::copy_from_slice(key.as_bytes()))?;
     Ok(reminder)
 }
 

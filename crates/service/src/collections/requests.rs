@@ -8,34 +8,22 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use kvstore_storage::{ForwardTopic, ForwardedRequest, RejectionReason};
-use kvstore_types::{CollectionKind, Consistency, Expiry, ForwardId, Key, Projection, Receipt};
-use serde::{Deserialize, Serialize};
+use kvstore_storage::{ForwardTopic, RejectionReason};
+use kvstore_types::{CollectionKind, Consistency, Expiry, Key, Projection};
 use tokio_util::sync::CancellationToken;
 
-use self::CollectionRequest::{Append, AppendWithGroups, AppendWithReserve};
 use super::{
-    append::{AppendElements, AppendExtras, AppendOutcome, AppendStep},
-    elements::{ElementsOutcome, ElementsQuery, read_page},
+    append::AppendStep,
+    append_request::{AppendElements, AppendExtras, AppendOutcome},
+    elements::read_page,
+    elements_page::{ElementsOutcome, ElementsQuery},
+    forwarded_appends::{CollectionRequest, encode},
     head::CollectionHead,
 };
-use crate::{Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView};
-
-/// The bytes of elements that count as one *step*, the unit of a transaction's estimated work.
-const BYTES_PER_STEP: usize = 64;
-
-/// A forwarded operation on one collection. The leader declines one that it does not know.
-#[derive(Serialize, Deserialize)]
-enum CollectionRequest {
-    /// Responds with an `AppendOutcome`.
-    Append(AppendStep),
-    /// The same, for an append with a stream's consumer groups. An earlier version would ignore the
-    /// groups in an `Append`, but declines this unknown variant.
-    AppendWithGroups(AppendStep),
-    /// The same, for a caller with the `reserve` permission.
-    AppendWithReserve(AppendStep),
-}
+use crate::{
+    Caller, DeletionAudit, Permission, Service, ServiceError, Session, TransactionView,
+    limits::UNLIMITED_RETRIES,
+};
 
 impl Session<'_> {
     /// Reads a page of the elements of a collection.
@@ -63,8 +51,7 @@ impl Session<'_> {
         // The collection has changed since `head` was read, so read its current state.
         let caller = Arc::clone(Caller::unrestricted());
         // The outer error comes from running the read, and the inner one from `read` itself.
-        let retries = u32::MAX;
-        Ok(self.read_snapshot(caller, vec![key.clone()], retries, read).await??)
+        Ok(self.read_snapshot(caller, vec![key.clone()], UNLIMITED_RETRIES, read).await??)
     }
 
     /// Adds elements to a collection.
@@ -86,11 +73,11 @@ impl Session<'_> {
         // A forwarded request does not include its caller, so the variant tells the leader about
         // the `reserve` permission. The leader otherwise treats all variants alike.
         let variant = if self.caller.may_use_reserve(key.as_str()) {
-            AppendWithReserve
+            CollectionRequest::AppendWithReserve
         } else if append.groups.is_empty() {
-            Append
+            CollectionRequest::Append
         } else {
-            AppendWithGroups
+            CollectionRequest::AppendWithGroups
         };
         let mut step = AppendStep::from(append);
 
@@ -152,75 +139,4 @@ impl Service {
             shutdown.run_until_cancelled(collect)
         );
     }
-
-    /// Runs a request under the key's lock. The caller must have checked the permissions.
-    /// Returns `None` if this node loses its leadership before it has applied the request.
-    ///
-    /// `id` identifies a request that another node has forwarded. The outcome is then logged as a
-    /// *receipt*, from which that node learns the outcome even if the response is lost.
-    async fn run_locally(
-        &self,
-        key: Key,
-        request: Arc<CollectionRequest>,
-        id: Option<ForwardId>,
-    ) -> Result<Option<AppendOutcome>, ServiceError> {
-        let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
-        // The permissions have been checked, so an internal caller runs the append. `with_staging`
-        // lets that caller use the hidden copies of collections.
-        let caller = match *request {
-            AppendWithReserve(_) => Arc::new(Caller::unrestricted_with_reserve().with_staging()),
-            _ if append.extras.stage.is_some() => Arc::new(Caller::root().with_staging()),
-            _ => Arc::clone(Caller::unrestricted()),
-        };
-
-        let attached_bytes =
-            append.extras.attached.as_ref().map_or(0, |element| element.payload.len());
-        let element_bytes = append.elements.get().len() + attached_bytes;
-        let steps = 1 + append.groups.len() + element_bytes / BYTES_PER_STEP;
-
-        let store = Arc::clone(&self.store);
-        let was_follower = self.is_follower();
-        self.transact_on_key(caller, key.clone(), steps, move |view| {
-            if store.is_follower() && !was_follower {
-                return Ok(None);
-            }
-
-            let (Append(append) | AppendWithGroups(append) | AppendWithReserve(append)) = &*request;
-            let outcome = append.run(view, &key)?;
-            view.attach_receipt(id, || {
-                encode(&outcome).map_or(Receipt::TooLarge, Receipt::Response)
-            });
-            Ok(Some(outcome))
-        })
-        .await
-    }
-
-    /// Handles another node's request. If it fails without effect, that node repeats it and reports
-    /// its own error.
-    async fn respond(self, ForwardedRequest { body, id, response, .. }: ForwardedRequest) {
-        let result = match decode_request(&body) {
-            Some((key, request)) => self
-                .run_locally(key, Arc::new(request), id)
-                .await
-                .and_then(|outcome| outcome.as_ref().map(encode).transpose()),
-            None => Ok(None),
-        };
-
-        // Sending `None` declines the request, and the other node then repeats it. An append that
-        // may have been applied must not be repeated, so it gets no response.
-        if result.as_ref().is_err_and(ServiceError::is_outcome_unknown) {
-            return;
-        }
-        let _ = response.send(result.unwrap_or(None));
-    }
-}
-
-/// Returns `None` for a request that this version does not know, which the node then declines.
-fn decode_request(body: &[u8]) -> Option<(Key, CollectionRequest)> {
-    let (key, request): (String, CollectionRequest) = serde_json::from_slice(body).ok()?;
-    Some((Key::new(&key).ok()?, request))
-}
-
-fn encode(outcome: &impl Serialize) -> Result<Bytes, ServiceError> {
-    serde_json::to_vec(outcome).map(Bytes::from).map_err(|_| ServiceError::unexpected_outcome())
 }

@@ -65,7 +65,7 @@ impl Collection {
         }
 
         if self.uses_field_ttls()
-            && let Some(form) = self.settle_field_ttls(view)?
+            && let Some(form) = self.update_field_ttl_state(view)?
         {
             return Ok(form);
         }
@@ -94,7 +94,7 @@ impl Collection {
     }
 
     /// Updates the reminder of a hash. Returns the hash's form if it no longer needs a head.
-    fn settle_field_ttls(
+    fn update_field_ttl_state(
         &mut self,
         view: &mut TransactionView,
     ) -> Result<Option<SavedForm>, ViewError> {

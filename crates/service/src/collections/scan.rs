@@ -13,32 +13,22 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
-use kvstore_types::{Key, RangeQuery, limits::ITEM_OVERHEAD_BYTES};
+use kvstore_types::limits::ITEM_OVERHEAD_BYTES;
 
 use super::{
     collection::Collection,
-    element::{Element, sort_key_bytes},
+    element::Element,
+    leaf_cell::LeafCell,
     page::ChildRef,
-    paged::{LeafCell, PagedElements, decode_sort_key},
-    part_keys::member_hash_of,
+    paged::PagedElements,
+    scan_cursor::{END_OF_SCAN, START_OF_SCAN, cursor_of, first_hash_of},
+    scan_index::IndexEntry,
     tree::PageStore as _,
 };
 use crate::{
     TransactionView, ViewError,
     limits::{PREFETCHED_PARTS_MAX, SCAN_BYTES_MAX, SCAN_MEMBERS_MAX, SCAN_TIED_MEMBERS_MAX},
 };
-
-/// The number of a hash's leading bits in a cursor. More would lose precision in Lua on Redis.
-const POSITION_BITS: u32 = 45;
-/// Cursors range from this number to twice this number. Any other cursor starts the scan, because it
-/// comes from Redis or from an earlier version.
-const FIRST_CURSOR: u64 = 1 << POSITION_BITS;
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct IndexEntry {
-    member_hash: u128,
-    sort_key: u128,
-}
 
 impl Collection {
     /// Returns about `count` members from a cursor on, and the next cursor, which is 0 at the end.
@@ -51,18 +41,17 @@ impl Collection {
     ) -> Result<(Vec<Element>, u64), ViewError> {
         if let Some(head) = self.head.paged() {
             let fits_one_page = head.length <= count as u64 && head.bytes <= SCAN_BYTES_MAX;
-            if cursor != 0 || !fits_one_page {
+            if cursor != START_OF_SCAN || !fits_one_page {
                 return self.paged(view, *head).scan(cursor, count);
             }
         }
 
         let mut elements = Vec::new();
-        let reverse = false;
-        self.visit(view, 0..self.len(), reverse, |_, element| {
+        self.visit_all(view, |element| {
             elements.push(element);
-            Ok::<_, ViewError>(true)
+            true
         })?;
-        Ok((elements, 0))
+        Ok((elements, END_OF_SCAN))
     }
 }
 
@@ -89,7 +78,7 @@ impl PagedElements<'_> {
             let sort_keys = distinct_sort_keys(&entries);
             let leaves = self.leaves_with(&sort_keys)?;
             let is_spread_out = leaves.len() > count * 2;
-            let is_last_page = next == 0;
+            let is_last_page = next == END_OF_SCAN;
             if is_spread_out && !is_last_page && count < count_max {
                 count = leaves.len().min(count_max);
                 continue;
@@ -103,50 +92,6 @@ impl PagedElements<'_> {
         }
     }
 
-    /// Returns the next entries of the index, and the cursor that follows them.
-    fn index_page(
-        &mut self,
-        start: u128,
-        count: usize,
-    ) -> Result<(Vec<IndexEntry>, u64), ViewError> {
-        let tree = self.head.tree;
-        let after = start.checked_sub(1).map(|before| tree.index_key(before));
-        let mut query = RangeQuery { after, ..RangeQuery::of(tree.index()) };
-        let mut entries = Vec::new();
-
-        loop {
-            // One entry beyond the page provides the next cursor.
-            query.limit = (count.saturating_sub(entries.len()) + 1).max(PREFETCHED_PARTS_MAX);
-            query.after = self.list_index(&query, &mut entries)?;
-            entries.sort_unstable();
-
-            if let Some(next) = truncate_to_page(&mut entries, count) {
-                return Ok((entries, next));
-            }
-            if query.after.is_none() {
-                return Ok((entries, 0));
-            }
-        }
-    }
-
-    /// Appends the index entries of one listing, and returns the key after which they continue.
-    fn list_index(
-        &mut self,
-        query: &RangeQuery,
-        entries: &mut Vec<IndexEntry>,
-    ) -> Result<Option<Key>, ViewError> {
-        let key_bytes = sort_key_bytes(self.kind);
-        let mut is_malformed = false;
-        let next = self.view.list_parts(query, |key, value| match member_hash_of(key) {
-            Some(member_hash) if value.bytes.len() == key_bytes => {
-                entries.push(IndexEntry { member_hash, sort_key: decode_sort_key(&value.bytes) });
-            }
-            _ => is_malformed = true,
-        })?;
-
-        if is_malformed { Err(self.inconsistency()) } else { Ok(next) }
-    }
-
     /// Returns the cells whose hashes are in a range, each with its cursor and in cursor order.
     fn find_cells(
         &mut self,
@@ -157,7 +102,7 @@ impl PagedElements<'_> {
         let mut found = Vec::new();
         for leaves in leaves.chunks(PREFETCHED_PARTS_MAX) {
             for bytes in self.tree().cells_of(self, leaves)? {
-                let cell = self.decode(&bytes)?;
+                let cell = self.decode(bytes.clone())?;
                 if sort_keys.binary_search(&cell.sort_key()).is_err() {
                     continue;
                 }
@@ -165,7 +110,7 @@ impl PagedElements<'_> {
                 let hash = self.member_hash(&cell)?;
                 if hashes.contains(&hash) {
                     // A slice would keep the member's whole page in memory.
-                    found.push((cursor_of(hash), self.decode(&Bytes::copy_from_slice(&bytes))?));
+                    found.push((cursor_of(hash), self.decode(Bytes::copy_from_slice(&bytes))?));
                 }
             }
         }
@@ -202,38 +147,10 @@ impl PagedElements<'_> {
     }
 }
 
-/// Keeps about `count` of the sorted entries, and returns the cursor of the first one that it
-/// removes. Returns `None` if all entries belong on the page.
-fn truncate_to_page(entries: &mut Vec<IndexEntry>, count: usize) -> Option<u64> {
-    // Members with the same cursor must be on the same page.
-    let mut end = 0;
-    for same in entries.chunk_by(|a, b| cursor_of(a.member_hash) == cursor_of(b.member_hash)) {
-        if end >= count {
-            break;
-        }
-        end += same.len();
-    }
-
-    let next = cursor_of(entries.get(end)?.member_hash);
-    entries.truncate(end);
-    Some(next)
-}
-
 /// Returns the sort keys of the entries in ascending order, without duplicates.
 fn distinct_sort_keys(entries: &[IndexEntry]) -> Vec<u128> {
     let mut sort_keys: Vec<u128> = entries.iter().map(|entry| entry.sort_key).collect();
     sort_keys.sort_unstable();
     sort_keys.dedup();
     sort_keys
-}
-
-/// Returns the lowest member hash that a scan from this cursor covers.
-fn first_hash_of(cursor: u64) -> u128 {
-    let position = cursor.checked_sub(FIRST_CURSOR).filter(|position| *position < FIRST_CURSOR);
-    u128::from(position.unwrap_or(0)) << (u128::BITS - POSITION_BITS)
-}
-
-/// Returns the cursor at which a scan continues with this member.
-pub(super) const fn cursor_of(member_hash: u128) -> u64 {
-    FIRST_CURSOR + (member_hash >> (u128::BITS - POSITION_BITS)) as u64
 }

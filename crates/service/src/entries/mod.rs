@@ -6,6 +6,7 @@ pub(crate) mod delete_value;
 pub(crate) mod patch_value;
 pub(crate) mod put_value;
 mod read_each;
+mod read_independently;
 pub(crate) mod read_many;
 pub(crate) mod read_range;
 pub(crate) mod read_value;

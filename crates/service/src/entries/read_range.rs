@@ -1,19 +1,19 @@
 //! Reads one page of a key range.
 
 pub(crate) mod delimited;
+mod names;
 pub(crate) mod page;
+mod prefix_cursor;
 pub(crate) mod previews;
+mod sides;
 
-use bytes::Bytes;
 use kvstore_storage::{Reservation, ReservedRead};
 use kvstore_types::{Consistency, Key, Page, Projection, RangeQuery};
 
 use self::page::read_page;
 use crate::{
-    Permission, Service, ServiceError, Session,
+    Permission, ServiceError, Session,
     collections::{FieldTtlListing, has_field_ttls},
-    limits::PAGE_NAME_BYTES_MAX,
-    redis::long_names::read_names,
 };
 
 /// A page and its memory reservation.
@@ -82,53 +82,5 @@ impl Session<'_> {
             self.assemble_hashes(&mut page.entries, scan.projection, consistency, form).await?;
         page.next = shortened_after.or(page.next);
         Ok(ReadRangeResult { page, reservation })
-    }
-
-    /// Returns the original Redis names of the keys on a page. If the names are large, this shortens
-    /// the page.
-    ///
-    /// # Errors
-    /// Fails if the memory budget is exhausted or the store fails.
-    pub async fn names_on_page(&self, page: &mut Page) -> Result<Vec<(Key, Bytes)>, ServiceError> {
-        let keys: Vec<Key> = page.entries.iter().map(|entry| entry.key.clone()).collect();
-        let mut names = Vec::new();
-        let mut bytes = 0;
-        let mut examined_count = 0;
-
-        while examined_count < keys.len() {
-            // One read may cover only the first few of the remaining keys.
-            let (_, remaining) = keys.split_at(examined_count);
-            let found = self.original_names(remaining).await?;
-
-            for (key, name) in remaining.iter().zip(found) {
-                examined_count += 1;
-                let Some(name) = name else { continue };
-                bytes += name.len();
-                names.push((key.clone(), name));
-
-                if bytes >= PAGE_NAME_BYTES_MAX && examined_count < keys.len() {
-                    page.entries.truncate(examined_count);
-                    page.next = Some(key.clone());
-                    return Ok(names);
-                }
-            }
-        }
-        Ok(names)
-    }
-}
-
-impl Service {
-    /// Returns the original Redis names of a leading part of `keys`, which has at least one key. A
-    /// Redis name that is too long for a key is shortened, and the original is stored in a separate
-    /// record. The result is `None` for a key without such a record. This checks no permissions.
-    ///
-    /// # Errors
-    /// Fails if the memory budget is exhausted or the store fails.
-    pub async fn original_names(&self, keys: &[Key]) -> Result<Vec<Option<Bytes>>, ServiceError> {
-        // In a store with one order for all writes, a node that has returned a key has also applied
-        // the key's name record. The caller has read the keys here, so a stale read is sufficient.
-        let is_local = self.store.capabilities().store_wide_order;
-        let consistency = if is_local { Consistency::Stale } else { Consistency::Linearizable };
-        Ok(read_names(&*self.store, keys, consistency).await?)
     }
 }

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 use kvstore_storage::{SpaceClass, job_health};
 use kvstore_types::{
-    Condition, Consistency, Entry, Item, Mutation, Projection, RangeQuery, Ttl, WriteBatch,
+    Condition, Consistency, Entry, Item, Mutation, Projection, RangeQuery, Timestamp, Ttl,
+    WriteBatch,
 };
 use tokio::time::{Instant, sleep};
 
@@ -21,10 +22,31 @@ use crate::{
     limits::{COLLECTED_NAMES_MAX, NAME_COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
 };
 
-/// Whether any record of a page needed a write. The collector rests for longer after an idle page.
-enum PageWork {
-    Idle,
-    HadGarbage,
+/// The result of checking a page of records.
+#[derive(Default)]
+struct PageResult {
+    has_written: bool,
+    first_error: Option<ServiceError>,
+}
+
+/// What a record needs, given the state of its key.
+enum RecordUpdate {
+    Nothing,
+    /// The key is gone, so the record must expire at this time.
+    ExpireAt(Timestamp),
+    /// The key has returned and would outlive the record.
+    RemoveTtl,
+}
+
+impl RecordUpdate {
+    fn choose(record: &Entry, key_entry: Option<Entry>, grace_end: Timestamp) -> Self {
+        match (key_entry, record.header.expires_at) {
+            (None, Some(expiry)) if expiry <= grace_end => Self::Nothing,
+            (None, _) => Self::ExpireAt(grace_end),
+            (Some(entry), Some(expiry)) if entry.header.is_live(expiry) => Self::RemoveTtl,
+            (Some(_), _) => Self::Nothing,
+        }
+    }
 }
 
 impl Service {
@@ -45,16 +67,14 @@ impl Service {
     async fn collect_names(&self) -> Result<(), ServiceError> {
         let mut query =
             RangeQuery { limit: COLLECTED_NAMES_MAX, ..RangeQuery::of(name_record_keys()) };
-        let mut result = Ok(());
+        let mut first_error = None;
 
         while self.store.may_collect_garbage() {
             let started = Instant::now();
             let read = self.store.read_range(&query, Consistency::Linearizable).await?;
 
-            let rest_factor = match self.update_page(read.value.entries, &mut result).await {
-                PageWork::HadGarbage => 1,
-                PageWork::Idle => NAME_COLLECTOR_REST_FACTOR,
-            };
+            let result = self.update_page(read.value.entries).await;
+            first_error = first_error.or(result.first_error);
             drop(read.reservation);
 
             let Some(next) = read.value.next else { break };
@@ -64,35 +84,30 @@ impl Service {
             }
 
             query.after = Some(next);
-            sleep(started.elapsed() * rest_factor).await;
+            // The collector pauses for longer if it finds nothing to do.
+            let pause_factor = if result.has_written { 1 } else { NAME_COLLECTOR_REST_FACTOR };
+            sleep(started.elapsed() * pause_factor).await;
         }
-        result
+        first_error.map_or(Ok(()), Err)
     }
 
-    /// Updates the expiries of a page of records. The first error of the round is kept in `result`.
-    async fn update_page(
-        &self,
-        records: Vec<Entry>,
-        result: &mut Result<(), ServiceError>,
-    ) -> PageWork {
+    /// Updates the expiries of a page of records.
+    async fn update_page(&self, records: Vec<Entry>) -> PageResult {
         // Each record has its own batch, so that one busy key cannot fail the others.
         let mut updates = stream::iter(records)
             .map(|record| self.update_name_expiry(record))
             .buffer_unordered(COLLECTED_NAMES_MAX);
 
-        let mut work = PageWork::Idle;
+        let mut result = PageResult::default();
         while let Some(update) = updates.next().await {
             match update {
-                Ok(true) => work = PageWork::HadGarbage,
-                Ok(false) => {}
+                Ok(has_written) => result.has_written |= has_written,
                 Err(error) => {
-                    if result.is_ok() {
-                        *result = Err(error);
-                    }
+                    result.first_error.get_or_insert(error);
                 }
             }
         }
-        work
+        result
     }
 
     /// Returns whether the record needed a write.
@@ -102,19 +117,10 @@ impl Service {
         let entry = self.store.read_retained(&name.key, Projection::Header).await?;
 
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
-        let record_expiry = record.header.expires_at;
-        // The record needs a write in two cases. If its key is gone, it must expire by `grace_end`.
-        // If its key has returned and would outlive the record, it must lose its TTL.
-        let is_orphaned = entry.is_none() && record_expiry.is_none_or(|expiry| expiry > grace_end);
-        let expires_before_key = entry
-            .is_some_and(|entry| record_expiry.is_some_and(|expiry| entry.header.is_live(expiry)));
-
-        let (condition, ttl) = if is_orphaned {
-            (Condition::Absent, Some(Ttl::until(grace_end)))
-        } else if expires_before_key {
-            (Condition::Present, None)
-        } else {
-            return Ok(false);
+        let (condition, ttl) = match RecordUpdate::choose(&record, entry, grace_end) {
+            RecordUpdate::Nothing => return Ok(false),
+            RecordUpdate::ExpireAt(time) => (Condition::Absent, Some(Ttl::until(time))),
+            RecordUpdate::RemoveTtl => (Condition::Present, None),
         };
 
         let update = Item {

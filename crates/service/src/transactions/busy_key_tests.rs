@@ -1,15 +1,18 @@
 //! Tests the series of bundles on busy keys, one commit at a time.
 
+use std::sync::Arc;
+
 use futures_util::future::join_all;
-use kvstore_storage::{Budget, StoreError, TimeLimits};
-use kvstore_types::{CollectionKind, Consistency, Projection};
+use kvstore_storage::{Budget, RejectionReason, StoreError, TimeLimits};
+use kvstore_types::{CollectionKind, Consistency, Key, Projection};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
+    next_step::JobMode,
     test_store::{SteppedStore, SteppedWrite, StoreKind},
     *,
 };
-use crate::{Collection, ServiceLimits, collections::is_part};
+use crate::{Caller, Collection, Service, ServiceLimits, collections::is_part};
 
 type JobHandle = JoinHandle<Option<usize>>;
 

@@ -18,10 +18,8 @@ use super::{
     threads::ReadPool,
     view::{AwaitedPart, ReadBarrier, TransactionView},
 };
+use crate::limits::UNLIMITED_RETRIES;
 use crate::{ServiceError, Session, limits::INLINE_READ_ATTEMPTS_MAX};
-
-/// Lets a transaction retry until its deadline.
-const UNLIMITED_RETRIES: u32 = u32::MAX;
 
 /// How an attempt to read on an async worker ended.
 pub enum InlineRead<T> {

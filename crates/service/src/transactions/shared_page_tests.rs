@@ -1,15 +1,15 @@
 //! Tests which pages a lookup in a large hash reads from the store.
 
-use std::ops::Range;
+use std::{ops::Range, sync::Arc};
 
 use kvstore_storage::{Budget, Store, TimeLimits};
-use kvstore_types::{CollectionKind, Consistency, Entry, Projection};
+use kvstore_types::{CollectionKind, Consistency, Entry, Key, Projection};
 
 use super::{
     test_store::{SteppedStore, StoreKind},
     *,
 };
-use crate::{Collection, CollectionSettings, ServiceLimits, collections::is_part};
+use crate::{Caller, Collection, CollectionSettings, Service, ServiceLimits, collections::is_part};
 
 /// With these small pages, the tree has at least three levels.
 const PAGE_BYTES: usize = 200;

@@ -1,14 +1,20 @@
 //! Tests transactions that arrive at the same time. The runtime has one thread, so all futures of a
 //! `join!` are submitted before any of them starts.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use futures_util::FutureExt;
 use kvstore_storage::{Budget, Store, SystemClock, TimeLimits};
-use kvstore_types::{Consistency, Entry, KeyRange, MediaType, Projection, RangeQuery, Revision};
+use kvstore_types::{
+    Consistency, Entry, Item, Key, KeyRange, MediaType, Mutation, Projection, RangeQuery, Revision,
+    WriteBatch,
+};
 
-use super::*;
-use crate::{ResourceDemand, Service, ServiceLimits};
+use super::{next_step::JobMode, *};
+use crate::{Caller, ResourceDemand, Service, ServiceLimits};
 
 struct TransactionFixture {
     service: Service,

@@ -1,70 +1,19 @@
-//! Compares the items of a batch with the stored entries. When the disk is nearly full, the
-//! low-space policy uses the result to accept the writes that help to drain a job queue.
-//!
-//! A large collection consists of a *head*, which is the entry under its key, and of hidden *parts*
-//! that hold its elements.
+//! Compares one item of a batch with the stored entry. When the disk is nearly full, the low-space
+//! policy uses the result to accept the writes that help to drain a job queue.
 
 use kvstore_storage::{Store, StoreError};
 use kvstore_types::{
-    CollectionKind, Condition, Consistency, Edit, Entry, Item, Key, MediaType, Mutation,
-    Projection, Timestamp, Value, WriteBatch,
+    CollectionKind, Condition, Consistency, Edit, Entry, Item, Key, Mutation, Projection,
+    Timestamp, Value,
 };
 
+use super::key_contents::KeyContents;
 use crate::{
     change_feed::messages,
-    collections::{CollectionSize, is_part, is_staged_head},
     limits::{LEASE_BYTES_MAX, LEASE_SECONDS_MAX},
 };
 
-/// The approximate size of an entry's metadata.
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
-
-#[derive(Default)]
-pub(super) struct BatchChanges {
-    /// The keys whose contents change. Keys that only get a new expiry are not included.
-    pub(super) keys: Vec<KeyChange>,
-    /// The size of the values that are written again only because their expiry changes.
-    pub(super) rewritten_bytes: u64,
-}
-
-impl BatchChanges {
-    /// Returns `None` if the batch is certain to fail one of its conditions.
-    pub(super) async fn read(
-        store: &dyn Store,
-        batch: &WriteBatch,
-        now: Timestamp,
-    ) -> Result<Option<Self>, StoreError> {
-        let mut changes = Self::default();
-        let mut consistency = Consistency::Linearizable;
-        for item in batch.items() {
-            // The head of a collection accounts for its parts. A staged collection, which a client
-            // is still building, has a hidden head that looks like a part.
-            let key = item.key.as_str();
-            if is_part(key) && !is_staged_head(key) {
-                continue;
-            }
-
-            match KeyChange::read(store, item, consistency, now).await? {
-                Comparison::Changed(change) => changes.keys.push(change),
-                Comparison::Rewritten(bytes) => changes.rewritten_bytes += bytes,
-                Comparison::Unchanged => {}
-                Comparison::Outdated => return Ok(None),
-            }
-
-            // The first read has waited for the read barrier, so local data is now recent enough.
-            consistency = Consistency::Stale;
-        }
-
-        Ok(Some(changes))
-    }
-
-    /// Returns the change in the logical size of the data.
-    pub(super) fn growth(&self) -> i64 {
-        self.keys.iter().map(KeyChange::growth).sum()
-    }
-}
-
-enum Comparison {
+pub(super) enum Comparison {
     Changed(KeyChange),
     /// The expiry changes, which writes the same value of this length again.
     Rewritten(u64),
@@ -85,66 +34,8 @@ pub(super) struct KeyChange {
     pub(super) is_message: bool,
 }
 
-/// The size and type of a value. The default stands for a missing key.
-#[derive(Clone, Copy, Default)]
-pub(super) struct KeyContents {
-    /// The estimated size of the whole entry, including its key and its metadata.
-    bytes: u64,
-    /// The number of elements, which is 1 for a plain value.
-    pub(super) length: u64,
-    pub(super) kind: Option<CollectionKind>,
-    pub(super) is_hash: bool,
-    /// The last ID of a stream that has consumer groups.
-    grouped_last_id: Option<u128>,
-    /// Whether this is a set or a sorted set that fits in one entry.
-    pub(super) is_small_set: bool,
-}
-
-impl KeyContents {
-    fn of_stored(item: &Item, entry: &Entry) -> Self {
-        // The value is absent if only the header was read.
-        let value = entry.value.as_deref().unwrap_or_default();
-        Self::new(item, entry.media_type.as_ref(), entry.header.value_len, value)
-    }
-
-    fn of_plain_value(item: &Item, value_len: u64) -> Self {
-        Self::new(item, None, value_len, &[])
-    }
-
-    /// `value` is needed only for a collection.
-    fn new(item: &Item, media_type: Option<&MediaType>, value_len: u64, value: &[u8]) -> Self {
-        let kind = CollectionKind::of(media_type);
-        let size = kind.and_then(|kind| CollectionSize::of_head(kind, value));
-        let size = size.unwrap_or(CollectionSize {
-            length: 1,
-            bytes: value_len,
-            is_paged: false,
-            grouped_last_id: None,
-        });
-
-        // Each element counts one separator byte. A hash instead adds only the braces of its JSON
-        // object, so that converting a small hash to a paged one does not count as growth.
-        let is_paged_hash = kind == Some(CollectionKind::Hash);
-        let separators = if is_paged_hash { "{}".len() as u64 } else { size.length };
-        let key_bytes = item.key.as_bytes().len() as u64;
-
-        // A small hash is stored as a JSON object.
-        let is_json_object = kind.is_none() && value.starts_with(b"{");
-        let is_set = matches!(kind, Some(CollectionKind::Set | CollectionKind::SortedSet));
-
-        Self {
-            bytes: ENTRY_OVERHEAD_BYTES + key_bytes + size.bytes + separators,
-            length: size.length,
-            grouped_last_id: size.grouped_last_id,
-            kind,
-            is_hash: is_paged_hash || is_json_object,
-            is_small_set: is_set && !size.is_paged,
-        }
-    }
-}
-
 impl KeyChange {
-    async fn read(
+    pub(super) async fn read(
         store: &dyn Store,
         item: &Item,
         consistency: Consistency,
@@ -196,12 +87,7 @@ impl KeyChange {
             },
         };
 
-        // A stream with the same last ID and the same size has gained and lost no entries, so only
-        // its consumer groups have changed, as in a delivery or an acknowledgment.
-        let changes_only_groups = after.grouped_last_id.is_some()
-            && after.grouped_last_id == before.grouped_last_id
-            && after.bytes == before.bytes;
-        if changes_only_groups {
+        if after.differs_only_in_groups(&before) {
             return Comparison::Unchanged;
         }
 
@@ -219,7 +105,7 @@ impl KeyChange {
         })
     }
 
-    const fn growth(&self) -> i64 {
+    pub(super) const fn growth(&self) -> i64 {
         self.after.bytes.cast_signed() - self.before.bytes.cast_signed()
     }
 

@@ -1,31 +1,17 @@
-//! Changes a counted B+tree, and keeps it balanced.
+//! Replaces a range of elements in a counted B+tree. The edit descends to each leaf that the range
+//! touches, and updates the parents on the way back. `rebalance.rs` splits and merges the pages.
 //!
-//! A page consists of *cells*. A leaf has level 0 and one cell for each element. An inner page has
-//! one cell for each child, which includes the number of elements below that child. `len()` counts
-//! a page's cells, whereas `count()` counts all elements below the page. An element's *rank* is its
-//! position, counted from 0. Writing `None` to a page number deletes that page.
-//!
-//! A page splits in the middle, except that an insert at either end of the tree starts a new page,
-//! which keeps a queue's pages full. A page below a quarter of its size merges with a neighbor if
-//! both fit. The pages at either end do not merge, because a queue is about to empty or fill them.
+//! A page consists of *cells*. A leaf has level 0 and one cell for each element, and an inner page
+//! has one cell for each child. `len()` counts a page's cells, whereas `count()` counts all
+//! elements below the page. An element's *rank* is its position, counted from 0.
 
 use std::ops::Range;
 
-use smallvec::SmallVec;
-
-use super::{CountedTree, PageStore, ROOT_PAGE};
-use crate::collections::page::{ChildRef, InnerCell, TreePage};
-
-/// The cells that refer to saved pages. One page is saved as at most two.
-type ParentCells = SmallVec<[InnerCell; 2]>;
-
-/// The position at which a page that has become too large is split.
-#[derive(Clone, Copy)]
-enum SplitPoint {
-    AfterFirst,
-    Middle,
-    BeforeLast,
-}
+use super::{
+    CountedTree, PageStore, ROOT_PAGE,
+    rebalance::{ParentCells, SplitPoint},
+};
+use crate::collections::page::{ChildRef, TreePage};
 
 /// The part of a splice that concerns one page.
 struct PageEdit<'a> {
@@ -75,45 +61,8 @@ impl CountedTree {
         }
 
         self.length = root.count();
+        // An empty tree has no root page.
         store.write(ROOT_PAGE, (self.length > 0).then_some(root))
-    }
-
-    const fn split_point(&self, range: &Range<u64>) -> SplitPoint {
-        if range.end == 0 {
-            SplitPoint::AfterFirst
-        } else if range.start == self.length {
-            SplitPoint::BeforeLast
-        } else {
-            SplitPoint::Middle
-        }
-    }
-
-    /// Returns the only child of the root as the new root, and frees the child's page number.
-    fn remove_level<S: PageStore>(
-        &self,
-        store: &mut S,
-        root: &TreePage,
-    ) -> Result<TreePage, S::Error> {
-        let child = root.child(0).ok_or_else(|| store.inconsistency())?;
-        let new_root = self.child(store, root, child)?;
-        store.write(child.page, None)?;
-        Ok(new_root)
-    }
-
-    /// Stores a root that is too large as two pages, and returns their parent as the new root.
-    fn add_level<S: PageStore>(
-        &self,
-        store: &mut S,
-        root: TreePage,
-        split: SplitPoint,
-    ) -> Result<TreePage, S::Error> {
-        let level = root.level().checked_add(1).ok_or_else(|| store.inconsistency())?;
-
-        let number = store.allocate()?;
-        let mut cells = ParentCells::new();
-        self.save(store, number, root, split, &mut cells)?;
-
-        TreePage::empty(level).splice(0..0, &cells).ok_or_else(|| store.inconsistency())
     }
 
     /// Applies an edit below a page. Returns the new page, which may be empty or too large.
@@ -187,6 +136,7 @@ impl CountedTree {
             return store.write(child.page, None);
         }
 
+        // The pages at either end do not merge, because a queue is about to empty or fill them.
         let shrinks = new_count > 0 && new_count < child.count;
         let may_merge = shrinks && !edit.is_first && !edit.is_last;
         let split = edit.split;
@@ -220,103 +170,6 @@ impl CountedTree {
             parent = self.merge(store, parent, *index)?;
         }
         Ok(parent)
-    }
-
-    /// Stores a page as zero, one or two pages, and appends the cells that refer to them.
-    fn save<S: PageStore>(
-        &self,
-        store: &mut S,
-        number: u64,
-        page: TreePage,
-        split: SplitPoint,
-        cells: &mut ParentCells,
-    ) -> Result<(), S::Error> {
-        let Some(last) = page.len().checked_sub(1) else { return store.write(number, None) };
-        if !self.must_split(&page) {
-            return self.write_child(store, number, page, cells);
-        }
-
-        let index = match split {
-            SplitPoint::AfterFirst => 1,
-            SplitPoint::Middle => page.middle().clamp(1, last),
-            SplitPoint::BeforeLast => last,
-        };
-        let [left, right] = page.split(index).ok_or_else(|| store.inconsistency())?;
-
-        self.write_child(store, number, left, cells)?;
-        let right_number = store.allocate()?;
-        self.write_child(store, right_number, right, cells)
-    }
-
-    /// Stores a page, and appends the cell that refers to it.
-    fn write_child<S: PageStore>(
-        &self,
-        store: &mut S,
-        number: u64,
-        page: TreePage,
-        cells: &mut ParentCells,
-    ) -> Result<(), S::Error> {
-        let cell = page.parent_cell(self.key_bytes, number).ok_or_else(|| store.inconsistency())?;
-        cells.push(cell);
-        store.write(number, Some(page))
-    }
-
-    /// Merges the child at `index` with its left or right neighbor, if both fit into one page.
-    fn merge<S: PageStore>(
-        &self,
-        store: &mut S,
-        parent: TreePage,
-        index: usize,
-    ) -> Result<TreePage, S::Error> {
-        if index >= parent.len() {
-            return Err(store.inconsistency());
-        }
-
-        if index > 0
-            && let Some(merged) = self.merge_with_next(store, &parent, index - 1)?
-        {
-            return Ok(merged);
-        }
-        if index + 1 < parent.len()
-            && let Some(merged) = self.merge_with_next(store, &parent, index)?
-        {
-            return Ok(merged);
-        }
-        Ok(parent)
-    }
-
-    /// Merges the child at `index` with the next one, and returns the new parent. Returns `None` if
-    /// the two do not fit into one page.
-    fn merge_with_next<S: PageStore>(
-        &self,
-        store: &mut S,
-        parent: &TreePage,
-        index: usize,
-    ) -> Result<Option<TreePage>, S::Error> {
-        let left = parent.child(index).ok_or_else(|| store.inconsistency())?;
-        let right = parent.child(index + 1).ok_or_else(|| store.inconsistency())?;
-
-        let left_page = self.child(store, parent, left)?;
-        let right_page = self.child(store, parent, right)?;
-        let joined = left_page.join(&right_page).ok_or_else(|| store.inconsistency())?;
-        if self.must_split(&joined) {
-            return Ok(None);
-        }
-
-        let mut cells = ParentCells::new();
-        self.write_child(store, left.page, joined, &mut cells)?;
-        store.write(right.page, None)?;
-
-        let parent =
-            parent.splice(index..index + 2, &cells).ok_or_else(|| store.inconsistency())?;
-        Ok(Some(parent))
-    }
-
-    /// An inner page needs four children to split, so that the height stays logarithmic even if the
-    /// pages are tiny.
-    fn must_split(&self, page: &TreePage) -> bool {
-        let cells_min = if page.level() == 0 { 2 } else { 4 };
-        page.size() > self.page_bytes && page.len() >= cells_min
     }
 }
 

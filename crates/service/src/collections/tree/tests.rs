@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use bytes::Bytes;
+use std::ops::Range;
 
 #[derive(Clone, Default)]
 struct MemoryPages {
@@ -105,7 +107,12 @@ impl TreeModel {
     fn read(&mut self, mut range: Range<u64>, from_end: bool) -> Result<Vec<Bytes>, ()> {
         let mut found = Vec::new();
         while !range.is_empty() {
-            let cells = self.tree.cells(&mut self.store, range.clone(), from_end, 3)?;
+            let cells = self.tree.cells(
+                &mut self.store,
+                range.clone(),
+                Direction::reverse_if(from_end),
+                3,
+            )?;
             if from_end {
                 range.end -= cells.len() as u64;
                 found.splice(0..0, cells);

@@ -1,39 +1,27 @@
-//! Reads a page of a range without the entries that clients must not see: the parts of collections
-//! and published messages. Every listing uses this module instead of [`Store::read_range`].
+//! Reads a page of a range without the entries that clients must not see. Every listing uses this
+//! module instead of [`Store::read_range`].
 //!
-//! *Parts* are the hidden entries that hold the elements of large collections. They divide the
-//! other keys into two *sides*. The *first* side is the one that a scan reaches first, which is the
-//! upper side in a reverse scan.
-//!
-//! ```text
-//! lower side ... BEFORE_PARTS | parts | AFTER_PARTS ... upper side
-//! ```
+//! Published messages are removed from the page. The *parts*, which hold the elements of large
+//! collections, occupy one contiguous key range. The two *sides* of that range are read separately,
+//! so the parts are never scanned.
 
 use kvstore_storage::{ReservedRead, Store, StoreError};
-use kvstore_types::{
-    Consistency, Key, KeyRange, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX,
-};
+use kvstore_types::{Consistency, Page, Projection, RangeQuery, limits::PAGE_ENTRIES_MAX};
 
-use crate::{
-    change_feed::messages,
-    collections::{AFTER_PARTS, BEFORE_PARTS},
-};
+use super::sides::{RemainingSides, empty_query};
+use crate::change_feed::messages;
 
-/// Reads one page. The parts of all collections occupy one contiguous key range. This function
-/// reads the keys before and after that range separately, so it never scans the parts. Ordinary
-/// keys rarely sort after the parts, so nearly every page comes from one side and one snapshot.
+/// Reads one page. Ordinary keys rarely sort after the parts, so nearly every page comes from one
+/// side and one snapshot.
 pub(crate) async fn read_page(
     store: &dyn Store,
     query: &RangeQuery,
     consistency: Consistency,
 ) -> Result<ReservedRead<Page>, StoreError> {
-    let (first, second) = match remaining_sides(query) {
-        (Some(first), Some(second)) => (with_range(query, first), with_range(query, second)),
-        (Some(range), None) | (None, Some(range)) => {
-            return read_without_messages(store, &with_range(query, range), consistency).await;
-        }
-        // The range contains only parts, which are hidden, so read an empty range instead.
-        (None, None) => return store.read_range(&empty_query()?, consistency).await,
+    let (first, second) = match RemainingSides::of(query) {
+        RemainingSides::Neither => return store.read_range(&empty_query()?, consistency).await,
+        RemainingSides::One(side) => return read_without_messages(store, &side, consistency).await,
+        RemainingSides::Both { first, second } => (first, second),
     };
 
     let mut read = read_without_messages(store, &first, consistency).await?;
@@ -42,25 +30,20 @@ pub(crate) async fn read_page(
         return Ok(read);
     }
 
-    // With `store_wide_order`, the first read has already brought this node's data as far up to
-    // date as `consistency` requires. The remaining reads can therefore use that local data.
-    let consistency =
-        if store.capabilities().store_wide_order { Consistency::Stale } else { consistency };
-    let Some(last) = read.value.entries.last().map(|entry| entry.key.clone()) else {
+    // The first read has brought any local data as far up to date as `consistency` requires.
+    let has_local_data = store.capabilities().store_wide_order;
+    let consistency = if has_local_data { Consistency::Stale } else { consistency };
+
+    let Some(last_key) = read.value.entries.last().map(|entry| entry.key.clone()) else {
+        // The first side has no keys.
         return read_without_messages(store, &second, consistency).await;
     };
-
-    // If the second side has no keys, the range ends here and the page needs no cursor.
-    let probe = RangeQuery { limit: 1, projection: Projection::Header, ..second.clone() };
-    let beyond = store.read_range(&probe, consistency).await?.value;
-    let is_second_side_empty = beyond.entries.is_empty() && beyond.next.is_none();
-    if is_second_side_empty {
+    if has_no_keys(store, &second, consistency).await? {
         return Ok(read);
     }
 
-    // Both sides have keys, so one page spans them as far as its limit allows. If nothing can be
-    // appended, the next page continues after `last`. Otherwise, the append replaces this cursor.
-    read.value.next = Some(last);
+    // The next page continues after `last_key`, unless entries of the second side are appended.
+    read.value.next = Some(last_key);
     let limit = query.limit.clamp(1, PAGE_ENTRIES_MAX).saturating_sub(read.value.entries.len());
     if limit > 0 {
         let more =
@@ -68,45 +51,6 @@ pub(crate) async fn read_page(
         append_if_memory_allows(&mut read, more);
     }
     Ok(read)
-}
-
-/// Returns the ranges on the two sides of the parts, in scan order. A side is `None` if the query
-/// has no keys there, or if its cursor has already moved on to the second side.
-fn remaining_sides(query: &RangeQuery) -> (Option<KeyRange>, Option<KeyRange>) {
-    let lower = query.range.up_to(&BEFORE_PARTS);
-    let upper = query.range.starting_at(&AFTER_PARTS);
-    let (first, second) = if query.reverse { (upper, lower) } else { (lower, upper) };
-
-    if second.is_some() && has_left_first_side(query) { (None, second) } else { (first, second) }
-}
-
-fn has_left_first_side(query: &RangeQuery) -> bool {
-    let Some(cursor) = &query.after else { return false };
-    if query.reverse { *cursor <= *AFTER_PARTS } else { *cursor >= *BEFORE_PARTS }
-}
-
-fn with_range(query: &RangeQuery, range: KeyRange) -> RangeQuery {
-    RangeQuery { range, ..query.clone() }
-}
-
-/// Returns a query that finds nothing, because its only key is a bound that no entry has.
-fn empty_query() -> Result<RangeQuery, StoreError> {
-    let bound: &Key = &BEFORE_PARTS;
-    let range = KeyRange::new(Some(bound.clone()), Some(bound.clone()), None);
-    range.map(RangeQuery::of).map_err(|error| StoreError::Read(error.to_string()))
-}
-
-/// Moves the entries of `more` and their memory to `read`. If another request takes that memory in
-/// between, `read` stays unchanged.
-fn append_if_memory_allows(read: &mut ReservedRead<Page>, more: ReservedRead<Page>) {
-    let ReservedRead { value: more, reservation } = more;
-    let bytes = reservation.bytes();
-    drop(reservation);
-
-    if read.reservation.grow(bytes) {
-        read.value.entries.extend(more.entries);
-        read.value.next = more.next;
-    }
 }
 
 async fn read_without_messages(
@@ -144,4 +88,27 @@ fn remove_messages(page: &mut Page) -> usize {
     let before = page.entries.len();
     page.entries.retain(|entry| !messages::is_reserved(entry.key.as_str()));
     before - page.entries.len()
+}
+
+async fn has_no_keys(
+    store: &dyn Store,
+    query: &RangeQuery,
+    consistency: Consistency,
+) -> Result<bool, StoreError> {
+    let probe = RangeQuery { limit: 1, projection: Projection::Header, ..query.clone() };
+    let page = store.read_range(&probe, consistency).await?.value;
+    Ok(page.entries.is_empty() && page.next.is_none())
+}
+
+/// Moves the entries of `more` and their memory to `read`. If another request takes that memory in
+/// between, `read` stays unchanged.
+fn append_if_memory_allows(read: &mut ReservedRead<Page>, more: ReservedRead<Page>) {
+    let ReservedRead { value: more, reservation } = more;
+    let bytes = reservation.bytes();
+    drop(reservation);
+
+    if read.reservation.grow(bytes) {
+        read.value.entries.extend(more.entries);
+        read.value.next = more.next;
+    }
 }

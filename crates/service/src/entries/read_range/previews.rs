@@ -82,7 +82,8 @@ impl Session<'_> {
             let full_entry = match unchanged {
                 // The fields of a large hash are stored separately, and must be assembled.
                 Some(head) if is_hash_head(&head) => {
-                    Box::pin(self.document_at(head, Projection::Full, consistency)).await?
+                    Box::pin(self.document_if_unchanged(head, Projection::Full, consistency))
+                        .await?
                 }
                 other => other,
             };

@@ -3,7 +3,6 @@
 //! On a blocking thread, the view has a `runtime` and blocks on it. On an async worker, a wait
 //! *interrupts* the transaction, which is rolled back and runs again on a thread.
 
-use futures_util::FutureExt as _;
 use kvstore_storage::{RejectionReason, StoreError};
 use tokio::runtime::Handle;
 

@@ -76,6 +76,17 @@ impl TransactionView {
         self.change(key, PendingWrite::Put(TransactionValue { bytes, media_type: None, ttl }))
     }
 
+    /// Stores a part that does not expire.
+    #[inline]
+    pub(crate) fn put_part(&mut self, key: &Key, bytes: Bytes) -> Result<(), ViewError> {
+        self.write_part(key, Some(bytes), None)
+    }
+
+    #[inline]
+    pub(crate) fn delete_part(&mut self, key: &Key) -> Result<(), ViewError> {
+        self.write_part(key, None, None)
+    }
+
     /// Returns the pending writes of parts, from a view that will not commit.
     pub(crate) fn part_writes(&self) -> Vec<Item> {
         self.slots

@@ -1,0 +1,103 @@
+//! Decides whether a tree is *dead*, which means that no head names it anymore.
+//!
+//! A large collection keeps its elements in a tree of hidden entries, which are called *parts*. The
+//! value under the collection's key is its *head*, which names the tree by a random ID. The tree's
+//! *owner record* contains the key of that head. A dead tree can never be used again, because a
+//! write can only copy a tree's ID from a head that still exists.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kvstore_storage::StoreError;
+use kvstore_types::{CollectionKind, Entry, Key, MediaType, Projection};
+
+use super::{head::CollectionHead, part_keys::TreeId};
+use crate::{Caller, Service, ServiceError, limits::SMALL_TRANSACTION_STEPS};
+
+impl Service {
+    /// Returns whether the record's tree may be deleted now, because the key in the record no
+    /// longer names the tree. On PostgreSQL, such a tree is first only marked as dead, and the
+    /// result is `false` until the next round.
+    pub(super) async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
+        let tree = tree_of(owner)?;
+        let name = owner.value.clone().ok_or_else(|| corrupt(owner))?;
+
+        // An earlier round has marked the tree as dead.
+        if name.is_empty() {
+            return Ok(true);
+        }
+
+        let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
+        let is_named = self.key_may_name(&key, tree).await?;
+        if is_named || !self.store.may_collect_garbage() {
+            return Ok(false);
+        }
+        // Only PostgreSQL lacks a store-wide order of commits. On other stores, the read is enough.
+        if self.store.capabilities().store_wide_order {
+            return Ok(true);
+        }
+
+        // A PostgreSQL database can be sharded at any time. A commit that spans shards can then
+        // make an owner record visible before its head, so a live tree looks dead. Only a write
+        // waits for such a commit to finish, so check the head again in a write transaction. The
+        // next round then deletes the tree.
+        self.mark_if_dead(tree, key, name).await?;
+        Ok(false)
+    }
+
+    /// Reads the value of a key, and applies [`may_name`] to it.
+    async fn key_may_name(&self, key: &Key, tree: TreeId) -> Result<bool, ServiceError> {
+        // The key may now hold a large value, so look at its type first. `read_retained` also finds
+        // an expired head that could become visible again because the clock may be wrong.
+        let Some(entry) = self.store.read_retained(key, Projection::Header).await? else {
+            return Ok(false);
+        };
+        if CollectionKind::of(entry.media_type.as_ref()).is_none() {
+            return Ok(false);
+        }
+
+        let Some(head) = self.store.read_retained(key, Projection::Full).await? else {
+            return Ok(false);
+        };
+        // A head without a value counts as corrupt, so its tree is kept.
+        Ok(may_name(tree, head.media_type.as_ref(), &head.value.unwrap_or_default()))
+    }
+
+    /// Marks a tree as dead by storing an empty owner record, if `key` does not name the tree and
+    /// the record still contains `name`.
+    async fn mark_if_dead(&self, tree: TreeId, key: Key, name: Bytes) -> Result<(), ServiceError> {
+        let caller = Arc::new(Caller::root().with_staging());
+
+        self.transact_on_key(caller, key.clone(), SMALL_TRANSACTION_STEPS, move |view| {
+            let head = view.get(&key, Projection::Full)?;
+            if head.is_some_and(|head| may_name(tree, head.media_type.as_ref(), &head.bytes)) {
+                return Ok(());
+            }
+
+            let current_name = view.read_validated_part(&tree.owner_key())?;
+            if current_name.as_ref() == Some(&name) {
+                view.put_part(&tree.owner_key(), Bytes::new())?;
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+/// Returns whether a value is a head that names `tree`. Also returns `true` for a corrupt head,
+/// because that head might refer to the tree.
+fn may_name(tree: TreeId, media_type: Option<&MediaType>, bytes: &[u8]) -> bool {
+    let Some(kind) = CollectionKind::of(media_type) else { return false };
+    match CollectionHead::decode(kind, &bytes.to_vec().into()) {
+        Ok(head) => head.trees().any(|named| named == tree),
+        Err(_) => true,
+    }
+}
+
+pub(super) fn tree_of(owner: &Entry) -> Result<TreeId, ServiceError> {
+    TreeId::from_owner_key(&owner.key).ok_or_else(|| corrupt(owner))
+}
+
+fn corrupt(owner: &Entry) -> ServiceError {
+    StoreError::Corrupt(format!("the owner record {:?} is invalid", owner.key)).into()
+}

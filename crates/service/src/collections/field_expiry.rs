@@ -1,0 +1,128 @@
+//! Determines which fields of a hash have expired. An expired field stays in the hash until it is
+//! reclaimed (`expired_fields.rs`), and commands treat it as missing.
+//!
+//! A hash's fields are ordered by their *sort key*, and a *rank* is a position in that order. A
+//! field's *deadline* is the time at which its TTL ends. The expired fields are one range of ranks:
+//!
+//! ```text
+//! fields without a TTL | expired fields | fields that expire later
+//! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
+//! ```
+//!
+//! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
+//! a read had reported the field as expired in between, the field would seem to come back. An
+//! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
+
+use std::ops::Range;
+
+use super::{
+    collection::Collection,
+    element::Element,
+    field_deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
+    field_ttl::FieldExpiry,
+};
+use crate::{TransactionView, ViewError};
+
+impl Collection {
+    /// Returns whether this is a hash that has field TTLs, or has recently had any.
+    #[must_use]
+    pub const fn uses_field_ttls(&self) -> bool {
+        self.head.uses_field_ttls()
+    }
+
+    /// Returns the number of fields that have not expired.
+    pub fn field_count(&self, view: &mut TransactionView) -> Result<u64, ViewError> {
+        let expired = self.expired_ranks(view)?;
+        Ok(self.len() - (expired.end - expired.start))
+    }
+
+    /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
+    pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
+        let expired = self.ranks_to_reclaim(view)?;
+        if !expired.is_empty() {
+            let last_expired = self.cell_at(view, expired.end - 1)?;
+            self.confirm_expiry(view, last_expired.sort_key())?;
+        }
+        Ok(expired)
+    }
+
+    /// Like [`Self::expired_ranks`], for a caller that writes the hash if any field has expired.
+    /// That write already makes earlier writes conflict, so `confirm_expiry` is not needed.
+    pub(super) fn ranks_to_reclaim(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Range<u64>, ViewError> {
+        if !self.head.reminder.may_have_expired_fields(view.now()) {
+            return Ok(0..0);
+        }
+
+        let start = self.rank_of(view, FIRST_EXPIRING_KEY)?;
+        let end = self.rank_of(view, FieldDeadline::at(view.now()).end_sort_key())?;
+        if start > end || end > self.len() {
+            return Err(view.inconsistent_parts(&self.key));
+        }
+        Ok(start..end)
+    }
+
+    pub fn field_expiry(
+        &self,
+        view: &mut TransactionView,
+        field: &[u8],
+    ) -> Result<FieldExpiry, ViewError> {
+        let sort_key = self.sort_key_of(view, field)?;
+        self.expiry_of(view, sort_key)
+    }
+
+    /// Returns whether an element of this hash has expired, so that a reply must omit it.
+    pub fn hides(&self, view: &mut TransactionView, element: &Element) -> Result<bool, ViewError> {
+        Ok(!self.expiry_of(view, Some(element.sort_key))?.exists())
+    }
+
+    /// Returns the expiry of a field for a reply. `sort_key` is the result of [`Self::sort_key_of`].
+    #[inline]
+    pub(super) fn expiry_of(
+        &self,
+        view: &mut TransactionView,
+        sort_key: Option<u128>,
+    ) -> Result<FieldExpiry, ViewError> {
+        let expiry = FieldExpiry::of_sort_key(sort_key, view.now());
+        if expiry == FieldExpiry::NoField
+            && let Some(expired_key) = sort_key
+        {
+            self.confirm_expiry(view, expired_key)?;
+        }
+        Ok(expiry)
+    }
+
+    /// Makes sure that no write that has seen this field before its expiry can still commit. Unless
+    /// the head was written after the deadline, the commit rewrites the head unchanged, so that
+    /// such a write conflicts. A read without locks is repeated as a transaction for that purpose.
+    fn confirm_expiry(&self, view: &mut TransactionView, sort_key: u128) -> Result<(), ViewError> {
+        let Some(deadline) = FieldDeadline::of_sort_key(sort_key) else { return Ok(()) };
+        let Some(head) = view.stored_entry(&self.key) else { return Ok(()) };
+
+        // A write that can still commit has read this head, so its clock is at least the head's
+        // `updated_at`. If the deadline had passed by then, that write sees the field as expired.
+        if deadline.has_passed(head.header.updated_at) {
+            return Ok(());
+        }
+        view.fence_earlier_writes(&self.key)
+    }
+
+    /// Returns whether any stored field has a deadline, even if it has passed.
+    pub(super) fn has_deadlines(&self, view: &mut TransactionView) -> Result<bool, ViewError> {
+        Ok(self.uses_field_ttls() && self.earliest_deadline(view)?.is_some())
+    }
+
+    /// Returns the earliest deadline of any stored field, even if it has passed.
+    pub(super) fn earliest_deadline(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        let rank = self.rank_of(view, FIRST_EXPIRING_KEY)?;
+        if rank == self.len() {
+            return Ok(None);
+        }
+        Ok(FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key()))
+    }
+}

@@ -1,0 +1,64 @@
+//! The path that every write takes from the service to the store.
+
+use std::sync::Arc;
+
+use kvstore_storage::{SpaceClass, WriteGate as _};
+use kvstore_types::{Outcome, WriteBatch};
+
+use super::{BatchWriteOutcome, Service};
+use crate::{
+    ServiceError,
+    admission::low_space::{SpaceClaim, is_disk_full},
+};
+
+impl Service {
+    /// Writes the batch of one request, after the transactions that hold its keys.
+    pub(crate) async fn write(
+        &self,
+        batch: &Arc<WriteBatch>,
+        class: SpaceClass,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        if let Some(wait) = self.transactions.wait_for(batch) {
+            wait.await;
+        }
+        self.write_ignoring_locks(batch, class.into()).await
+    }
+
+    /// Writes a batch whose key locks the caller holds or has checked. `claim` matters only if the
+    /// store is low on disk space.
+    pub(crate) async fn write_ignoring_locks(
+        &self,
+        batch: &Arc<WriteBatch>,
+        claim: SpaceClaim,
+    ) -> Result<BatchWriteOutcome, ServiceError> {
+        let outcome = match self.store.write(Arc::clone(batch)).await {
+            // The low-space policy may accept the batch after all. A batch of deletes has nothing
+            // to gain from it, because the store already treats that batch as a removal.
+            Err(error) if is_disk_full(&error) && !batch.only_deletes() => {
+                // Boxing keeps this rare case from enlarging the future of every write.
+                Box::pin(self.low_space.write(&*self.store, batch, claim, error)).await?
+            }
+            Ok(applied @ Outcome::Applied(_)) => {
+                self.low_space.record_success(batch);
+                applied
+            }
+            result => result?,
+        };
+
+        match outcome {
+            Outcome::Applied(applied) => Ok(BatchWriteOutcome::Applied(applied)),
+            Outcome::Unchanged => Ok(BatchWriteOutcome::Unchanged),
+            Outcome::ConditionFailed(failed) => Ok(BatchWriteOutcome::ConditionFailed(failed)),
+            Outcome::PatchFailed(conflicts) => Ok(BatchWriteOutcome::PatchConflict(conflicts)),
+            Outcome::IdempotencyMismatch => Err(ServiceError::IdempotencyMismatch),
+        }
+    }
+
+    /// Rejects the writes whose commit has not started, near the end of a shutdown.
+    pub async fn reject_waiting_writes(&self) {
+        // The waits end while the store's call is still pending, because on a follower that call
+        // also waits for the leader. The store itself closes when it is first polled.
+        let end_waits = async { self.transactions.end_waits() };
+        tokio::join!(self.store.reject_waiting_writes(), end_waits);
+    }
+}
