@@ -109,37 +109,37 @@ impl ServerAddress {
     }
 
     pub(crate) fn range(&self, query: &[(&str, String)]) -> String {
-        let mut url = format!("{}/kv-store/v1/kv/", self.0);
+        let mut url = self.api_url("kv");
         push_query(&mut url, '?', query);
         url
     }
 
     pub(crate) fn changes(&self, query: &[(&str, String)]) -> String {
-        let mut url = format!("{}/kv-store/v1/changes/", self.0);
+        let mut url = self.api_url("changes");
         push_query(&mut url, '?', query);
         url
     }
 
     pub(crate) fn usage(&self, query: &[(&str, String)]) -> String {
-        let mut url = self.collection_url("usage");
+        let mut url = self.api_url("usage");
         push_query(&mut url, '?', query);
         url
     }
 
     pub(crate) fn slow_log(&self) -> String {
-        self.collection_url("slowlog")
+        self.api_url("slowlog")
     }
 
     pub(crate) fn batch(&self) -> String {
-        format!("{}/kv-store/v1/kv/batch/", self.0)
+        self.api_url("kv/batch")
     }
 
     pub(crate) fn read(&self) -> String {
-        format!("{}/kv-store/v1/read/", self.0)
+        self.api_url("read")
     }
 
     pub(crate) fn redis(&self) -> String {
-        format!("{}/kv-store/v1/redis/", self.0)
+        self.api_url("redis")
     }
 
     pub(crate) fn backup(&self, rate_mb: Option<u32>) -> String {
@@ -148,15 +148,15 @@ impl ServerAddress {
     }
 
     pub(crate) fn compaction(&self) -> String {
-        format!("{}/kv-store/v1/compaction/", self.0)
+        self.api_url("compaction")
     }
 
     pub(crate) fn archive_snapshot(&self) -> String {
-        format!("{}/kv-store/v1/archive/snapshot/", self.0)
+        self.api_url("archive/snapshot")
     }
 
     pub(crate) fn restore(&self) -> String {
-        format!("{}/kv-store/v1/restore/", self.0)
+        self.api_url("restore")
     }
 
     pub(crate) fn ready(&self) -> String {
@@ -170,7 +170,7 @@ impl ServerAddress {
 
     /// Returns the URL of the cluster's leader resource.
     pub(crate) fn leader(&self) -> String {
-        self.collection_url("cluster/leader")
+        self.api_url("cluster/leader")
     }
 
     /// Returns the URL of one token, or of all tokens if `name` is empty.
@@ -180,19 +180,19 @@ impl ServerAddress {
 
     /// Returns the URL of the caller's own permissions.
     pub(crate) fn access(&self) -> String {
-        self.collection_url("access")
+        self.api_url("access")
     }
 
     pub(crate) fn link(&self) -> String {
-        format!("{}/kv-store/v1/cluster/link/", self.0)
+        self.api_url("cluster/link")
     }
 
     pub(crate) fn health(&self) -> String {
-        format!("{}/kv-store/v1/health/", self.0)
+        self.api_url("health")
     }
 
-    fn collection_url(&self, collection: &str) -> String {
-        format!("{}/kv-store/v1/{collection}/", self.0)
+    fn api_url(&self, path: &str) -> String {
+        format!("{}/kv-store/v1/{path}/", self.0)
     }
 
     /// Returns the URL of one item of a collection, or of the collection if `id` is empty.

@@ -39,6 +39,14 @@ pub struct BatchResponse {
     pub replayed: bool,
 }
 
+struct BatchRequest {
+    body: RequestBody,
+    /// The number of items in `body`.
+    count: usize,
+    /// See [`EncodedItems::for_undo`].
+    is_undo: bool,
+}
+
 #[derive(Serialize)]
 struct WireBatch<'a> {
     items: Vec<WireItem<'a>>,
@@ -113,8 +121,8 @@ impl Client {
         items: &[BatchItem],
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
-        let is_undo = false;
-        self.send_batch(encode(items)?, items.len(), is_undo, idempotency).await
+        let batch = BatchRequest { body: encode(items)?, count: items.len(), is_undo: false };
+        self.send_batch(batch, idempotency).await
     }
 
     /// Like [`Client::batch`], but for items that are already encoded as JSON.
@@ -127,15 +135,17 @@ impl Client {
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
         let body_start = "{";
-        self.send_batch(items.body(body_start), items.len(), items.is_undo, idempotency).await
+        let batch = BatchRequest {
+            body: items.body(body_start),
+            count: items.len(),
+            is_undo: items.is_undo,
+        };
+        self.send_batch(batch, idempotency).await
     }
 
-    /// Sends a body with `count` items. For `is_undo`, see [`EncodedItems::for_undo`].
     async fn send_batch(
         &self,
-        body: RequestBody,
-        count: usize,
-        is_undo: bool,
+        BatchRequest { body, count, is_undo }: BatchRequest,
         idempotency: Option<&IdempotencyKey>,
     ) -> Result<BatchResponse, ClientError> {
         let url = self.address.batch();

@@ -130,12 +130,7 @@ impl Client {
         tls: Result<ClientConfig, String>,
     ) -> Result<Self, ClientError> {
         let headers = default_headers(options)?;
-        let applicable_proxy = options
-            .proxy
-            .as_ref()
-            .filter(|proxy| address.is_encrypted() && !proxy.is_bypassed_for(address.as_str()));
-        let resolved_proxy = applicable_proxy.map(HttpsProxy::resolve).transpose()?;
-        let (proxy, proxy_address) = resolved_proxy.unzip();
+        let (proxy, proxy_address) = resolve_proxy(&address, options)?.unzip();
 
         let mut builder = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.map_err(AddressError::Authorities)?)
@@ -187,6 +182,18 @@ fn default_headers(options: &ClientOptions) -> Result<HeaderMap, AddressError> {
         headers.insert(AUTHORIZATION, bearer);
     }
     Ok(headers)
+}
+
+/// Returns the proxy and its address for messages, or `None` if the client connects directly.
+fn resolve_proxy(
+    address: &ServerAddress,
+    options: &ClientOptions,
+) -> Result<Option<(reqwest::Proxy, String)>, AddressError> {
+    let Some(proxy) = &options.proxy else { return Ok(None) };
+    if !address.is_encrypted() || proxy.is_bypassed_for(address.as_str()) {
+        return Ok(None);
+    }
+    proxy.resolve().map(Some)
 }
 
 fn tls_config(address: &ServerAddress, options: &ClientOptions) -> Result<ClientConfig, String> {

@@ -85,8 +85,12 @@ fn serialize_value<M: SerializeMap>(
 
     // A JSON value that cannot be embedded is always encoded as base64. Without `encoding`, a
     // reader would mistake the string that contains the document for the document itself.
-    let (text, encoding) =
-        if is_json { (STANDARD.encode(value).into(), Some(BASE64)) } else { wire_value(value) };
+    if is_json {
+        fields.serialize_entry("value", &STANDARD.encode(value))?;
+        return fields.serialize_entry("encoding", BASE64);
+    }
+
+    let (text, encoding) = wire_value(value);
     fields.serialize_entry("value", &text)?;
     if let Some(encoding) = encoding {
         fields.serialize_entry("encoding", encoding)?;
@@ -112,12 +116,16 @@ fn entry_from_wire(wire: &WireEntry<'_>) -> Result<Entry, String> {
     let encoding: Option<String> = parse_field(wire.encoding, "encoding")?;
     let content_type: Option<String> = parse_field(wire.content_type, "content_type")?;
 
-    let value =
-        wire.value.map(|raw| parse_value(raw, encoding.as_deref(), content_type.as_deref()));
+    let key = Key::new(&name).map_err(|error| format!("invalid key {name:?}: {error}"))?;
+    let mut value = None;
+    if let Some(raw) = wire.value {
+        let parsed = parse_value(raw, encoding.as_deref(), content_type.as_deref());
+        value = Some(parsed.map_err(|reason| format!("the value of {name:?}: {reason}"))?);
+    }
 
     Ok(Entry {
-        key: Key::new(&name).map_err(|error| format!("invalid key {name:?}: {error}"))?,
-        value: value.transpose().map_err(|reason| format!("the value of {name:?}: {reason}"))?,
+        key,
+        value,
         content_type,
         version: parse_field(wire.version, "version")?,
         revision: Revision(parse_field(wire.revision, "revision")?),

@@ -130,10 +130,10 @@ impl Pages {
     /// # Errors
     /// See [`ClientError`].
     pub async fn count_next(&mut self) -> Result<Option<u64>, ClientError> {
-        let Some(url) = self.next_url_with(&[("count_only", "true".into())]) else {
+        let Some(response) = self.fetch(&[("count_only", "true".into())]).await? else {
             return Ok(None);
         };
-        let page: PageResponse = self.fetch(&url).await?.json()?;
+        let page: PageResponse = response.json()?;
         self.next = NextPage::from_response(page.has_more, page.next_cursor)?;
         Ok(Some(page.count as u64))
     }
@@ -148,38 +148,31 @@ impl Pages {
         &mut self,
         extra_parameters: &[(&'static str, String)],
     ) -> Result<Option<BufferedResponse>, ClientError> {
-        loop {
-            let Some(url) = self.next_page_url(extra_parameters) else { return Ok(None) };
-            let result = self.fetch(&url).await;
-
-            let rejects_field_ttls =
-                self.wants_field_ttls && result.as_ref().is_err_and(predates_field_ttls);
-            if !rejects_field_ttls {
-                return result.map(Some);
-            }
-
-            // An older server has no field TTLs, so repeat the request without asking for them.
-            self.wants_field_ttls = false;
-        }
-    }
-
-    /// Like [`Self::next_url_with`], but also asks for field TTLs if they are wanted.
-    fn next_page_url(&self, extra_parameters: &[(&'static str, String)]) -> Option<String> {
-        let mut parameters = extra_parameters.to_vec();
         if self.wants_field_ttls {
-            parameters.push((FIELD_TTLS, "true".into()));
+            let parameters = [extra_parameters, &[(FIELD_TTLS, "true".into())]].concat();
+            match self.fetch(&parameters).await {
+                // An older server has no field TTLs, so stop asking for them.
+                Err(error) if predates_field_ttls(&error) => self.wants_field_ttls = false,
+                result => return result,
+            }
         }
-        self.next_url_with(&parameters)
+        self.fetch(extra_parameters).await
     }
 
-    async fn fetch(&self, url: &str) -> Result<BufferedResponse, ClientError> {
-        self.client
-            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(url))
-            .await
+    async fn fetch(
+        &self,
+        extra_parameters: &[(&'static str, String)],
+    ) -> Result<Option<BufferedResponse>, ClientError> {
+        let Some(url) = self.next_page_url(extra_parameters) else { return Ok(None) };
+        let response = self
+            .client
+            .send(RetrySafety::Read, AcceptedStatus::Success, || self.client.http.get(&url))
+            .await?;
+        Ok(Some(response))
     }
 
     /// Returns the URL of the next page, or `None` after the last page.
-    fn next_url_with(&self, extra_parameters: &[(&'static str, String)]) -> Option<String> {
+    fn next_page_url(&self, extra_parameters: &[(&'static str, String)]) -> Option<String> {
         let mut query = [&self.query, extra_parameters].concat();
         if let Some(limit) = self.limit {
             query.push(("limit", limit.to_string()));

@@ -10,9 +10,6 @@ use crate::{
     limits::{CLIENT_BRIEF_RETRIES_MAX, CLIENT_RETRY_WAIT_MS_MAX, CLIENT_RETRY_WAIT_MS_MIN},
 };
 
-/// A number of retries that leaves the timeout as the only limit.
-const UNLIMITED_RETRIES: u32 = u32::MAX;
-
 /// How often a call is retried after a lost connection or a 429, 502, 503 or 504 response.
 ///
 /// Only safe requests are retried: reads, writes with an idempotency key, and writes that were
@@ -82,6 +79,13 @@ pub(crate) struct RetryState {
     backoff: Backoff,
 }
 
+enum RetryLimit {
+    NoRetries,
+    /// This many retries, not counting those after a 429 response.
+    AtMost(u32),
+    OnlyTimeout,
+}
+
 impl RetryState {
     pub(crate) fn new(retries: Retries, safety: RetrySafety, timeout: Duration) -> Self {
         Self {
@@ -109,18 +113,15 @@ impl RetryState {
             return None;
         }
 
-        let allowed = self.retries_allowed(error, server_ever_responded);
-        // A limit of zero also disables the retries after a 429, which the count does not include.
-        if allowed == 0 {
-            return None;
-        }
-        if self.counted_failures > allowed {
-            return None;
+        match self.retry_limit(error, server_ever_responded) {
+            RetryLimit::NoRetries => return None,
+            RetryLimit::AtMost(count) if self.counted_failures > count => return None,
+            RetryLimit::AtMost(_) | RetryLimit::OnlyTimeout => {}
         }
 
         let delay = self.backoff.after(error);
         let is_in_time = self.started.elapsed().saturating_add(delay) < self.timeout;
-        (is_in_time || self.has_grace_retry(error)).then_some(delay)
+        (is_in_time || self.may_retry_after_timeout(error)).then_some(delay)
     }
 
     fn is_safe_to_retry(&self, error: &ClientError) -> bool {
@@ -131,33 +132,29 @@ impl RetryState {
         }
     }
 
-    /// Returns the maximum number of retries, not counting those after a 429 response.
-    fn retries_allowed(&self, error: &ClientError, server_ever_responded: bool) -> u32 {
+    fn retry_limit(&self, error: &ClientError, server_ever_responded: bool) -> RetryLimit {
         let is_keyed_write = self.safety == RetrySafety::Idempotent;
-        match self.retries {
-            Retries::AtMost(count) => count,
-            Retries::KeyedWrites => {
-                if is_keyed_write {
-                    CLIENT_BRIEF_RETRIES_MAX
-                } else {
-                    0
-                }
-            }
-            Retries::UntilTimeout => {
-                if server_ever_responded {
-                    return UNLIMITED_RETRIES;
-                }
+        let was_interrupted = matches!(error, ClientError::Interrupted { .. });
 
-                // The address may be wrong, so do not make the caller wait for the timeout.
-                let was_interrupted = matches!(error, ClientError::Interrupted { .. });
-                if was_interrupted || is_keyed_write { CLIENT_BRIEF_RETRIES_MAX } else { 0 }
+        match self.retries {
+            Retries::AtMost(0) => RetryLimit::NoRetries,
+            Retries::AtMost(count) => RetryLimit::AtMost(count),
+
+            Retries::KeyedWrites if is_keyed_write => RetryLimit::AtMost(CLIENT_BRIEF_RETRIES_MAX),
+            Retries::KeyedWrites => RetryLimit::NoRetries,
+
+            Retries::UntilTimeout if server_ever_responded => RetryLimit::OnlyTimeout,
+            // The address may be wrong, so do not make the caller wait for the timeout.
+            Retries::UntilTimeout if was_interrupted || is_keyed_write => {
+                RetryLimit::AtMost(CLIENT_BRIEF_RETRIES_MAX)
             }
+            Retries::UntilTimeout => RetryLimit::NoRetries,
         }
     }
 
     /// An idempotent write gets a few retries even after the timeout, because a retry reveals its
     /// outcome.
-    fn has_grace_retry(&self, error: &ClientError) -> bool {
+    fn may_retry_after_timeout(&self, error: &ClientError) -> bool {
         self.safety == RetrySafety::Idempotent
             && self.counted_failures <= CLIENT_BRIEF_RETRIES_MAX
             && matches!(error, ClientError::Interrupted { .. })
