@@ -1,18 +1,8 @@
-//! Reads a large collection page by page and converts it to lines with an `append` field.
+//! Reads a large collection page by page for an export. The caller calls `next` until the status is
+//! no longer `Unfinished`.
 //!
-//! An *attempt* is one pass over the collection from its first page. The first line of an attempt
-//! has the `replace` flag, which makes an import discard the key's previous value. The caller calls
-//! `next` until the status is no longer `Unfinished`. After `EXPORT_COLLECTION_ATTEMPTS_MAX`
-//! abandoned attempts, the status is `Omitted` and `has_given_up` returns true.
-//!
-//! If a list or sorted set changes between two pages, or if a set or hash is replaced, or if the key
-//! gets another type, the export starts that collection again. It also does so if a hash gets its
-//! first field TTL, because the server then rejects the cursor.
-//!
-//! The lines of the abandoned attempt stay in the output, because a pipe cannot take them back. The
-//! export therefore follows them with a line that deletes the key. Relying on the `replace` flag of
-//! the next attempt would not be enough. An import skips expired lines, so if the new lines had
-//! expired, the elements from the abandoned attempt would remain.
+//! An *attempt* is one pass over the collection. If the key changes between two pages so that they
+//! no longer fit together, the reader abandons the attempt and starts again from the first page.
 
 use std::sync::Arc;
 
@@ -21,33 +11,24 @@ use kvstore_client::{
     Client, ClientError, CollectionSummary, ElementsResponse, Entry, PageQuery, Pages,
 };
 use kvstore_types::{CollectionKind, Key, Projection, Revision, limits::ELEMENTS_MAX};
-use serde_json::value::RawValue;
 
 use super::{
+    chunk::UnresumableError,
+    collection_lines::{CollectionEncoder, CollectionLines, CollectionStatus, PagePosition},
     entry_format::ExportEntryFormat,
-    line::{INVALID_ENTRY, write_compact},
+    line::INVALID_ENTRY,
     salvage::{Salvage, is_unreadable},
-    sink::{CollectionLines, CollectionStatus, UnresumableError},
 };
-use crate::{
-    append_line::{AppendField, AppendLine},
-    json,
-    large_line::end_line,
-    limits::{EXPORT_COLLECTION_ATTEMPTS_MAX, IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
-    retry::OutageTracker,
-};
+use crate::{limits::EXPORT_COLLECTION_ATTEMPTS_MAX, retry::OutageTracker};
 
 /// Produces the lines of one collection.
 pub(super) struct CollectionReader<'a> {
     client: &'a Client,
     outage: &'a OutageTracker,
-    key: Key,
-    redis_name: Option<String>,
+    encoder: CollectionEncoder,
     format: Arc<ExportEntryFormat>,
     /// The number of attempts that have been abandoned.
     failed_attempts: u32,
-    /// Whether the current attempt has produced lines.
-    has_lines: bool,
     /// The attempt in progress, if it has read its first page.
     attempt: Option<ReadAttempt>,
     /// Set if unreadable data is skipped.
@@ -77,13 +58,6 @@ enum AttemptStep {
     KeyChanged,
 }
 
-/// Whether a page is the first one of its attempt, which replaces the key's previous value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PagePosition {
-    First,
-    Later,
-}
-
 impl<'a> CollectionReader<'a> {
     pub(super) const fn new(
         client: &'a Client,
@@ -95,11 +69,9 @@ impl<'a> CollectionReader<'a> {
         Self {
             client,
             outage,
-            key,
-            redis_name: None,
+            encoder: CollectionEncoder { key, redis_name: None },
             format,
             failed_attempts: 0,
-            has_lines: false,
             attempt: None,
             salvage,
             elements_passed: 0,
@@ -108,81 +80,78 @@ impl<'a> CollectionReader<'a> {
 
     /// Returns the lines for the next page.
     pub(super) async fn next(&mut self) -> anyhow::Result<CollectionLines> {
-        loop {
-            if let AttemptStep::Lines(lines) = self.advance_attempt().await? {
-                return Ok(lines);
-            }
+        match self.attempt.take() {
+            None => self.start_attempt().await,
+            Some(attempt) => self.continue_attempt(attempt).await,
+        }
+    }
 
-            // The key has changed. If there is no deletion to write, try again at once.
-            let deletion = self.abandon_attempt()?;
-            if self.has_given_up() {
-                return Ok(CollectionLines { lines: deletion, status: CollectionStatus::Omitted });
+    async fn start_attempt(&mut self) -> anyhow::Result<CollectionLines> {
+        while self.has_attempts_left() {
+            match self.first_page().await {
+                Ok(AttemptStep::Lines(lines)) => return Ok(lines),
+                Ok(AttemptStep::KeyChanged) => self.abandon_attempt(),
+                Err(error) => {
+                    self.skip_if_unreadable(error)?;
+                    return Ok(CollectionLines::empty(CollectionStatus::Omitted));
+                }
             }
-            if !deletion.is_empty() {
-                return Ok(CollectionLines {
-                    lines: deletion,
-                    status: CollectionStatus::Unfinished,
-                });
+        }
+        Ok(CollectionLines::empty(CollectionStatus::KeptChanging))
+    }
+
+    async fn continue_attempt(&mut self, attempt: ReadAttempt) -> anyhow::Result<CollectionLines> {
+        match self.later_page(attempt).await {
+            Ok(AttemptStep::Lines(lines)) => Ok(lines),
+            Ok(AttemptStep::KeyChanged) => {
+                self.abandon_attempt();
+                self.delete_earlier_lines()
+            }
+            Err(error) => {
+                self.skip_if_unreadable(error)?;
+                Ok(CollectionLines::empty(CollectionStatus::Exported))
             }
         }
     }
 
-    /// Reads the next page of the current attempt, or starts an attempt.
-    async fn advance_attempt(&mut self) -> anyhow::Result<AttemptStep> {
-        let result = match self.attempt.take() {
-            Some(attempt) => self.later_page(attempt).await,
-            None => self.first_page().await,
+    const fn has_attempts_left(&self) -> bool {
+        self.failed_attempts < EXPORT_COLLECTION_ATTEMPTS_MAX
+    }
+
+    const fn abandon_attempt(&mut self) {
+        self.failed_attempts += 1;
+        self.elements_passed = 0;
+    }
+
+    /// Returns a line that deletes the key, because the lines of an abandoned attempt are already
+    /// in the output. The next attempt would not replace them if an import skips it as expired.
+    fn delete_earlier_lines(&self) -> anyhow::Result<CollectionLines> {
+        let lines = self.encoder.encode_deletion()?;
+        let status = if self.has_attempts_left() {
+            CollectionStatus::Unfinished
+        } else {
+            CollectionStatus::KeptChanging
         };
-        if let Some(salvage) = self.salvage
-            && let Err(error) = &result
-            && error.downcast_ref().is_some_and(is_unreadable)
-        {
-            return Ok(AttemptStep::Lines(self.skip_rest(salvage)));
-        }
-
-        let step = result?;
-        if matches!(step, AttemptStep::Lines(_)) {
-            self.has_lines = true;
-        }
-        Ok(step)
+        Ok(CollectionLines { lines, status })
     }
 
-    /// Returns whether the collection has changed during every attempt.
-    pub(super) const fn has_given_up(&self) -> bool {
-        self.failed_attempts >= EXPORT_COLLECTION_ATTEMPTS_MAX
-    }
+    /// Reports the remaining elements as skipped if `error` is about unreadable data and
+    /// `--skip-unreadable` is set. Otherwise, returns the error.
+    fn skip_if_unreadable(&self, error: anyhow::Error) -> anyhow::Result<()> {
+        let Some(salvage) = self.salvage else { return Err(error) };
+        if !error.downcast_ref().is_some_and(is_unreadable) {
+            return Err(error);
+        }
 
-    /// Reports the remaining elements as unreadable, and ends the collection without them.
-    fn skip_rest(&self, salvage: &Salvage) -> CollectionLines {
-        let key = &self.key;
+        let key = &self.encoder.key;
         let skipped = match self.elements_passed {
             0 => format!("the collection {key:?}"),
             read => format!("the rest of the collection {key:?} after {read} elements"),
         };
         salvage.report(&skipped);
-
-        let status =
-            if self.has_lines { CollectionStatus::Exported } else { CollectionStatus::Omitted };
-        CollectionLines { lines: Vec::new(), status }
+        Ok(())
     }
 
-    /// Prepares for the next attempt. If the abandoned attempt produced lines, returns a line that
-    /// deletes the key.
-    fn abandon_attempt(&mut self) -> anyhow::Result<Vec<u8>> {
-        self.failed_attempts += 1;
-        self.elements_passed = 0;
-        if !self.has_lines {
-            return Ok(Vec::new());
-        }
-
-        self.has_lines = false;
-        let deletion = AppendLine::deletion(&self.key, self.redis_name.clone());
-        let mut line = serde_json::to_vec(&deletion)?;
-        line.push(b'\n');
-        Ok(line)
-    }
-
-    /// Starts an attempt.
     async fn first_page(&mut self) -> anyhow::Result<AttemptStep> {
         // A listing of only the key provides the expiry time and the original Redis name, without
         // making the server assemble the value of a large hash.
@@ -195,15 +164,12 @@ impl<'a> CollectionReader<'a> {
             .context(INVALID_ENTRY)?;
         let Some(entry) = listing.entries()?.iter().next() else {
             // The key has been deleted since the export deferred it.
-            return Ok(AttemptStep::Lines(CollectionLines {
-                lines: Vec::new(),
-                status: CollectionStatus::Omitted,
-            }));
+            return Ok(AttemptStep::Lines(CollectionLines::empty(CollectionStatus::Omitted)));
         };
 
         let ListedEntry { expires_at } =
             serde_json::from_str(entry.json()).context(INVALID_ENTRY)?;
-        self.redis_name = listing.redis_names()?.into_values().next();
+        self.encoder.redis_name = listing.redis_names()?.into_values().next();
 
         match self.read_page(None).await {
             Ok(Some(page)) => {
@@ -230,18 +196,39 @@ impl<'a> CollectionReader<'a> {
         }
     }
 
+    /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
+    /// `KeyChanged` if `entry` is outdated and still holds the collection.
+    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<AttemptStep> {
+        if matches!(*self.format, ExportEntryFormat::WithMetadata) {
+            // This entry could follow the appends of another collection in the output, and the
+            // server cannot restore an entry with its metadata after an append.
+            bail!(UnresumableError(format!(
+                "the collection {:?} was replaced by another value during the export; pause the \
+                 programs that write to it, or export without --with-metadata",
+                self.encoder.key
+            )));
+        }
+
+        let value = entry.value.as_deref().unwrap_or_default();
+        if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
+            return Ok(AttemptStep::KeyChanged);
+        }
+
+        let lines = self.encoder.encode_entry(&entry, &self.format)?;
+        Ok(AttemptStep::Lines(CollectionLines { lines, status: CollectionStatus::Exported }))
+    }
+
     /// Returns a listing that contains only the collection's key.
     fn list_key(&self, projection: Projection) -> Pages {
         let query = PageQuery {
-            start: Some(self.key.clone()),
-            end: Some(self.key.clone()),
+            start: Some(self.encoder.key.clone()),
+            end: Some(self.encoder.key.clone()),
             keys_only: projection == Projection::Header,
             ..PageQuery::default()
         };
         self.client.pages(&query).with_field_ttls()
     }
 
-    /// Continues an attempt.
     async fn later_page(&mut self, attempt: ReadAttempt) -> anyhow::Result<AttemptStep> {
         match self.read_page(Some(&attempt.cursor)).await {
             Ok(Some(page)) if page.continues(attempt.kind, attempt.revision) => self
@@ -259,7 +246,7 @@ impl<'a> CollectionReader<'a> {
         &mut self,
         cursor: Option<&str>,
     ) -> Result<Option<ElementsResponse>, ClientError> {
-        let key = &self.key;
+        let key = &self.encoder.key;
         match self.salvage {
             Some(salvage) => salvage.elements(key, cursor, &mut self.elements_passed).await,
             None => {
@@ -270,38 +257,6 @@ impl<'a> CollectionReader<'a> {
         }
     }
 
-    /// Returns the line for a key whose collection has been replaced by an ordinary value. Returns
-    /// `KeyChanged` if `entry` is outdated and still holds the collection.
-    fn ordinary_line(&self, entry: Entry) -> anyhow::Result<AttemptStep> {
-        if matches!(*self.format, ExportEntryFormat::WithMetadata) {
-            // This entry could follow the appends of another collection in the output, and the
-            // server cannot restore an entry with its metadata after an append.
-            bail!(UnresumableError(format!(
-                "the collection {:?} was replaced by another value during the export; pause the \
-                 programs that write to it, or export without --with-metadata",
-                self.key
-            )));
-        }
-
-        let value = entry.value.as_deref().unwrap_or_default();
-        if CollectionSummary::of(entry.content_type.as_deref(), value).is_some() {
-            return Ok(AttemptStep::KeyChanged);
-        }
-
-        let mut lines = serde_json::to_vec(&entry)?;
-        if let Some(name) = &self.redis_name {
-            json::add_field(&mut lines, "redis_name", name);
-        }
-        if matches!(*self.format, ExportEntryFormat::CompactValues) {
-            let original = std::mem::take(&mut lines);
-            write_compact(&original, &mut lines)?;
-        }
-        let line_start = 0;
-        end_line(&mut lines, line_start);
-
-        Ok(AttemptStep::Lines(CollectionLines { lines, status: CollectionStatus::Exported }))
-    }
-
     /// Converts a page to lines, and records where the attempt continues.
     fn page_lines(
         &mut self,
@@ -310,86 +265,16 @@ impl<'a> CollectionReader<'a> {
         position: PagePosition,
     ) -> anyhow::Result<CollectionLines> {
         self.elements_passed += page.elements.len() as u64;
-        let lines = self.encode_page(&page, expires_at.as_deref(), position)?;
+        let lines = self.encoder.encode_page(&page, expires_at.as_deref(), position)?;
 
         let ElementsResponse { kind, revision, next_cursor, groups_cursor, .. } = page;
         // After a stream's last entry, `groups_cursor` leads to the pages of its consumer groups.
         // Those have no `groups_cursor` themselves, and continue with `next_cursor`.
         let Some(cursor) = next_cursor.or(groups_cursor) else {
-            self.attempt = None;
             return Ok(CollectionLines { lines, status: CollectionStatus::Exported });
         };
 
         self.attempt = Some(ReadAttempt { kind, revision, expires_at, cursor });
         Ok(CollectionLines { lines, status: CollectionStatus::Unfinished })
     }
-
-    /// Encodes a page as at least one line. No line is larger than the batches of an import.
-    fn encode_page(
-        &self,
-        page: &ElementsResponse,
-        expires_at: Option<&str>,
-        position: PagePosition,
-    ) -> anyhow::Result<Vec<u8>> {
-        // On a page of consumer groups, `next_cursor` leads only to more groups, because they
-        // follow all entries of the stream.
-        let has_later_elements = page.next_cursor.is_some() && page.groups.is_empty();
-        let mut lines = Vec::new();
-        let mut unwritten = page.elements.as_slice();
-
-        loop {
-            let (elements, later_elements) = unwritten.split_at(elements_in_next_line(unwritten));
-            unwritten = later_elements;
-
-            let is_first_line = position == PagePosition::First && lines.is_empty();
-            // Before the last entry, `last_id` would make the server reject the IDs that follow.
-            let is_complete = unwritten.is_empty() && !has_later_elements;
-            let append = AppendField {
-                kind: page.kind,
-                replace: is_first_line,
-                last_id: if is_complete { page.last_id.clone() } else { None },
-                elements,
-                groups: page.groups.clone(),
-            };
-            self.write_append_line(append, expires_at, &mut lines)?;
-
-            if unwritten.is_empty() {
-                return Ok(lines);
-            }
-        }
-    }
-
-    fn write_append_line(
-        &self,
-        append: AppendField<&[Box<RawValue>]>,
-        expires_at: Option<&str>,
-        lines: &mut Vec<u8>,
-    ) -> anyhow::Result<()> {
-        let line = AppendLine {
-            _large: false,
-            key: self.key.as_str().to_owned(),
-            redis_name: self.redis_name.clone(),
-            append,
-            expires_at: expires_at.map(str::to_owned),
-        };
-
-        let start = lines.len();
-        serde_json::to_writer(&mut *lines, &line)?;
-        end_line(lines, start);
-        Ok(())
-    }
-}
-
-/// Returns how many of the elements go into the next line. A large element gets a separate line.
-fn elements_in_next_line(elements: &[Box<RawValue>]) -> usize {
-    let mut bytes = 0;
-    let mut count = 0;
-    for element in elements.iter().take(IMPORT_BATCH_ITEMS_MAX) {
-        bytes += element.get().len() + ",".len();
-        if count > 0 && bytes > IMPORT_BATCH_BYTES_MAX {
-            break;
-        }
-        count += 1;
-    }
-    count
 }

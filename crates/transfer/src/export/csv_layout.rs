@@ -1,33 +1,17 @@
 //! Writes entries as CSV rows, either with the value in one cell or with a column for each document
-//! field.
-//!
-//! The last column, `guard`, contains the hints that an import needs to undo CSV escapes and a
-//! spreadsheet's reformatting of numbers (see the `table` module). An escape is an apostrophe that
-//! keeps a spreadsheet from interpreting text. The hints are separated by spaces:
-//!
-//! - `key`, `value` or `content_type`: that cell starts with an escape.
-//! - The same names with `-inner`: that cell has escapes after its start.
-//! - `value:12.50`: the exact text of a number that its cell may not preserve.
-//! - `key-length:3` or `value-length:40000`: the original length in UTF-16 units.
-//! - A JSON object: the exact values of the document fields that their cells cannot represent.
+//! field. The last column, `guard`, has the hints that an import needs to restore the exact values.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use csv::{QuoteStyle, Terminator, WriterBuilder};
 
 use super::{
     columns::ExportColumns,
+    guard_column::{GuardColumn, is_too_long},
     line::{ExportLine, LineContent},
 };
 use crate::{
     json::{self, RawFields},
-    limits::SPREADSHEET_CELL_UNITS_MAX,
-    table::{
-        RESERVED_PREFIX,
-        csv_escape::EscapedCell,
-        field,
-        number::{DecimalSeparator, is_number, is_quantity, survives_spreadsheet},
-        utf16_length,
-    },
+    table::{RESERVED_PREFIX, csv_escape::EscapedCell, field, number::DecimalSeparator},
 };
 
 /// The columns that follow the key and the document fields.
@@ -61,14 +45,16 @@ impl CsvLayout {
     /// Converts an exported NDJSON line to a CSV row.
     pub(super) fn write_row(&self, line: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
         let ExportLine { key, content, content_type, expires_at, .. } = ExportLine::parse(line)?;
-        let mut guard = GuardColumn { hints: Vec::new(), lists_escapes: self.columns.is_none() };
+        let mut guard = GuardColumn::new(self.columns.as_ref());
         let mut cells = vec![guard.key_cell(&key)];
 
         if let Some(fields) = self.field_cells(&content) {
             cells.extend(fields.cells);
             // The columns `value`, `encoding` and `content_type` stay empty.
             cells.extend([String::new(), String::new(), String::new()]);
-            guard.hints.extend(fields.hints);
+            if let Some(hints) = fields.hints {
+                guard.add_field_hints(hints);
+            }
         } else {
             let content = spreadsheet_safe(content);
             let encoding = if matches!(content, LineContent::Base64(_)) { "base64" } else { "" };
@@ -83,7 +69,7 @@ impl CsvLayout {
         }
 
         cells.push(expires_at.unwrap_or_default());
-        cells.push(EscapedCell::from_json(&guard.hints.join(" ")).text);
+        cells.push(guard.into_cell());
         self.write(&cells, out);
         Ok(())
     }
@@ -122,9 +108,13 @@ impl CsvLayout {
             *slot = Some(cell.text);
         }
 
-        let hints = (!hinted_fields.is_empty()).then(|| json::object(hinted_fields));
-        if hints.as_deref().is_some_and(is_too_long) {
-            return None;
+        let mut hints = None;
+        if !hinted_fields.is_empty() {
+            let object = json::object(hinted_fields);
+            if is_too_long(&object) {
+                return None;
+            }
+            hints = Some(object);
         }
 
         // A field that this document lacks gets an empty cell.
@@ -154,102 +144,6 @@ struct FieldCells {
     hints: Option<String>,
 }
 
-/// Builds the `guard` cell of a row from space-separated hints.
-struct GuardColumn {
-    hints: Vec<String>,
-    /// Whether the hints name the cells that were escaped with an apostrophe. This is unnecessary
-    /// with `--columns`, because an import of that layout removes every apostrophe that could be an
-    /// escape, without consulting the hints.
-    lists_escapes: bool,
-}
-
-impl GuardColumn {
-    /// Returns the cell for a key, and records the hints that it needs.
-    fn key_cell(&mut self, key: &str) -> String {
-        // A spreadsheet reads a key such as `42` as a number, but saves the same digits again, so
-        // the key needs no apostrophe.
-        if is_plain_integer(key) {
-            return key.to_owned();
-        }
-
-        // The whitespace in a key such as ` a ` is part of the key, so the cell is always marked as
-        // literal text.
-        let has_surrounding_whitespace = key.trim() != key;
-        let escaped = if has_surrounding_whitespace {
-            EscapedCell::with_leading_escape(key)
-        } else {
-            EscapedCell::from_text(key)
-        };
-        let cell = self.record_escapes("key", escaped);
-
-        // A spreadsheet may save `a\rb` as `ab`, and a key has no base64 form. With the original
-        // length, an import rejects the row instead of writing to a different key.
-        if key.contains('\r') {
-            self.hints.push(format!("key-length:{}", utf16_length(key)));
-        }
-        cell
-    }
-
-    /// Returns the cell for a whole value, and records the hints that it needs.
-    fn value_cell(&mut self, content: &LineContent, decimal: DecimalSeparator) -> String {
-        match content {
-            LineContent::Document(document) => {
-                let trimmed = document.trim_ascii();
-                if is_number(trimmed) {
-                    self.json_number_cell(trimmed, decimal)
-                } else {
-                    self.escaped_value_cell(document, EscapedCell::from_json(document))
-                }
-            }
-            LineContent::Text(text) if is_quantity(text) => self.quantity_cell(text, decimal),
-            LineContent::Text(text) | LineContent::Base64(text) => {
-                self.escaped_value_cell(text, EscapedCell::from_text(text))
-            }
-        }
-    }
-
-    /// Returns the cell for a JSON number. A decimal comma needs no hint, because an import parses
-    /// the cell as a number.
-    fn json_number_cell(&mut self, number: &str, decimal: DecimalSeparator) -> String {
-        if !survives_spreadsheet(number) {
-            self.hints.push(format!("value:{number}"));
-        }
-        decimal.format_number(number)
-    }
-
-    /// Returns the cell for a string that looks like a number. An import stores such a cell as it
-    /// is, so without a hint, a decimal comma would turn the string `12.5` into `12,5`.
-    fn quantity_cell(&mut self, text: &str, decimal: DecimalSeparator) -> String {
-        let cell = decimal.format_number(text);
-        let has_other_separator = cell != text;
-        if !survives_spreadsheet(text) || has_other_separator {
-            self.hints.push(format!("value:{text}"));
-        }
-        cell
-    }
-
-    /// Returns the cell for a value that is not a number. If a spreadsheet may truncate the cell, a
-    /// hint with the original length lets an import detect that.
-    fn escaped_value_cell(&mut self, original: &str, escaped: EscapedCell) -> String {
-        let cell = self.record_escapes("value", escaped);
-        if is_too_long(&cell) {
-            self.hints.push(format!("value-length:{}", utf16_length(original)));
-        }
-        cell
-    }
-
-    /// Adds the hints for the escapes of the cell in the column `name`, and returns its text.
-    fn record_escapes(&mut self, name: &str, cell: EscapedCell) -> String {
-        if self.lists_escapes && cell.has_leading_escape {
-            self.hints.push(name.to_owned());
-        }
-        if self.lists_escapes && cell.has_inner_escapes {
-            self.hints.push(format!("{name}-inner"));
-        }
-        cell.text
-    }
-}
-
 /// Returns the header of a document field. A name that looks like one of the export's own columns
 /// is escaped.
 fn header_cell(name: &str) -> String {
@@ -269,16 +163,4 @@ fn spreadsheet_safe(content: LineContent) -> LineContent {
         }
         content => content,
     }
-}
-
-/// Returns whether a key consists only of digits that every spreadsheet saves unchanged. A minus
-/// sign is excluded because it can start a formula, and a point because it can become a comma.
-fn is_plain_integer(key: &str) -> bool {
-    is_number(key) && survives_spreadsheet(key) && !key.contains(['-', '.'])
-}
-
-/// Returns whether a cell exceeds the length that a spreadsheet can hold.
-fn is_too_long(cell: &str) -> bool {
-    // Text never has more UTF-16 units than UTF-8 bytes, so a short cell need not be counted.
-    cell.len() > SPREADSHEET_CELL_UNITS_MAX && utf16_length(cell) > SPREADSHEET_CELL_UNITS_MAX
 }

@@ -13,22 +13,14 @@ use anyhow::{Context, anyhow, bail, ensure};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
-use super::state::{ExportCheckpoint, ExportPlan, ExportState};
+use super::{
+    initial_state::{StartMode, initial_state},
+    state::{ExportCheckpoint, ExportPlan, ExportState},
+};
 use crate::resume_file::{ResumeFile, with_suffix};
 
 /// The permission bit that lets a file's owner write to it.
 const OWNER_WRITE: u32 = 0o200;
-
-/// How to handle existing files.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum StartMode {
-    /// Fail if the target or a partial file exists.
-    New,
-    /// Replace the target file.
-    Replace,
-    /// Continue writing the existing partial file.
-    Resume,
-}
 
 /// A partial export file, which this process keeps locked until the value is dropped.
 pub(super) struct PartialFile {
@@ -92,11 +84,6 @@ impl PartialFile {
         with_suffix(self.state_file.path(), ".keys")
     }
 
-    fn remove_state(&self) {
-        self.state_file.remove();
-        let _ = fs::remove_file(self.deferred_keys_path());
-    }
-
     /// Syncs the partial file and then saves the checkpoint.
     pub(super) fn save_checkpoint(&self, checkpoint: &ExportCheckpoint) -> anyhow::Result<()> {
         self.handle.sync_data().with_context(|| cannot_write(&self.path))?;
@@ -127,6 +114,11 @@ impl PartialFile {
     pub(super) fn remove(&self) {
         let _ = fs::remove_file(&self.path);
         self.remove_state();
+    }
+
+    fn remove_state(&self) {
+        self.state_file.remove();
+        let _ = fs::remove_file(self.deferred_keys_path());
     }
 
     /// Renames the partial file to the target path. Its content must already be synced.
@@ -160,94 +152,6 @@ impl PartialFile {
                 format!("cannot sync the directory that contains {}", self.target_path.display())
             })
     }
-}
-
-/// Returns the directory that contains a file. For a bare file name, `Path::parent` returns an
-/// empty path, which cannot be opened.
-fn parent_directory(file: &Path) -> &Path {
-    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
-
-/// Checks that `mode` allows the files that exist, and returns the state to start from.
-fn initial_state(
-    target_path: &Path,
-    partial_path: &Path,
-    state_file: &ResumeFile,
-    mode: StartMode,
-    plan: ExportPlan,
-) -> anyhow::Result<ExportState> {
-    ensure!(!target_path.is_dir(), "{} is a directory; specify a file", target_path.display());
-    let target_exists = fs::symlink_metadata(target_path).is_ok();
-
-    // Other programs use the `.part` suffix too, so do not overwrite such a file unless it has a
-    // state file. When resuming, `load_state` reports the missing state file instead.
-    let has_partial_data = fs::symlink_metadata(partial_path).is_ok_and(|found| found.len() > 0);
-    let is_unrelated_file = has_partial_data && !state_file.path().exists();
-    ensure!(
-        !is_unrelated_file || mode == StartMode::Resume,
-        "{} was not created by an export; move it, or export to a file other than {}",
-        partial_path.display(),
-        target_path.display()
-    );
-
-    match mode {
-        StartMode::New => {
-            ensure!(
-                !partial_path.exists(),
-                "an earlier export to {} was interrupted, and its output is in {}; continue it \
-                 with --resume, start over with --force, or choose another file",
-                target_path.display(),
-                partial_path.display()
-            );
-            ensure!(
-                !target_exists,
-                "{} already exists; replace it with --force, or choose another file",
-                target_path.display()
-            );
-            Ok(ExportState::new(plan))
-        }
-        StartMode::Replace => Ok(ExportState::replacing(plan)),
-        StartMode::Resume => load_state(target_path, partial_path, state_file, plan, target_exists),
-    }
-}
-
-/// Loads the state of an interrupted export, or returns a new state if there is none.
-fn load_state(
-    target_path: &Path,
-    partial_path: &Path,
-    state_file: &ResumeFile,
-    plan: ExportPlan,
-    target_exists: bool,
-) -> anyhow::Result<ExportState> {
-    let saved_state = ExportState::load(state_file)?;
-    if !partial_path.exists() {
-        ensure!(
-            !target_exists,
-            "{} already exists, and there is no interrupted export to resume; replace it with \
-             --force instead of --resume, or choose another file",
-            target_path.display()
-        );
-        return Ok(ExportState::new(plan));
-    }
-
-    let Some(state) = saved_state else {
-        bail!(
-            "the state file {} is missing, so {} cannot be resumed; move that file and start over \
-             without --resume",
-            state_file.path().display(),
-            partial_path.display()
-        );
-    };
-
-    state.check(&plan)?;
-    if target_exists && !state.replaces {
-        bail!(
-            "{} was created after the export was interrupted; move it, or start over with --force \
-             instead of --resume",
-            target_path.display()
-        );
-    }
-    Ok(state)
 }
 
 /// Opens a partial file and locks it against concurrent exports.
@@ -307,6 +211,15 @@ fn truncate_to_checkpoint(
     writer.set_len(checkpoint.file_bytes).with_context(|| cannot_write(path))?;
     writer.seek(SeekFrom::Start(checkpoint.file_bytes)).with_context(|| cannot_write(path))?;
     Ok(writer)
+}
+
+/// Returns the directory that contains a file. For a bare file name, `Path::parent` returns an
+/// empty path, which cannot be opened.
+fn parent_directory(file: &Path) -> &Path {
+    match file.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
 }
 
 fn cannot_write(path: &Path) -> String {

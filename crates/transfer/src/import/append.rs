@@ -9,15 +9,7 @@ use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use super::field_ttls::FieldTtls;
-use crate::{
-    append_line::AppendLine,
-    json::RawFields,
-    limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX},
-    paged_hash::HashLine,
-};
-
-/// The number of bytes at the end of a line that are searched for the field `paged`.
-const PAGED_FIELD_SEARCH_BYTES: usize = 32;
+use crate::{append_line::AppendLine, json::RawFields};
 
 /// The request for one line.
 #[derive(Debug)]
@@ -52,10 +44,9 @@ impl AppendRequest {
 
 /// Returns whether a line is meant to append to a collection.
 pub(super) fn is_append_line(line: &[u8]) -> bool {
-    str::from_utf8(line)
-        .ok()
-        .and_then(RawFields::parse)
-        .is_some_and(|fields| fields.get("append").is_some() && fields.get("value").is_none())
+    let Ok(text) = str::from_utf8(line) else { return false };
+    let Some(fields) = RawFields::parse(text) else { return false };
+    fields.get("append").is_some() && fields.get("value").is_none()
 }
 
 /// Parses a line. `now` determines whether its expiry time has passed.
@@ -90,54 +81,8 @@ pub(super) fn parse_append_line(line: &[u8], now: Timestamp) -> Result<AppendReq
     Ok(request)
 }
 
-/// Returns the request for a valid line, if it was exported from a paged hash. That is a hash whose
-/// fields the server stores in pages instead of in a single value.
-///
-/// `None` is never an error. The caller then imports the line as an ordinary entry.
-pub(super) fn parse_paged_hash(line: &[u8], now: Timestamp) -> Option<AppendRequest> {
-    // A line without the marker is not a paged hash, and need not be parsed a second time.
-    let end = line.last_chunk::<PAGED_FIELD_SEARCH_BYTES>()?;
-    memchr::memmem::rfind(end, b"\"paged\"")?;
-
-    // A marked hash stays an ordinary entry if it is small, if pages could not hold it exactly,
-    // or if it has a relative TTL, which this request does not carry.
-    let hash = HashLine::parse(line).filter(|hash| hash.paged && hash.ttl.is_none())?;
-
-    // If the request cannot be built, the ordinary import decides whether the line is acceptable.
-    let arrays = split_into_arrays(&hash)?;
-    let expires_at = hash.expires_at.as_deref();
-    let mut request = new_request(&hash.key, CollectionKind::Hash, arrays, expires_at, now).ok()?;
-    request.options.replace = true;
-    request.options.redis_name = hash.redis_name;
-    Some(request)
-}
-
-/// Divides the fields of a hash into JSON arrays of pairs, each of about the size of a batch.
-fn split_into_arrays(hash: &HashLine) -> Option<Vec<Box<RawValue>>> {
-    let mut arrays = Vec::new();
-    let mut pairs = Vec::new();
-    let mut bytes = 0;
-
-    for (name, value) in &hash.value {
-        bytes += name.len() + value.len();
-        pairs.push((name, value));
-
-        let is_full = bytes >= IMPORT_BATCH_BYTES_MAX || pairs.len() >= IMPORT_BATCH_ITEMS_MAX;
-        if is_full {
-            arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
-            pairs.clear();
-            bytes = 0;
-        }
-    }
-
-    if !pairs.is_empty() {
-        arrays.push(serde_json::value::to_raw_value(&pairs).ok()?);
-    }
-    Some(arrays)
-}
-
 /// Returns a request whose only option is the expiry.
-fn new_request(
+pub(super) fn new_request(
     key: &str,
     kind: CollectionKind,
     arrays: Vec<Box<RawValue>>,

@@ -11,14 +11,14 @@ pub(super) enum ScanResult {
     /// The current item ends at this offset.
     Item(usize),
     /// The array ends at this offset, without a further item.
-    End(usize),
+    ArrayEnd(usize),
 }
 
 impl ScanResult {
     /// Returns the number of bytes that were consumed.
     pub(super) const fn bytes(self) -> usize {
         match self {
-            Self::Incomplete(bytes) | Self::Item(bytes) | Self::End(bytes) => bytes,
+            Self::Incomplete(bytes) | Self::Item(bytes) | Self::ArrayEnd(bytes) => bytes,
         }
     }
 
@@ -65,7 +65,7 @@ impl ArrayScanner {
         if self.string != StringState::Outside {
             self.string = self.string.after(byte);
             let ends_item = self.string == StringState::Outside && self.depth == 0;
-            return ends_item.then(|| self.item(offset + 1));
+            return ends_item.then(|| self.end_item(offset + 1));
         }
 
         if byte == b'"' {
@@ -77,7 +77,7 @@ impl ArrayScanner {
         } else if matches!(byte, b'}' | b']') {
             self.depth -= 1;
             if self.depth == 0 {
-                return Some(self.item(offset + 1));
+                return Some(self.end_item(offset + 1));
             }
         }
         None
@@ -89,10 +89,10 @@ impl ArrayScanner {
         let ends_literal = is_separator || matches!(byte, b']' | b'}');
         if self.in_literal && ends_literal {
             // The byte is not part of the literal, so the next scan sees it again.
-            return Some(self.item(offset));
+            return Some(self.end_item(offset));
         }
         if byte == b']' {
-            return Some(ScanResult::End(offset + 1));
+            return Some(ScanResult::ArrayEnd(offset + 1));
         }
 
         if !is_separator {
@@ -101,7 +101,7 @@ impl ArrayScanner {
         None
     }
 
-    const fn item(&mut self, end: usize) -> ScanResult {
+    const fn end_item(&mut self, end: usize) -> ScanResult {
         self.in_literal = false;
         ScanResult::Item(end)
     }
@@ -161,7 +161,7 @@ mod tests {
             let (consumed, ends) = match items.scan(chunk) {
                 ScanResult::Incomplete(consumed) => (consumed, false),
                 ScanResult::Item(consumed) => (consumed, true),
-                ScanResult::End(consumed) => return (found, at + consumed),
+                ScanResult::ArrayEnd(consumed) => return (found, at + consumed),
             };
             item.extend_from_slice(&chunk[..consumed]);
             at += consumed;

@@ -10,8 +10,8 @@ use tokio::sync::mpsc::Receiver;
 
 use super::{
     append::AppendRequest,
-    batcher::{ImportBatch, ReaderMessage},
-    send::with_key,
+    batch::{ImportBatch, ReaderMessage},
+    rejection::with_key,
     state::ImportTotals,
 };
 use crate::{

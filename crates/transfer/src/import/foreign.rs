@@ -6,10 +6,11 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde::Deserialize;
 
 use super::{
-    batcher::{Batcher, ParsedLine, SourceRecord},
+    batcher::Batcher,
     item::encode_item,
     json_reader::JsonReader,
     other_items::ConsulItem,
+    record::{ParsedLine, SourceRecord},
 };
 use crate::limits::IMPORT_BATCH_ITEMS_MAX;
 
@@ -77,17 +78,6 @@ pub(super) fn read_etcd(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> any
     Ok(())
 }
 
-/// Passes every entry of a Consul export to the batcher.
-pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
-    json.open(b'[').context(NOT_CONSUL)?;
-    while let Some(element) = json.next_element().context(NOT_CONSUL)? {
-        let entry: ConsulItem = parse(element, NOT_CONSUL, batcher)?;
-        let data_loss = entry.data_loss();
-        push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
-    }
-    json.end().context(NOT_CONSUL)
-}
-
 /// Reads the array `kvs` of an etcd export.
 fn read_etcd_entries(
     json: &mut JsonReader<'_>,
@@ -130,6 +120,17 @@ fn handle_missing_values(batcher: &Batcher, entries: u64) -> anyhow::Result<()> 
     ))
 }
 
+/// Passes every entry of a Consul export to the batcher.
+pub(super) fn read_consul(json: &mut JsonReader<'_>, batcher: &mut Batcher) -> anyhow::Result<()> {
+    json.open(b'[').context(NOT_CONSUL)?;
+    while let Some(element) = json.next_element().context(NOT_CONSUL)? {
+        let entry: ConsulItem = parse(element, NOT_CONSUL, batcher)?;
+        let data_loss = entry.data_loss();
+        push_entry(Ok(entry.key.into_bytes()), entry.value.as_deref(), data_loss, batcher)?;
+    }
+    json.end().context(NOT_CONSUL)
+}
+
 /// Parses one entry of an export. `context` starts the error message if the entry is invalid.
 fn parse<'a, E: Deserialize<'a>>(
     element: &'a str,
@@ -156,7 +157,7 @@ fn push_entry(
         (Ok(key), Ok(value)) => encode_item(&key, &value, None, &mut json),
         (Err(reason), _) | (_, Err(reason)) => ParsedLine::Invalid(reason),
     };
-    batcher.push(SourceRecord::from_entry(parsed, data_loss))
+    batcher.push(SourceRecord::from_entry(parsed.or_warning(data_loss)))
 }
 
 fn decode_base64(name: &str, text: &str) -> Result<Vec<u8>, String> {

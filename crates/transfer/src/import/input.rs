@@ -3,26 +3,24 @@
 
 use std::{
     fs::File,
-    io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write},
+    io::{self, BufRead, BufReader, Read, Seek},
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
 use tempfile::SpooledTempFile;
 
-use super::binary_input::unsupported_type;
+use super::{
+    binary_input::unsupported_type,
+    readers::{BUFFER_BYTES, CountingReader, Tee},
+};
 use crate::{
     compression::Compression,
     files::read_error_message,
-    limits::IMPORT_SPOOL_BYTES_MAX,
     text_encoding::{Utf8Reader, detect_utf_16},
 };
 
-const BUFFER_BYTES: usize = 256 << 10;
 /// The number of bytes buffered in memory while looking ahead in a pipe. Any more is spooled to a
 /// temporary file.
 const SPOOL_MEMORY_BYTES: usize = 4 << 20;
@@ -166,62 +164,5 @@ fn check_file_type(reader: &mut dyn BufRead) -> anyhow::Result<()> {
     match unsupported_type(reader.fill_buf().context("cannot read the input")?) {
         Some(description) => bail!("the input is {description}"),
         None => Ok(()),
-    }
-}
-
-/// A reader that copies everything it reads to a spool file.
-struct Tee<'a> {
-    inner: &'a mut dyn BufRead,
-    spool: &'a mut SpooledTempFile,
-    bytes: u64,
-}
-
-impl Read for Tee<'_> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(out)?;
-        self.bytes += read as u64;
-        if self.bytes > IMPORT_SPOOL_BYTES_MAX {
-            return Err(io::Error::other(format!(
-                "the first object is longer than {IMPORT_SPOOL_BYTES_MAX} bytes; import it from a \
-                 file instead"
-            )));
-        }
-
-        let written = self.spool.write_all(out.get(..read).unwrap_or_default());
-        written.map_err(|error| {
-            io::Error::other(format!(
-                "cannot buffer the input in a temporary file ({error}); import it from a file \
-                 instead, or set TMPDIR"
-            ))
-        })?;
-        Ok(read)
-    }
-}
-
-/// A reader that counts the bytes it reads.
-struct CountingReader<R> {
-    inner: R,
-    bytes_read: Arc<AtomicU64>,
-}
-
-impl<R: Read> CountingReader<R> {
-    fn buffered(inner: R, bytes_read: &Arc<AtomicU64>) -> BufReader<Self> {
-        BufReader::with_capacity(BUFFER_BYTES, Self { inner, bytes_read: Arc::clone(bytes_read) })
-    }
-}
-
-impl<R: Read> Read for CountingReader<R> {
-    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let read = self.inner.read(out)?;
-        self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
-        Ok(read)
-    }
-}
-
-impl<R: Seek> Seek for CountingReader<R> {
-    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
-        let at = self.inner.seek(to)?;
-        self.bytes_read.store(at, Ordering::Relaxed);
-        Ok(at)
     }
 }

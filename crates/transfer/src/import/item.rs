@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_client::BatchItem;
 use kvstore_types::{Key, Ttl};
 
-use super::{batcher::ParsedLine, key_display::display_key};
+use super::{key_display::display_key, record::ParsedLine};
 
 /// Validates the key and writes the JSON of the batch item to `json`.
 pub(super) fn encode_item<'a>(
@@ -19,7 +19,7 @@ pub(super) fn encode_item<'a>(
             let item =
                 BatchItem { key, value: Bytes::copy_from_slice(value), ttl, condition: None };
             item.write_to(json);
-            ParsedLine::Item { key: item.key, json }
+            ParsedLine::Item { key: item.key, json, data_loss: None }
         }
         Err(error) => ParsedLine::Invalid(format!("invalid key {}: {error}", display_key(key))),
     }

@@ -4,11 +4,10 @@
 use std::io::{self, BufRead};
 
 use kvstore_text::StrayText;
-use kvstore_types::json_error;
 use serde_json::value::RawValue;
 
-use super::array::ArrayScanner;
-use crate::{json, limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
+use super::{array::ArrayScanner, text_position::TextPosition};
+use crate::{limits::IMPORT_LINE_BYTES_MAX, text_encoding::strip_bom};
 
 const TRUNCATED: &str = "unexpected EOF: the input may be truncated";
 
@@ -23,14 +22,12 @@ pub(super) enum JsonReadError {
 pub(super) struct JsonReader<'r> {
     reader: &'r mut dyn BufRead,
     value: Vec<u8>,
-    line: u64,
-    /// The number of characters that have been consumed in the current line.
-    column: usize,
+    position: TextPosition,
     /// Whether an object or array was just opened, so that no comma is expected before the next
     /// element.
-    is_first: bool,
+    is_before_first_element: bool,
     /// The bracket, comma or colon that was just consumed, if no value has followed it.
-    punctuation: Option<char>,
+    last_punctuation: Option<char>,
 }
 
 impl<'r> JsonReader<'r> {
@@ -42,16 +39,15 @@ impl<'r> JsonReader<'r> {
         Ok(Self {
             reader,
             value: Vec::new(),
-            line: 1,
-            column: 0,
-            is_first: false,
-            punctuation: None,
+            position: TextPosition::START,
+            is_before_first_element: false,
+            last_punctuation: None,
         })
     }
 
     /// Returns the current line number.
     pub(super) const fn line(&self) -> u64 {
-        self.line
+        self.position.line
     }
 
     /// Skips whitespace and returns the next byte without consuming it, or `None` at the end of the
@@ -59,13 +55,7 @@ impl<'r> JsonReader<'r> {
     pub(super) fn peek(&mut self) -> Result<Option<u8>, JsonReadError> {
         loop {
             match self.reader.fill_buf().map_err(JsonReadError::Read)?.first().copied() {
-                Some(byte) if byte.is_ascii_whitespace() => {
-                    self.consume_byte();
-                    if byte == b'\n' {
-                        self.line += 1;
-                        self.column = 0;
-                    }
-                }
+                Some(byte) if byte.is_ascii_whitespace() => self.consume_byte(byte),
                 next => return Ok(next),
             }
         }
@@ -73,7 +63,7 @@ impl<'r> JsonReader<'r> {
 
     /// Consumes the opening bracket of an object or array.
     pub(super) fn open(&mut self, bracket: u8) -> Result<(), JsonReadError> {
-        self.is_first = true;
+        self.is_before_first_element = true;
         self.expect(bracket)
     }
 
@@ -98,29 +88,25 @@ impl<'r> JsonReader<'r> {
     /// Reads and validates the next JSON value.
     pub(super) fn value(&mut self) -> Result<&str, JsonReadError> {
         self.reject_stray_text()?;
-        self.punctuation = None;
+        self.last_punctuation = None;
         if matches!(self.peek()?, Some(b',' | b']' | b'}')) {
             return Err(self.syntax_error("expected a value"));
         }
 
         self.buffer_value()?;
 
-        let first_line = self.line;
-        let columns_before = self.column;
-        self.line += memchr::memchr_iter(b'\n', &self.value).count() as u64;
-        let text = str::from_utf8(&self.value)
-            .map_err(|_| self.syntax_error("invalid UTF-8; save the file as UTF-8"))?;
-        self.column = match text.rsplit_once('\n') {
-            Some((_, last_line)) => last_line.chars().count(),
-            None => columns_before + text.chars().count(),
+        let start = self.position;
+        let Some(text) = self.position.advance(&self.value) else {
+            return Err(self.syntax_error("invalid UTF-8; save the file as UTF-8"));
         };
 
-        serde_json::from_str::<&RawValue>(text).map(RawValue::get).map_err(|error| {
-            JsonReadError::Syntax {
-                line: first_line + error.line().saturating_sub(1) as u64,
-                reason: describe(text, &error, columns_before),
-            }
-        })
+        match serde_json::from_str::<&RawValue>(text) {
+            Ok(value) => Ok(value.get()),
+            Err(error) => Err(JsonReadError::Syntax {
+                line: start.line_of(&error),
+                reason: start.describe(text, &error),
+            }),
+        }
     }
 
     /// Checks that only whitespace remains.
@@ -133,16 +119,18 @@ impl<'r> JsonReader<'r> {
         }
     }
 
-    /// Fails if the next token is a well-known mistake. Do not call this if a comma may follow.
+    /// Fails with a specific message if stray text follows, such as a comment or a trailing comma.
+    /// Do not call this if a comma may follow.
     pub(super) fn reject_stray_text(&mut self) -> Result<(), JsonReadError> {
-        if self.peek()?.is_none_or(can_start_value) {
+        let Some(byte) = self.peek()? else { return Ok(()) };
+        if can_start_value(byte) {
             return Ok(());
         }
 
         let rest = String::from_utf8_lossy(self.reader.fill_buf().map_err(JsonReadError::Read)?);
-        let before = self.punctuation.map(String::from).unwrap_or_default();
+        let before = self.last_punctuation.map(String::from).unwrap_or_default();
         let Some(stray) = StrayText::in_json(&before, &rest) else { return Ok(()) };
-        Err(self.syntax_error(&stray.message(&format!("column {}", self.column + 1))))
+        Err(self.syntax_error(&stray.message(&format!("column {}", self.position.column()))))
     }
 
     /// Moves the bytes of the next value into `self.value`, without validating them.
@@ -174,13 +162,13 @@ impl<'r> JsonReader<'r> {
 
     /// Consumes the comma before the next element, or the closing bracket if there is none.
     fn has_next(&mut self, closing: u8) -> Result<bool, JsonReadError> {
-        let is_first = std::mem::take(&mut self.is_first);
+        let is_before_first_element = std::mem::take(&mut self.is_before_first_element);
         if self.peek()? == Some(closing) {
-            self.consume_byte();
+            self.consume_byte(closing);
             return Ok(false);
         }
 
-        if !is_first {
+        if !is_before_first_element {
             self.expect(b',')?;
         }
         Ok(true)
@@ -189,50 +177,30 @@ impl<'r> JsonReader<'r> {
     fn expect(&mut self, expected: u8) -> Result<(), JsonReadError> {
         match self.peek()? {
             Some(byte) if byte == expected => {
-                self.punctuation = Some(char::from(byte));
-                self.consume_byte();
+                self.last_punctuation = Some(char::from(byte));
+                self.consume_byte(byte);
                 Ok(())
             }
             Some(_) => {
                 self.reject_stray_text()?;
                 let expected = char::from(expected);
-                let column = self.column + 1;
+                let column = self.position.column();
                 Err(self.syntax_error(&format!("expected `{expected}` at column {column}")))
             }
             None => Err(self.syntax_error(TRUNCATED)),
         }
     }
 
-    fn consume_byte(&mut self) {
+    fn consume_byte(&mut self, byte: u8) {
         self.reader.consume(1);
-        self.column += 1;
+        self.position.advance_byte(byte);
     }
 
     fn syntax_error(&self, reason: &str) -> JsonReadError {
-        JsonReadError::Syntax { line: self.line, reason: reason.to_owned() }
+        JsonReadError::Syntax { line: self.position.line, reason: reason.to_owned() }
     }
 }
 
 fn can_start_value(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"\"{[-".contains(&byte)
-}
-
-/// Describes a syntax error in a value that starts after `columns_before` characters of its line.
-fn describe(value: &str, error: &serde_json::Error, columns_before: usize) -> String {
-    // An error on a later line of the value is not shifted by the text before the value.
-    let columns_before = if error.line() > 1 { 0 } else { columns_before };
-    let column_after =
-        |before: &str| format!("column {}", columns_before + before.chars().count() + 1);
-
-    json::explain_syntax_error(value, error, column_after).unwrap_or_else(|| {
-        let before = text_before_error(value, error);
-        format!("{} at {}", json_error(error), column_after(&String::from_utf8_lossy(before)))
-    })
-}
-
-/// Returns the part of an error's line that precedes the error. serde_json counts lines and columns
-/// from 1, and its columns are bytes.
-fn text_before_error<'a>(value: &'a str, error: &serde_json::Error) -> &'a [u8] {
-    let line = value.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
-    line.as_bytes().get(..error.column().saturating_sub(1)).unwrap_or_default()
 }

@@ -3,10 +3,9 @@
 //! A Redis name that is too long for a key is stored under a *shortened* key, which contains a
 //! hash. `redis_name` then holds the original name, and is `None` for all other keys.
 
-use std::borrow::Cow;
-
 use kvstore_types::{Key, redis_names::split_database};
 
+use super::record::ParsedLine;
 use crate::{
     NamedKey,
     json::{self, RawFields},
@@ -16,6 +15,36 @@ use crate::{
 pub(super) struct KeyPrefix(pub(super) String);
 
 impl KeyPrefix {
+    /// Prepends the prefix to the key of a line, or makes the line invalid if that fails. The new
+    /// JSON of an item is stored in `buffer`.
+    pub(super) fn apply<'a>(
+        &self,
+        line: ParsedLine<'a>,
+        buffer: &'a mut Vec<u8>,
+    ) -> ParsedLine<'a> {
+        match line {
+            ParsedLine::Item { mut key, json, data_loss } if !self.0.is_empty() => {
+                match self.rename(json, &mut key) {
+                    Ok(renamed) => *buffer = renamed,
+                    Err(reason) => return ParsedLine::Invalid(reason),
+                }
+                ParsedLine::Item { key, json: buffer, data_loss }
+            }
+            // An expired entry is not stored, so its key may be too long.
+            ParsedLine::Expired { mut key } => match self.prepend_or_shorten(&mut key, &mut None) {
+                Ok(()) => ParsedLine::Expired { key },
+                Err(reason) => ParsedLine::Invalid(reason),
+            },
+            ParsedLine::Append(mut request) => {
+                match self.prepend(&mut request.key, &mut request.options.redis_name) {
+                    Ok(()) => ParsedLine::Append(request),
+                    Err(reason) => ParsedLine::InvalidAppend(reason),
+                }
+            }
+            other => other,
+        }
+    }
+
     /// Prepends the prefix to a key, and to its original Redis name if it has one. A Redis key that
     /// becomes too long is shortened, and any other key that becomes too long is an error.
     pub(super) fn prepend(
@@ -40,7 +69,7 @@ impl KeyPrefix {
     }
 
     /// Like [`Self::prepend`], but shortens any key that becomes too long.
-    pub(super) fn prepend_or_shorten(
+    fn prepend_or_shorten(
         &self,
         key: &mut Key,
         redis_name: &mut Option<String>,
@@ -54,15 +83,7 @@ impl KeyPrefix {
     }
 
     /// Prepends the prefix to the key of an item, and returns the item's new JSON.
-    pub(super) fn rename<'a>(
-        &self,
-        item: &'a [u8],
-        key: &mut Key,
-    ) -> Result<Cow<'a, [u8]>, String> {
-        if self.0.is_empty() {
-            return Ok(item.into());
-        }
-
+    fn rename(&self, item: &[u8], key: &mut Key) -> Result<Vec<u8>, String> {
         let fields: RawFields<'_> =
             serde_json::from_slice(item).map_err(|error| error.to_string())?;
         let mut redis_name =
@@ -76,6 +97,6 @@ impl KeyPrefix {
         if let Some(name) = &redis_name {
             json::add_field(&mut renamed, "redis_name", name);
         }
-        Ok(renamed.into())
+        Ok(renamed)
     }
 }

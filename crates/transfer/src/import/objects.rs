@@ -4,15 +4,13 @@
 use kvstore_client::Lines;
 
 use super::{
-    batcher::{Batcher, ParsedLine, SourceRecord},
+    batcher::Batcher,
     json_reader::JsonReader,
-    lines::parse_line,
-    suspect_keys::key_warning,
+    line_parser::parse_line,
+    record::{ParsedLine, SourceRecord},
+    row_source::{JsonItem, RowSource, item_json},
 };
-use crate::{
-    json::{self, RawFields},
-    table::number::is_number,
-};
+use crate::json;
 
 /// The fields that point to the next page of an API response, in lowercase and without underscores.
 const NEXT_PAGE_FIELDS: [&str; 6] =
@@ -45,15 +43,6 @@ pub(super) fn read_indented(
         push_item(Ok(item), parse_mode(), batcher)?;
     }
     Ok(())
-}
-
-/// Describes where the rows are in the input and how to build their keys.
-pub(super) struct RowSource {
-    /// The field that contains the key, as a name or a JSON pointer.
-    pub(super) key: String,
-    pub(super) keeps_key_field: bool,
-    /// The field that contains the rows, if the input consists of API response pages.
-    pub(super) rows_field: Option<String>,
 }
 
 /// Passes every row to the batcher as one document. The input is a sequence of rows, arrays of
@@ -161,77 +150,17 @@ fn announces_next_page(name: &str, json: &str) -> bool {
     NEXT_PAGE_FIELDS.contains(&name.as_str()) && !NO_NEXT_PAGE_VALUES.contains(&json)
 }
 
-/// Splits a field name or JSON pointer into the path of a row's key.
-pub(super) fn key_path(key: &str) -> Vec<String> {
-    match key.strip_prefix('/') {
-        Some(pointer) => {
-            pointer.split('/').map(|name| name.replace("~1", "/").replace("~0", "~")).collect()
-        }
-        None => vec![key.to_owned()],
-    }
-}
-
-impl RowSource {
-    fn item(&self, row: &str) -> Result<JsonItem, String> {
-        let name = &self.key;
-        let key_json =
-            key_path(name).iter().try_fold(row, |json, field| RawFields::parse(json)?.get(field));
-        let key_json = key_json.ok_or_else(|| format!("the row has no field {name:?}"))?;
-
-        let key = if is_number(key_json) {
-            Some(key_json.to_owned())
-        } else {
-            serde_json::from_str::<String>(key_json).ok()
-        };
-
-        match key {
-            Some(key) if key.is_empty() => Err(format!("the field {name:?} is empty")),
-            Some(key) => Ok(JsonItem {
-                json: item_json(&key, &self.document(row)),
-                warning: key_warning(&key),
-            }),
-            None => Err(format!(
-                "the field {name:?} is not a string or a number; specify a nested field, for \
-                 example --key '/_id/$oid'"
-            )),
-        }
-    }
-
-    fn document(&self, row: &str) -> String {
-        let row = json::on_one_line(row);
-        if self.keeps_key_field {
-            return row;
-        }
-
-        let RawFields(fields) = RawFields::parse(&row).unwrap_or_default();
-        let path = key_path(&self.key);
-        let others = fields.iter().filter(|(name, _)| path.first() != Some(name));
-        json::object(others.map(|(name, json)| (name.as_str(), json.get())))
-    }
-}
-
-struct JsonItem {
-    json: String,
-    /// A warning about the key.
-    warning: Option<&'static str>,
-}
-
-fn item_json(key: &str, value: &str) -> String {
-    format!("{{\"key\":{},\"value\":{value}}}", json::string(key))
-}
-
 fn push_item(
     item: Result<JsonItem, String>,
     parse_mode: Lines,
     batcher: &mut Batcher,
 ) -> anyhow::Result<()> {
     let mut json = Vec::new();
-    let (parsed, data_loss) = match item {
+    let parsed = match item {
         Ok(item) => {
-            let (parsed, data_loss) = parse_line(item.json.as_bytes(), parse_mode, &mut json);
-            (parsed, data_loss.or(item.warning))
+            parse_line(item.json.as_bytes(), parse_mode, &mut json).or_warning(item.warning)
         }
-        Err(reason) => (ParsedLine::Invalid(reason), None),
+        Err(reason) => ParsedLine::Invalid(reason),
     };
-    batcher.push(SourceRecord::from_entry(parsed, data_loss))
+    batcher.push(SourceRecord::from_entry(parsed))
 }

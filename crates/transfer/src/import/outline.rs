@@ -10,36 +10,12 @@
 //! The predicates can overlap, and the caller decides which one takes precedence.
 
 use super::{
+    item_evidence::ItemEvidence,
     json_reader::{JsonReadError, JsonReader},
     wrapped_map::MapShape,
 };
 use crate::json::RawFields;
 
-/// The field names that occur in kvstore items and in the items of other supported programs.
-const ITEM_FIELDS: [&str; 20] = [
-    "key",
-    "value",
-    "encoding",
-    "content_type",
-    "ttl",
-    "expires_at",
-    "version",
-    "revision",
-    "created_at",
-    "updated_at",
-    "db",
-    "type",
-    "size",
-    "flags",
-    "base64",
-    "expiration",
-    "expiration_ttl",
-    "metadata",
-    "versionstamp",
-    "namespace",
-];
-/// The fields that identify an entry from Consul's HTTP API.
-const CONSUL_API_FIELDS: [&str; 3] = ["Key", "Value", "Flags"];
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
 /// Common pagination fields of API responses, in lowercase and without underscores.
 const PAGINATION_FIELDS: [&str; 12] = [
@@ -60,27 +36,29 @@ const PAGINATION_FIELDS: [&str; 12] = [
 #[derive(Debug, Default)]
 pub(super) struct ObjectOutline {
     field_count: u64,
-    /// The number of fields that do not occur in items. `non_etcd_fields` counts those that do not
-    /// occur in an etcd response.
-    non_item_fields: u64,
-    non_etcd_fields: u64,
-    has_key: bool,
-    has_value: bool,
-    /// Whether the object has an `append` field, which holds elements of a collection.
-    has_append: bool,
-    first_field_is_key_or_value: bool,
-    /// The number of fields that are among [`CONSUL_API_FIELDS`].
-    consul_api_fields: usize,
-    has_items: bool,
-    has_etcd_header_or_kvs: bool,
-    has_paging: bool,
-    /// The number of fields that are arrays of objects. `row_array` is the name of the last one.
-    row_arrays: u64,
-    row_array: Option<String>,
+    has_items_array: bool,
     /// Whether the object has the key field that was passed to `read`.
     pub(super) has_row_key_field: bool,
     pub(super) spans_lines: bool,
+    pub(super) item: ItemEvidence,
+    etcd: EtcdEvidence,
+    page: PageEvidence,
     pub(super) shape: MapShape,
+}
+
+#[derive(Debug, Default)]
+struct EtcdEvidence {
+    has_header_or_kvs: bool,
+    /// Whether any field is not among [`ETCD_FIELDS`].
+    has_foreign_field: bool,
+}
+
+#[derive(Debug, Default)]
+struct PageEvidence {
+    has_pagination_field: bool,
+    /// The number of fields that are arrays of objects.
+    row_arrays: u64,
+    last_row_array: Option<String>,
 }
 
 impl ObjectOutline {
@@ -108,86 +86,19 @@ impl ObjectOutline {
         Ok(())
     }
 
-    /// Returns whether the object has `key` and either `value` or `append`, or comes from Consul's
-    /// HTTP API. It may still be an invalid item.
-    pub(super) const fn is_item(&self) -> bool {
-        let is_kvstore_item = self.has_key && (self.has_value || self.has_append);
-        let is_consul_entry = self.consul_api_fields == CONSUL_API_FIELDS.len();
-        is_kvstore_item || is_consul_entry
-    }
-
-    /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a
-    /// map that contains a key with one of those names.
-    pub(super) const fn resembles_item(&self) -> bool {
-        let has_key_or_value = self.has_key || self.has_value;
-        let has_mostly_item_fields = self.non_item_fields <= 1;
-        self.first_field_is_key_or_value || (has_key_or_value && has_mostly_item_fields)
-    }
-
-    /// Returns whether the object resembles an item and has only item fields.
-    pub(super) const fn is_incomplete_item(&self) -> bool {
-        self.resembles_item() && self.non_item_fields == 0
-    }
-
-    /// Returns whether the object is the body of a batch request.
-    pub(super) const fn is_batch(&self) -> bool {
-        self.has_items && self.field_count == 1
-    }
-
-    pub(super) const fn is_etcd(&self) -> bool {
-        self.has_etcd_header_or_kvs && self.non_etcd_fields == 0
-    }
-
-    /// Returns the field that contains the rows, if the object looks like a page of an API
-    /// response.
-    pub(super) fn paginated_rows_field(&self) -> Option<&str> {
-        self.rows_field().filter(|name| self.has_paging || name.eq_ignore_ascii_case("items"))
-    }
-
-    /// Returns the field that is an array of objects, if there is exactly one.
-    pub(super) fn rows_field(&self) -> Option<&str> {
-        if self.row_arrays == 1 { self.row_array.as_deref() } else { None }
-    }
-
     fn record_field(&mut self, name: &str) {
         self.shape.record_name(name);
-        self.has_key |= name == "key";
-        self.has_value |= name == "value";
-        if self.field_count == 0 {
-            self.first_field_is_key_or_value = matches!(name, "key" | "value");
-        }
+        self.item.record_name(name);
         self.field_count += 1;
-
-        if CONSUL_API_FIELDS.contains(&name) {
-            self.consul_api_fields += 1;
-        }
-        if !ITEM_FIELDS.contains(&name) {
-            self.non_item_fields += 1;
-        }
-        if !ETCD_FIELDS.contains(&name) {
-            self.non_etcd_fields += 1;
-        }
+        self.etcd.has_foreign_field |= !ETCD_FIELDS.contains(&name);
 
         let normalized = name.to_ascii_lowercase().replace('_', "");
-        self.has_paging |= PAGINATION_FIELDS.contains(&normalized.as_str());
-    }
-
-    /// Records the value of a field that is not an array.
-    fn record_value(&mut self, name: &str, value: &str) {
-        self.shape.record_value(value);
-
-        match name {
-            "append" => self.has_append |= has_any_field(value, &["elements"]),
-            "header" => {
-                self.has_etcd_header_or_kvs |= has_any_field(value, &["revision", "cluster_id"]);
-            }
-            _ => {}
-        }
+        self.page.has_pagination_field |= PAGINATION_FIELDS.contains(&normalized.as_str());
     }
 
     fn read_array(&mut self, json: &mut JsonReader<'_>, name: String) -> Result<(), JsonReadError> {
-        self.has_items |= name == "items";
-        self.has_etcd_header_or_kvs |= name == "kvs";
+        self.has_items_array |= name == "items";
+        self.etcd.has_header_or_kvs |= name == "kvs";
 
         json.open(b'[')?;
         let mut has_objects = false;
@@ -196,10 +107,44 @@ impl ObjectOutline {
         }
 
         if has_objects {
-            self.row_arrays += 1;
-            self.row_array = Some(name);
+            self.page.row_arrays += 1;
+            self.page.last_row_array = Some(name);
         }
         Ok(())
+    }
+
+    /// Records the value of a field that is not an array.
+    fn record_value(&mut self, name: &str, value: &str) {
+        self.shape.record_value(value);
+
+        if name == "append" && has_any_field(value, &["elements"]) {
+            self.item.record_append();
+        }
+        if name == "header" && has_any_field(value, &["revision", "cluster_id"]) {
+            self.etcd.has_header_or_kvs = true;
+        }
+    }
+
+    /// Returns whether the object is the body of a batch request.
+    pub(super) const fn is_batch(&self) -> bool {
+        self.has_items_array && self.field_count == 1
+    }
+
+    pub(super) const fn is_etcd(&self) -> bool {
+        self.etcd.has_header_or_kvs && !self.etcd.has_foreign_field
+    }
+
+    /// Returns the field that contains the rows, if the object looks like a page of an API
+    /// response.
+    pub(super) fn paginated_rows_field(&self) -> Option<&str> {
+        let name = self.rows_field()?;
+        let is_page = self.page.has_pagination_field || name.eq_ignore_ascii_case("items");
+        is_page.then_some(name)
+    }
+
+    /// Returns the field that is an array of objects, if there is exactly one.
+    pub(super) fn rows_field(&self) -> Option<&str> {
+        if self.page.row_arrays == 1 { self.page.last_row_array.as_deref() } else { None }
     }
 }
 

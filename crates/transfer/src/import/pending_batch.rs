@@ -45,10 +45,26 @@ impl PendingBatch {
         has_too_many_keys || has_too_many_bytes
     }
 
-    /// Records the latest line for a key and marks the key's earlier item in this batch as
-    /// superseded. `item_index` is `None` if the line has no item, because it has expired or is an
-    /// append.
-    pub(super) fn record_key(&mut self, key: Key, item_index: Option<usize>) {
+    /// Adds an item, which supersedes any earlier item for its key in this batch.
+    pub(super) fn add_item(&mut self, key: Key, json: &[u8], line: u64) {
+        self.record_key(key, Some(self.items.len()));
+        self.items.push(json);
+        self.lines.push(line);
+    }
+
+    /// Makes this batch consist of one line that appends to a collection.
+    pub(super) fn set_append(&mut self, request: Box<AppendRequest>, line: u64) {
+        self.add_key_without_item(request.key.clone());
+        self.lines.push(line);
+        self.append = Some(request);
+    }
+
+    /// Adds the key of an expired entry or an append, which supersedes any earlier item too.
+    pub(super) fn add_key_without_item(&mut self, key: Key) {
+        self.record_key(key, None);
+    }
+
+    fn record_key(&mut self, key: Key, item_index: Option<usize>) {
         let earlier_item = self.keys.insert(key, item_index).flatten();
         if let Some(earlier_item) = earlier_item {
             self.superseded.push(earlier_item);

@@ -23,8 +23,7 @@ const BUFFER_LARGE_BYTES: usize = 1 << 20;
 /// Reads an input one record at a time.
 pub(super) struct RecordSplitter<'r> {
     reader: &'r mut dyn BufRead,
-    /// How the input is currently split, or `None` if that has not been detected yet.
-    mode: Option<SplitMode>,
+    mode: SplitMode,
     /// The bytes of the current record, including its line break or, in an array, the preceding
     /// separator.
     raw: Vec<u8>,
@@ -33,6 +32,8 @@ pub(super) struct RecordSplitter<'r> {
 }
 
 enum SplitMode {
+    /// At the start of the input or after an array, where lines or an array may follow.
+    Undetected,
     Lines,
     Items(ArrayScanner),
 }
@@ -52,7 +53,7 @@ pub(super) enum SplitResult {
 
 impl<'r> RecordSplitter<'r> {
     pub(super) const fn new(reader: &'r mut dyn BufRead) -> Self {
-        Self { reader, mode: None, raw: Vec::new(), content_start: 0 }
+        Self { reader, mode: SplitMode::Undetected, raw: Vec::new(), content_start: 0 }
     }
 
     /// Returns all bytes of the most recently read record.
@@ -63,11 +64,7 @@ impl<'r> RecordSplitter<'r> {
     /// Returns the content of the most recently read record.
     pub(super) fn text(&self) -> &[u8] {
         let text = self.raw.get(self.content_start..).unwrap_or_default();
-        if matches!(self.mode, Some(SplitMode::Items(_))) {
-            array::without_separator(text)
-        } else {
-            text
-        }
+        if matches!(self.mode, SplitMode::Items(_)) { array::without_separator(text) } else { text }
     }
 
     /// Reads the next record.
@@ -84,26 +81,26 @@ impl<'r> RecordSplitter<'r> {
                 return Ok(self.at_end());
             }
 
-            let Some(mode) = &mut self.mode else {
+            if matches!(self.mode, SplitMode::Undetected) {
                 self.detect_mode(batcher)?;
                 continue;
-            };
+            }
 
-            // `End` is the end of an array. The bytes that close the array stay in `raw`, and the
-            // loop continues with whatever follows them.
-            let scanned = mode.scan(chunk);
-            if let ScanResult::End(bytes) = scanned {
-                self.append(bytes)?;
+            // The bytes that close an array stay in `raw`, as part of the record that follows.
+            let scanned = self.mode.scan(chunk);
+            if let ScanResult::ArrayEnd(bytes) = scanned {
+                self.buffer_bytes(bytes)?;
                 self.close_array(batcher)?;
                 continue;
             }
 
-            // A line that starts with `{"large":true,"key":` has a higher limit than other records.
-            if self.raw.len() + scanned.bytes() > large_line::bytes_max(self.text()) {
+            // A line that an export has marked as large has a higher limit than other records.
+            let record_bytes = self.raw.len() + scanned.bytes();
+            if record_bytes > large_line::bytes_max(self.text()) {
                 return self.skip_record(scanned, batcher);
             }
 
-            self.append(scanned.bytes())?;
+            self.buffer_bytes(scanned.bytes())?;
             if scanned.is_complete() {
                 return Ok(SplitResult::Record);
             }
@@ -114,32 +111,32 @@ impl<'r> RecordSplitter<'r> {
     fn detect_mode(&mut self, batcher: &mut Batcher) -> io::Result<()> {
         let is_resuming = batcher.is_resumed() && self.raw.is_empty();
         let beginning = self.reader.fill_buf()?;
-        // A resumed import can start inside an array, where there is no opening bracket to skip.
-        let opening = if is_resuming {
-            array::continues_array(beginning).then_some(0)
-        } else {
-            array::opening_len(beginning)
-        };
 
-        // The prefix precedes the first record. In an array, the prefix ends with the opening
-        // bracket. Otherwise, it is the byte order mark, if there is one.
-        let prefix_len = opening.unwrap_or_else(|| beginning.len() - strip_bom(beginning).len());
-        self.append(prefix_len)?;
-        self.content_start = self.raw.len();
-
-        if opening.is_some() {
-            batcher.count_as_items();
-            self.mode = Some(SplitMode::Items(ArrayScanner::default()));
+        if is_resuming && array::continues_array(beginning) {
+            // The interrupted run has already read the opening bracket.
+            self.start_array(batcher);
+        } else if !is_resuming && let Some(opening_len) = array::opening_len(beginning) {
+            self.buffer_bytes(opening_len)?;
+            self.start_array(batcher);
         } else {
-            self.mode = Some(SplitMode::Lines);
+            let bom_len = beginning.len() - strip_bom(beginning).len();
+            self.buffer_bytes(bom_len)?;
+            self.mode = SplitMode::Lines;
         }
+
+        self.content_start = self.raw.len();
         Ok(())
+    }
+
+    fn start_array(&mut self, batcher: &mut Batcher) {
+        batcher.count_as_items();
+        self.mode = SplitMode::Items(ArrayScanner::default());
     }
 
     /// Consumes the whitespace after an array, and the closing brace if the array was wrapped as in
     /// `{"items": [...]}`. Any further data is treated as a new input.
     fn close_array(&mut self, batcher: &mut Batcher) -> io::Result<()> {
-        self.mode = None;
+        self.mode = SplitMode::Undetected;
 
         loop {
             let chunk = self.reader.fill_buf()?;
@@ -154,7 +151,7 @@ impl<'r> RecordSplitter<'r> {
                 batcher.advance(&self.raw);
                 self.raw.clear();
             }
-            self.append(bytes)?;
+            self.buffer_bytes(bytes)?;
             if bytes < available {
                 return Ok(());
             }
@@ -164,16 +161,16 @@ impl<'r> RecordSplitter<'r> {
     /// Classifies the end of the input.
     fn at_end(&mut self) -> SplitResult {
         // Leave the array, so that a truncation is reported once and the next call returns `End`.
-        let mode = self.mode.replace(SplitMode::Lines);
+        let mode = std::mem::replace(&mut self.mode, SplitMode::Lines);
         match mode {
-            Some(SplitMode::Items(_)) => SplitResult::Truncated,
-            Some(SplitMode::Lines) if !self.raw.is_empty() => SplitResult::LastLine,
+            SplitMode::Items(_) => SplitResult::Truncated,
+            SplitMode::Lines if !self.raw.is_empty() => SplitResult::LastLine,
             _ => SplitResult::End,
         }
     }
 
     /// Moves bytes from the reader's buffer to the current record.
-    fn append(&mut self, bytes: usize) -> io::Result<()> {
+    fn buffer_bytes(&mut self, bytes: usize) -> io::Result<()> {
         let must_grow = self.raw.capacity() - self.raw.len() < bytes;
         if must_grow && self.raw.len() > BUFFER_LARGE_BYTES {
             self.raw.reserve_exact(IMPORT_LINE_BYTES_MAX.saturating_sub(self.raw.len()));
@@ -207,7 +204,7 @@ impl<'r> RecordSplitter<'r> {
             if scanned.is_complete() || chunk.is_empty() {
                 return Ok(SplitResult::TooLong);
             }
-            scanned = self.mode.get_or_insert(SplitMode::Lines).scan(chunk);
+            scanned = self.mode.scan(chunk);
         }
     }
 }
@@ -217,8 +214,10 @@ impl SplitMode {
     /// there.
     fn scan(&mut self, chunk: &[u8]) -> ScanResult {
         match self {
-            Self::Lines => memchr::memchr(b'\n', chunk)
-                .map_or(ScanResult::Incomplete(chunk.len()), |at| ScanResult::Item(at + 1)),
+            Self::Undetected | Self::Lines => match memchr::memchr(b'\n', chunk) {
+                Some(line_break) => ScanResult::Item(line_break + 1),
+                None => ScanResult::Incomplete(chunk.len()),
+            },
             Self::Items(scanner) => scanner.scan(chunk),
         }
     }

@@ -26,14 +26,21 @@ pub(super) enum AppendPlan {
 }
 
 impl SkippedCollections {
-    /// Call this for each line, in the order of the input.
-    pub(super) fn plan(&mut self, request: &AppendRequest) -> AppendPlan {
-        let key = request.key.as_str();
+    /// Call this or [`Self::plan`] for each line, in the order of the input. A line that replaces
+    /// its key starts a new collection, so the key is no longer skipped.
+    pub(super) fn record_line(&mut self, request: &AppendRequest) {
         if request.options.replace {
+            let key = request.key.as_str();
             self.skipped.remove(key);
             self.replaced = Some(key.to_owned());
         }
+    }
 
+    /// Records a line, and returns how to send it.
+    pub(super) fn plan(&mut self, request: &AppendRequest) -> AppendPlan {
+        self.record_line(request);
+
+        let key = request.key.as_str();
         if self.skipped.contains(key) {
             AppendPlan::Omit
         } else if self.replaced.as_deref() == Some(key) {

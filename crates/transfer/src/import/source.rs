@@ -8,8 +8,8 @@ use kvstore_storage::{Clock, SystemClock};
 
 use super::{
     batcher::Batcher,
-    detect::DetectedFormat,
     foreign,
+    format::DetectedFormat,
     input::ImportInput,
     json_reader::{JsonReadError, JsonReader},
     lines, objects,

@@ -4,9 +4,9 @@
 //! Batches after the saved offset may have been stored too. They are resent with the same
 //! idempotency keys, so they are not applied twice.
 //!
-//! Each batch covers a byte range of the input. The state keeps only two of these ranges: `head` is
-//! the first stored batch, and `tail` is the last batch up to which everything is stored. A resumed
-//! import compares the hashes of both ranges with the input, and continues at the end of `tail`.
+//! Each batch covers a byte range of the input. The state keeps the ranges of the first and the
+//! last stored batch. A resumed import compares their hashes with the input, and continues after
+//! them.
 
 use std::{io, path::Path};
 
@@ -51,7 +51,8 @@ impl ImportTotals {
 pub(super) struct ImportState {
     format: u32,
     /// The prefix of this import's idempotency keys.
-    pub(super) name: String,
+    #[serde(rename = "name")]
+    pub(super) idempotency_prefix: String,
     /// The URL of the target server.
     server: String,
     /// Whether entries are restored with their metadata.
@@ -59,20 +60,24 @@ pub(super) struct ImportState {
     /// The text that is prepended to every key.
     #[serde(default)]
     key_prefix: String,
-    /// The first stored range of the input. `tail` is the last one.
-    head: Option<InputRange>,
-    tail: Option<InputRange>,
+    #[serde(rename = "head")]
+    first_batch: Option<InputRange>,
+    /// The last batch up to which everything is stored.
+    #[serde(rename = "tail")]
+    last_batch: Option<InputRange>,
     /// For a restore with metadata, the revision from the last response, which the next request
     /// must include.
     pub(super) applied_revision: u64,
-    /// The totals up to the end of `tail`. `refused` is the number of those entries that the server
-    /// rejected.
+    /// The totals up to the end of `last_batch`.
     totals: ImportTotals,
-    refused: u64,
-    /// For a restore with metadata, the rejected lines of the batch after `tail`. The other entries
-    /// of that batch may already be stored.
-    passed_over: Option<SkippedLines>,
-    /// The state of the collections at the end of `tail`.
+    /// The number of entries in `totals` that the server rejected.
+    #[serde(rename = "refused")]
+    rejected: u64,
+    /// For a restore with metadata, the rejected lines of the batch after `last_batch`. The other
+    /// entries of that batch may already be stored.
+    #[serde(rename = "passed_over")]
+    skipped_lines: Option<SkippedLines>,
+    /// The state of the collections at the end of `last_batch`.
     #[serde(default)]
     pub(super) collections: SkippedCollections,
 }
@@ -100,16 +105,16 @@ impl ImportState {
 
         Ok(Self {
             format: FORMAT,
-            name: format!("import-{random:016x}"),
+            idempotency_prefix: format!("import-{random:016x}"),
             server: server.to_owned(),
             with_metadata,
             key_prefix: key_prefix.to_owned(),
-            head: None,
-            tail: None,
+            first_batch: None,
+            last_batch: None,
             applied_revision: 0,
             totals: ImportTotals::default(),
-            refused: 0,
-            passed_over: None,
+            rejected: 0,
+            skipped_lines: None,
             collections: SkippedCollections::default(),
         })
     }
@@ -141,41 +146,38 @@ impl ImportState {
 
     /// Returns the offset in the uncompressed input at which the next batch starts.
     pub(super) const fn offset(&self) -> u64 {
-        match &self.tail {
-            Some(tail) => tail.to,
+        match &self.last_batch {
+            Some(last_batch) => last_batch.to,
             None => 0,
         }
     }
 
     /// Records that this range, and everything before it, is stored.
     pub(super) fn mark_stored(&mut self, range: InputRange, totals: ImportTotals, rejected: u64) {
-        self.head.get_or_insert_with(|| range.clone());
-        self.tail = Some(range);
+        self.first_batch.get_or_insert_with(|| range.clone());
+        self.last_batch = Some(range);
         self.totals = totals;
-        self.refused += rejected;
-        self.passed_over = None;
+        self.rejected += rejected;
+        self.skipped_lines = None;
     }
 
     /// Records that the server rejected these lines of a batch, so that they are skipped from now
     /// on.
     ///
-    /// The state must be saved before the remaining lines are sent. If the response to that request
-    /// is lost, a resumed import must resend exactly the same lines. If the import included the
-    /// rejected lines again, the server would not recognize the request as a retry. The store's
-    /// revision has advanced by then, so the server would fail the restore as if another client had
-    /// written to the store.
+    /// Save the state before the remaining lines are sent. If the response is lost, a resumed
+    /// import must repeat that request exactly, or the server would not recognize it as a retry.
     pub(super) fn skip_lines(&mut self, batch: &InputRange, lines: impl Iterator<Item = u64>) {
-        let mut skipped_lines = match self.passed_over.take() {
+        let mut skipped_lines = match self.skipped_lines.take() {
             Some(skipped) if skipped.batch == *batch => skipped.lines,
             _ => Vec::new(),
         };
         skipped_lines.extend(lines);
-        self.passed_over = Some(SkippedLines { batch: batch.clone(), lines: skipped_lines });
+        self.skipped_lines = Some(SkippedLines { batch: batch.clone(), lines: skipped_lines });
     }
 
     /// Returns the lines of a batch that must be skipped.
     pub(super) fn skipped_lines(&self, batch: &InputRange) -> Vec<u64> {
-        match &self.passed_over {
+        match &self.skipped_lines {
             Some(skipped) if skipped.batch == *batch => skipped.lines.clone(),
             _ => Vec::new(),
         }
@@ -190,8 +192,8 @@ impl ImportState {
     pub(super) fn totals(&self) -> ImportTotals {
         let ImportTotals { entries, skipped, .. } = self.totals;
         ImportTotals {
-            entries: entries.saturating_sub(self.refused),
-            skipped: skipped + self.refused,
+            entries: entries.saturating_sub(self.rejected),
+            skipped: skipped + self.rejected,
             ..self.totals
         }
     }
@@ -233,14 +235,15 @@ impl ImportState {
     /// Advances the input to the saved offset, and verifies that the first and last stored ranges
     /// are unchanged.
     pub(super) fn seek_to_offset(&self, input: &mut ImportInput) -> anyhow::Result<()> {
-        let (Some(head), Some(tail)) = (&self.head, &self.tail) else { return Ok(()) };
+        let (Some(first_batch), Some(last_batch)) = (&self.first_batch, &self.last_batch) else {
+            return Ok(());
+        };
 
-        let mut is_unchanged = next_bytes_match(input, head)?;
-        // If only one batch was stored, `head` and `tail` are the same range.
-        let has_separate_tail = tail.from >= head.to;
-        if is_unchanged && has_separate_tail {
-            input.skip(tail.from - head.to)?;
-            is_unchanged = next_bytes_match(input, tail)?;
+        let mut is_unchanged = next_bytes_match(input, first_batch)?;
+        let has_several_batches = last_batch.from >= first_batch.to;
+        if is_unchanged && has_several_batches {
+            input.skip(last_batch.from - first_batch.to)?;
+            is_unchanged = next_bytes_match(input, last_batch)?;
         }
 
         ensure!(

@@ -74,19 +74,20 @@ impl MapShape {
     pub(super) fn record_name(&mut self, name: &str) {
         self.fields += 1;
         for (envelope, found) in ENVELOPES.iter().zip(&mut self.envelope_fields) {
-            if self.fields <= envelope.fields_max && envelope.names.contains(&name) {
+            if self.fields > envelope.fields_max {
+                continue;
+            }
+            if envelope.names.contains(&name) {
                 *found += 1;
             }
         }
     }
 
     pub(super) fn record_value(&mut self, json: &str) {
-        // An ordinary value is neither a wrapper nor null. One such value rules out the warning
-        // about wrappers, so later values need not be parsed. `record_name` has already counted the
-        // current field.
-        let classified_with_current = self.wrappers + self.nulls + 1;
-        let has_ordinary_value = classified_with_current != self.fields;
-        if has_ordinary_value {
+        // One value that is neither a wrapper nor null rules out the warning about wrappers, so
+        // later values need not be parsed.
+        let earlier_fields = self.fields - 1;
+        if self.wrappers + self.nulls != earlier_fields {
             return;
         }
 
@@ -99,6 +100,8 @@ impl MapShape {
 
     /// Returns a warning if the map resembles something else. `rows_field` is its array of objects.
     pub(super) fn warning(&self, rows_field: Option<&str>) -> Option<String> {
+        let all_values_are_wrapped = self.wrappers > 0 && self.wrappers + self.nulls == self.fields;
+
         let problem = if self.fields == 1
             && let Some(name) = rows_field
         {
@@ -111,7 +114,7 @@ impl MapShape {
                 "the input looks like {name}, but each of its top-level fields becomes an entry; \
                  check the input and extract its keys and values"
             )
-        } else if self.wrappers > 0 && self.wrappers + self.nulls == self.fields {
+        } else if all_values_are_wrapped {
             "every value is wrapped in an object, as in the output of `wrangler kv bulk get`, and \
              the import keeps these wrappers; remove them, for example with \
              `jq 'map_values(.value)'`"
@@ -125,11 +128,13 @@ impl MapShape {
 
     /// Describes the first envelope that the object matches.
     fn envelope_description(&self) -> Option<&'static str> {
-        let mut envelopes = ENVELOPES.iter().zip(self.envelope_fields);
-        let (envelope, _) = envelopes.find(|(envelope, found)| {
-            *found == envelope.names.len() && self.fields <= envelope.fields_max
-        })?;
-        Some(envelope.description)
+        for (envelope, found) in ENVELOPES.iter().zip(self.envelope_fields) {
+            let has_all_names = found == envelope.names.len();
+            if has_all_names && self.fields <= envelope.fields_max {
+                return Some(envelope.description);
+            }
+        }
+        None
     }
 }
 

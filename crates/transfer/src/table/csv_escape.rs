@@ -8,26 +8,10 @@
 //! second is an *inner* escape. A formula that already has apostrophes gets one more, so removing
 //! one apostrophe restores the original text.
 
-use super::parse_boolean;
+use super::{convertible::is_convertible, number::is_digits};
 
 const SEPARATORS: [char; 6] = [',', ';', '\t', '\r', '\n', '|'];
 const FORMULA_PREFIXES: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
-/// The length of the shortest abbreviation of a month.
-const MONTH_LETTERS_MIN: usize = 3;
-const MONTHS: [&str; 12] = [
-    "january",
-    "february",
-    "march",
-    "april",
-    "may",
-    "june",
-    "july",
-    "august",
-    "september",
-    "october",
-    "november",
-    "december",
-];
 
 /// An escaped cell.
 pub(crate) struct EscapedCell {
@@ -38,25 +22,40 @@ pub(crate) struct EscapedCell {
     pub(crate) has_inner_escapes: bool,
 }
 
-impl EscapedCell {
-    /// Escapes JSON, or other content that spreadsheets do not convert.
-    pub(crate) fn from_json(text: &str) -> Self {
-        Self::new(text, needs_leading_escape(text))
-    }
+/// Whether to put an apostrophe at the start of a cell.
+#[derive(PartialEq, Eq)]
+enum LeadingEscape {
+    Add,
+    Omit,
+}
 
+impl EscapedCell {
     /// Escapes a string, including one that a spreadsheet would convert to another type.
     pub(crate) fn from_text(text: &str) -> Self {
-        Self::new(text, needs_leading_escape(text) || is_convertible(text))
+        if needs_leading_escape(text) || is_convertible(text) {
+            Self::new(text, LeadingEscape::Add)
+        } else {
+            Self::new(text, LeadingEscape::Omit)
+        }
     }
 
-    /// Escapes a string and always adds the leading apostrophe.
+    /// Escapes JSON, or other content that spreadsheets do not convert.
+    pub(crate) fn from_json(text: &str) -> Self {
+        if needs_leading_escape(text) {
+            Self::new(text, LeadingEscape::Add)
+        } else {
+            Self::new(text, LeadingEscape::Omit)
+        }
+    }
+
+    /// Escapes a string and adds the leading apostrophe, unless the string is empty.
     pub(crate) fn with_leading_escape(text: &str) -> Self {
-        Self::new(text, true)
+        Self::new(text, LeadingEscape::Add)
     }
 
-    fn new(text: &str, wants_leading_escape: bool) -> Self {
+    fn new(text: &str, leading_escape: LeadingEscape) -> Self {
         let mut escaped = String::with_capacity(text.len() + 1);
-        let has_leading_escape = wants_leading_escape && !text.is_empty();
+        let has_leading_escape = leading_escape == LeadingEscape::Add && !text.is_empty();
         if has_leading_escape {
             escaped.push('\'');
         }
@@ -96,34 +95,6 @@ pub(crate) fn unescape(cell: &str) -> String {
     strip_inner_escapes(strip_leading_escape(cell))
 }
 
-/// Returns whether a spreadsheet might interpret a string as a number, date, time or boolean, and
-/// save it in a different format.
-pub(crate) fn is_convertible(text: &str) -> bool {
-    if parse_boolean(text).is_some() {
-        return true;
-    }
-
-    let mut words = text.split(|character: char| !character.is_alphabetic());
-    words.all(is_number_or_date_word) && text.contains(|character: char| character.is_ascii_digit())
-}
-
-/// Returns whether a run of letters can occur in a number, a date or a time.
-fn is_number_or_date_word(word: &str) -> bool {
-    // The markers occur in `1e5`, `2026-01-01T10:00` and `9 pm`. Splitting text at digits and
-    // punctuation also yields empty words.
-    let is_marker =
-        ["", "e", "t", "am", "pm"].iter().any(|marker| marker.eq_ignore_ascii_case(word));
-    is_marker || is_month(word)
-}
-
-/// Returns whether a word is the full or abbreviated name of a month.
-fn is_month(word: &str) -> bool {
-    word.len() >= MONTH_LETTERS_MIN
-        && MONTHS.iter().any(|month| {
-            month.get(..word.len()).is_some_and(|start| start.eq_ignore_ascii_case(word))
-        })
-}
-
 /// Returns whether a cell could start a formula. Text that starts with an apostrophe is escaped
 /// too, because an import would otherwise remove that apostrophe.
 fn needs_leading_escape(text: &str) -> bool {
@@ -142,13 +113,12 @@ fn is_formula(segment: &str) -> bool {
 
 fn is_negative_number(text: &str) -> bool {
     let Some(number) = text.strip_prefix('-') else { return false };
-    let (digits, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
-    let exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
+    let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
+    let unsigned_exponent = exponent.strip_prefix(['+', '-']).unwrap_or(exponent);
 
-    digits.starts_with(|character: char| character.is_ascii_digit())
-        && digits.bytes().all(|character| character.is_ascii_digit() || character == b'.')
-        && !exponent.is_empty()
-        && exponent.bytes().all(|character| character.is_ascii_digit())
+    let is_decimal = mantissa.starts_with(|character: char| character.is_ascii_digit())
+        && mantissa.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    is_decimal && is_digits(unsigned_exponent)
 }
 
 #[cfg(test)]

@@ -14,10 +14,12 @@
 use serde_json::value::RawValue;
 
 use super::{
-    csv_escape::{EscapedCell, is_convertible, unescape},
-    number::{DecimalSeparator, is_number, is_quantity, is_reformatted, survives_spreadsheet},
+    convertible::is_convertible,
+    csv_escape::{EscapedCell, unescape},
+    number::{DecimalSeparator, is_number, is_quantity, survives_spreadsheet},
     number_reader::NumberReader,
     parse_boolean,
+    reformatting::is_reformatted,
 };
 use crate::json;
 
@@ -55,8 +57,8 @@ fn string_to_cell(string: &str, decimal: DecimalSeparator) -> Option<FieldCell> 
     if string.contains(['\r', '\0']) {
         return None;
     }
-    // A quantity is written as a number, so that users can calculate with it. The hint makes an
-    // import turn it into a string again.
+    // A string such as `12.5` is written as a number, so that users can calculate with it. The hint
+    // makes an import turn it into a string again.
     if is_quantity(string) {
         return Some(FieldCell { text: decimal.format_number(string), needs_hint: true });
     }
@@ -91,8 +93,12 @@ pub(crate) fn from_cell(
 
     let text = unescape(cell);
     // A field that was exported as a string stays a string even if a user has edited its cell.
-    let is_string = cell.starts_with('\'') || hint.is_some_and(|hint| hint.starts_with('"'));
-    if is_string { Ok(Some(json::string(&text))) } else { infer_value(&text, numbers).map(Some) }
+    let was_string = hint.is_some_and(|hint| hint.starts_with('"'));
+    let is_marked_as_string = cell.starts_with('\'');
+    if was_string || is_marked_as_string {
+        return Ok(Some(json::string(&text)));
+    }
+    Ok(Some(infer_value(&text, numbers)?))
 }
 
 /// Returns whether a cell still holds the value of its hint, so that no user has edited it.

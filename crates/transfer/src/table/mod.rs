@@ -4,10 +4,12 @@
 //! The submodules describe the conventions. The data browser implements them too, and both
 //! implementations are tested against the cases in `crates/kvstore/tests/tables.json`.
 
+mod convertible;
 pub(crate) mod csv_escape;
 pub(crate) mod field;
 pub(crate) mod number;
 pub(crate) mod number_reader;
+pub(crate) mod reformatting;
 
 use self::number::DecimalSeparator;
 

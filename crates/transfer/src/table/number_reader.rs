@@ -1,15 +1,12 @@
-//! Reads the numbers of a CSV file with one decimal separator for the whole file.
+//! Reads the numbers of a CSV import, with one decimal separator for the whole file.
 //!
-//! Unless the separator is configured, it is taken from the first unambiguous number, such as
-//! `12,5`. A number such as `1.250` is ambiguous, because the point could also mark thousands. The
-//! import therefore first reads ahead to look for an unambiguous number. This pass is called the
-//! probe. An ambiguous number determines the separator only if the probe finds no unambiguous one.
+//! Unless `--decimal` sets the separator, it is taken from the first unambiguous number, such as
+//! `12,5`. A number such as `1.250` is ambiguous, because the point could also mark thousands.
 //!
-//! The caller passes cells to `parse` during the probe, calls `end_probe`, and then parses all
-//! cells from the beginning. Once the separator is decided, a number with the other separator is an
-//! error. An ambiguous number can only decide in favor of the `default` separator.
+//! The import therefore reads the file twice. In the first pass, the *probe*, it passes cells to
+//! `parse` until the separator is decided. It then calls `end_probe` and parses all cells.
 
-use std::cell::{Cell, OnceCell};
+use std::cell::{Cell, RefCell};
 
 use kvstore_text::shorten;
 
@@ -24,10 +21,17 @@ const NUMBER_DISPLAY_CHARS_MAX: usize = 30;
 pub(crate) struct NumberReader {
     /// The configured separator, or the usual one for the file's delimiter.
     pub(crate) default: DecimalSeparator,
-    decision: OnceCell<Decision>,
-    is_probing: Cell<bool>,
-    warning: Cell<Option<String>>,
-    has_warned: Cell<bool>,
+    state: RefCell<SeparatorState>,
+    ambiguity_warning: OneTimeWarning,
+}
+
+enum SeparatorState {
+    /// The probe is looking for an unambiguous number, and ignores ambiguous ones.
+    Probing,
+    /// The probe has found no unambiguous number, so the next number with a separator decides.
+    Undecided,
+    /// A number with the other separator is an error.
+    Decided(Decision),
 }
 
 /// The decimal separator of a file.
@@ -40,30 +44,33 @@ struct Decision {
 impl NumberReader {
     /// Creates a reader that ignores ambiguous numbers until [`Self::end_probe`] is called.
     pub(crate) fn new(dialect: CsvDialect, delimiter: u8) -> Self {
-        let configured = dialect.decimal.map(|separator| Decision {
-            separator,
-            reason: format!("--decimal selects a decimal {}", name(separator)),
-        });
+        let state = match dialect.decimal {
+            Some(separator) => {
+                let reason = format!("--decimal selects a decimal {}", name(separator));
+                SeparatorState::Decided(Decision { separator, reason })
+            }
+            None => SeparatorState::Probing,
+        };
         Self {
             default: dialect.decimal(delimiter),
-            decision: configured.map_or_else(OnceCell::new, OnceCell::from),
-            is_probing: Cell::new(true),
-            warning: Cell::new(None),
-            has_warned: Cell::new(false),
+            state: RefCell::new(state),
+            ambiguity_warning: OneTimeWarning::default(),
         }
     }
 
     pub(crate) fn is_decided(&self) -> bool {
-        self.decision.get().is_some()
+        matches!(*self.state.borrow(), SeparatorState::Decided(_))
     }
 
     pub(crate) fn end_probe(&self) {
-        self.is_probing.set(false);
+        if !self.is_decided() {
+            self.state.replace(SeparatorState::Undecided);
+        }
     }
 
     /// Returns a warning once if an ambiguous number may have been misread.
     pub(crate) fn take_warning(&self) -> Option<String> {
-        self.warning.take()
+        self.ambiguity_warning.take()
     }
 
     /// Converts a cell to a JSON number with the same digits. Returns `None` if the cell is not a
@@ -79,14 +86,32 @@ impl NumberReader {
             return Ok(None);
         }
 
-        let separators = [DecimalSeparator::Point, DecimalSeparator::Comma];
-        if let Some(separator) = separators.into_iter().find(|each| cell.contains(each.as_str())) {
-            match self.decision.get() {
-                Some(decision) => self.check_separator(cell, separator, decision)?,
-                None => self.decide_separator(cell, separator)?,
-            }
+        if cell.contains('.') {
+            self.accept_separator(cell, DecimalSeparator::Point)?;
+        } else if cell.contains(',') {
+            self.accept_separator(cell, DecimalSeparator::Comma)?;
         }
         Ok(Some(number))
+    }
+
+    /// Checks the separator of a number against that of the file, or adopts it for the file.
+    fn accept_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
+        let mut state = self.state.borrow_mut();
+        match &*state {
+            SeparatorState::Decided(decision) => self.check_separator(cell, separator, decision)?,
+            SeparatorState::Probing => {
+                if !is_ambiguous(cell) {
+                    *state = SeparatorState::decided_by(cell, separator);
+                }
+            }
+            SeparatorState::Undecided => {
+                if is_ambiguous(cell) {
+                    self.require_default_separator(cell, separator)?;
+                }
+                *state = SeparatorState::decided_by(cell, separator);
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a number uses the separator of the file.
@@ -109,40 +134,64 @@ impl NumberReader {
         // Warn if an ambiguous number is read with an unusual separator. Otherwise, one stray `1.5`
         // in a German file would silently turn `1.250` (meaning 1250) into 1.25.
         let may_be_misread = separator != self.default && is_ambiguous(cell);
-        if may_be_misread && !self.has_warned.get() {
-            self.has_warned.set(true);
-            self.warning.set(Some(format!(
+        if may_be_misread {
+            self.ambiguity_warning.raise(|| format!(
                 "{cell} is ambiguous and was read with a decimal {name}, because {reason}; if the \
                  {name} marks thousands, save numbers without it, or else confirm it with --decimal"
-            )));
+            ));
         }
         Ok(())
     }
 
-    /// Adopts the separator of a number for the file. The probe ignores ambiguous numbers.
-    fn decide_separator(&self, cell: &str, separator: DecimalSeparator) -> Result<(), String> {
-        let name = name(separator);
-        if is_ambiguous(cell) {
-            if self.is_probing.get() {
-                return Ok(());
-            }
-            if separator != self.default {
-                return Err(format!(
-                    "{cell} is ambiguous, because the separator could mark thousands or decimals; \
-                     save numbers without thousands separators, or set --decimal"
-                ));
-            }
-
-            self.warning.set(Some(format!(
-                "{cell} is ambiguous and was read with a decimal {name}; if the {name} marks \
-                 thousands, save numbers without it, or else confirm it with --decimal"
-            )));
+    /// Lets an ambiguous number decide only for the default separator, and warns about it.
+    fn require_default_separator(
+        &self,
+        cell: &str,
+        separator: DecimalSeparator,
+    ) -> Result<(), String> {
+        if separator != self.default {
+            return Err(format!(
+                "{cell} is ambiguous, because the separator could mark thousands or decimals; \
+                 save numbers without thousands separators, or set --decimal"
+            ));
         }
 
-        let shown = shorten(cell, NUMBER_DISPLAY_CHARS_MAX);
-        let reason = format!("the number {shown} has a decimal {name}");
-        self.decision.get_or_init(|| Decision { separator, reason });
+        let name = name(separator);
+        self.ambiguity_warning.raise(|| {
+            format!(
+                "{cell} is ambiguous and was read with a decimal {name}; if the {name} marks \
+                 thousands, save numbers without it, or else confirm it with --decimal"
+            )
+        });
         Ok(())
+    }
+}
+
+impl SeparatorState {
+    fn decided_by(cell: &str, separator: DecimalSeparator) -> Self {
+        let number = shorten(cell, NUMBER_DISPLAY_CHARS_MAX);
+        let reason = format!("the number {number} has a decimal {}", name(separator));
+        Self::Decided(Decision { separator, reason })
+    }
+}
+
+/// A warning that is shown only the first time that it is raised.
+#[derive(Default)]
+struct OneTimeWarning {
+    was_raised: Cell<bool>,
+    text: Cell<Option<String>>,
+}
+
+impl OneTimeWarning {
+    fn raise(&self, text: impl FnOnce() -> String) {
+        if !self.was_raised.get() {
+            self.was_raised.set(true);
+            self.text.set(Some(text()));
+        }
+    }
+
+    fn take(&self) -> Option<String> {
+        self.text.take()
     }
 }
 

@@ -13,29 +13,6 @@ const SCORE_OVERHEAD_BYTES: usize = 16;
 const DEADLINE_OVERHEAD_BYTES: usize = 16;
 const ENTRY_ID_OVERHEAD_BYTES: usize = 20;
 
-/// Appends a JSON string with the escaped bytes.
-fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
-    // Writing to memory cannot fail.
-    let _ = serde_json::to_writer(out, &escape::to_text(bytes));
-}
-
-/// Appends the items between brackets, with commas between them.
-fn write_joined<T>(
-    [open, close]: [u8; 2],
-    items: impl IntoIterator<Item = T>,
-    out: &mut Vec<u8>,
-    write: impl Fn(T, &mut Vec<u8>),
-) {
-    out.push(open);
-    for (index, item) in items.into_iter().enumerate() {
-        if index > 0 {
-            out.push(b',');
-        }
-        write(item, out);
-    }
-    out.push(close);
-}
-
 pub(super) fn format_id((milliseconds, sequence): StreamEntryId) -> String {
     format!("{milliseconds}-{sequence}")
 }
@@ -60,21 +37,21 @@ impl RedisElement {
     fn write_json(&self, out: &mut Vec<u8>) {
         match self {
             Self::Member(member) => write_string(member, out),
-            Self::Field(field, value) => write_joined(*b"[]", [&**field, value], out, write_string),
+            Self::Field(field, value) => write_strings([field.as_slice(), value], out),
             Self::ExpiringField(field, value, deadline) => {
                 let deadline = deadline.to_string();
-                write_joined(*b"[]", [&**field, value, deadline.as_bytes()], out, write_string);
+                write_strings([field.as_slice(), value, deadline.as_bytes()], out);
             }
             Self::Scored(member, score) => {
                 // Unlike `Display`, `Debug` uses an exponent for very large and small numbers.
                 let score = format!("{score:?}");
                 let score = score.trim_end_matches(".0").as_bytes();
-                write_joined(*b"[]", [&**member, score], out, write_string);
+                write_strings([member.as_slice(), score], out);
             }
             Self::Entry(id, fields) => {
                 let id = format_id(*id);
                 let texts = [id.as_bytes()].into_iter().chain(fields.iter().map(Vec::as_slice));
-                write_joined(*b"[]", texts, out, write_string);
+                write_strings(texts, out);
             }
         }
     }
@@ -83,7 +60,9 @@ impl RedisElement {
 /// Returns the elements as a JSON array.
 pub(super) fn json_array(elements: &[RedisElement]) -> Vec<u8> {
     let mut out = Vec::new();
-    write_joined(*b"[]", elements, &mut out, RedisElement::write_json);
+    out.push(b'[');
+    write_joined(elements, &mut out, RedisElement::write_json);
+    out.push(b']');
     out
 }
 
@@ -127,13 +106,15 @@ fn remove_repeated_members(elements: &mut Vec<RedisElement>) {
 /// Returns the fields of a hash as a JSON object.
 fn json_object(fields: &[RedisElement]) -> Vec<u8> {
     let mut out = Vec::new();
-    write_joined(*b"{}", fields, &mut out, |element, out| {
+    out.push(b'{');
+    write_joined(fields, &mut out, |element, out| {
         if let RedisElement::Field(field, value) = element {
             write_string(field, out);
             out.push(b':');
             write_string(value, out);
         }
     });
+    out.push(b'}');
     out
 }
 
@@ -147,4 +128,31 @@ fn by_score(left: &RedisElement, right: &RedisElement) -> Ordering {
 
     // Adding 0.0 turns -0.0 into 0.0, which `total_cmp` would otherwise treat as different.
     (left_score + 0.0).total_cmp(&(right_score + 0.0)).then_with(|| left.cmp(right))
+}
+
+/// Appends a JSON array of strings.
+fn write_strings<'a>(strings: impl IntoIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
+    out.push(b'[');
+    write_joined(strings, out, write_string);
+    out.push(b']');
+}
+
+/// Appends the items with commas between them.
+fn write_joined<T>(
+    items: impl IntoIterator<Item = T>,
+    out: &mut Vec<u8>,
+    write: impl Fn(T, &mut Vec<u8>),
+) {
+    for (index, item) in items.into_iter().enumerate() {
+        if index > 0 {
+            out.push(b',');
+        }
+        write(item, out);
+    }
+}
+
+/// Appends a JSON string with the escaped bytes.
+fn write_string(bytes: &[u8], out: &mut Vec<u8>) {
+    // Writing to memory cannot fail.
+    let _ = serde_json::to_writer(out, &escape::to_text(bytes));
 }

@@ -10,11 +10,9 @@ use redis::{Cmd, Value, cmd};
 
 use super::{
     connection::{RedisConnection, parse_reply},
+    expiry_mode::{ExpiryMode, ExpiryReply},
     visitor::RedisElement,
 };
-
-/// The reply for a field without a TTL. The reply for a missing field is lower.
-const NO_EXPIRY: i64 = -1;
 
 /// Whether the hashes of a server can have field TTLs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -30,8 +28,7 @@ enum FieldTtlUse {
 /// Builds the requests for the deadlines of fields, and interprets their replies.
 pub(super) struct FieldDeadlines {
     usage: FieldTtlUse,
-    /// Whether expiry times are copied as they are. Otherwise, the remaining TTLs are copied.
-    copies_expiry_times: bool,
+    expiry_mode: ExpiryMode,
 }
 
 impl FieldDeadlines {
@@ -40,7 +37,7 @@ impl FieldDeadlines {
     pub(super) fn detect(
         connection: &mut RedisConnection,
         keyspace: Option<&str>,
-        copies_expiry_times: bool,
+        expiry_mode: ExpiryMode,
     ) -> anyhow::Result<Self> {
         // Send no arguments, because the error for an unknown command repeats them, and binary data
         // in an error breaks the connection.
@@ -58,11 +55,7 @@ impl FieldDeadlines {
             // Without exact counts, field TTLs cannot be ruled out.
             FieldTtlUse::Possible
         };
-        Ok(Self { usage, copies_expiry_times })
-    }
-
-    const fn command_name(&self) -> &'static str {
-        if self.copies_expiry_times { "HPEXPIRETIME" } else { "HPTTL" }
+        Ok(Self { usage, expiry_mode })
     }
 
     /// Returns the command for a page of elements, or `None` if none of them can have a TTL.
@@ -72,7 +65,7 @@ impl FieldDeadlines {
             return None;
         }
 
-        let mut command = cmd(self.command_name());
+        let mut command = cmd(self.expiry_mode.field_command());
         command.arg(key).arg("FIELDS").arg(elements.len());
         for element in elements {
             if let RedisElement::Field(field, _) = element {
@@ -99,17 +92,15 @@ impl FieldDeadlines {
             return self.tolerate("the reply has an unexpected length");
         }
 
-        // HPEXPIRETIME returns Unix times, whereas the times of HPTTL are relative to now.
-        let base = if self.copies_expiry_times { 0 } else { now_millis };
         for (element, time) in std::mem::take(elements).into_iter().zip(times) {
-            match element {
-                RedisElement::Field(field, value) if time >= 0 => {
-                    let deadline = base.saturating_add(time);
-                    elements.push(RedisElement::ExpiringField(field, value, deadline));
+            match self.expiry_mode.interpret(time, now_millis) {
+                ExpiryReply::At(deadline) => {
+                    if let RedisElement::Field(field, value) = element {
+                        elements.push(RedisElement::ExpiringField(field, value, deadline));
+                    }
                 }
-                element if time == NO_EXPIRY => elements.push(element),
-                // The field no longer exists.
-                _ => {}
+                ExpiryReply::Never => elements.push(element),
+                ExpiryReply::Missing => {}
             }
         }
         Ok(())
@@ -122,7 +113,7 @@ impl FieldDeadlines {
             FieldTtlUse::Possible => Err(format!(
                 "its fields may have TTLs, but {} failed ({}); allow the Redis user to run that \
                  command, or import an RDB file",
-                self.command_name(),
+                self.expiry_mode.field_command(),
                 error.trim_end()
             )),
         }

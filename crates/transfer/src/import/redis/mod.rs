@@ -4,14 +4,27 @@
 
 mod collections;
 mod compatibility;
+mod connect;
 mod connection;
+mod databases;
 mod elements;
+mod expiry_mode;
 mod field_deadlines;
 mod groups;
+mod item_json;
 mod json_dumps;
+mod key_copy;
 mod keys;
+mod missing_keys;
+mod open_collection;
+mod page;
 mod rdb;
+mod selection;
 mod server;
+mod server_info;
+mod sorted_run;
+mod strings;
+mod url;
 mod visitor;
 mod writer;
 
@@ -25,7 +38,7 @@ use self::{
     visitor::{CollectionTrailer, RedisElement, RedisKey, RedisVisitor},
     writer::RedisWriter,
 };
-pub(super) use self::{server::RedisSource, writer::KeySelection};
+pub(super) use self::{selection::KeySelection, server::RedisSource};
 use super::{batcher::Batcher, input::ImportInput, json_reader::JsonReader};
 
 /// The format of a file with the contents of a Redis server.
@@ -51,9 +64,8 @@ fn detect_from_beginning(reader: &mut dyn BufRead) -> anyhow::Result<Option<Redi
     // An RDB file starts with `REDIS` or `VALKEY`, and a Redis command starts with `*`.
     let may_be_rdb_or_commands = matches!(first, Some(b'R' | b'V' | b'*'));
     if !may_be_rdb_or_commands {
-        let layout =
-            JsonReader::new(reader).ok().and_then(|mut json| json_dumps::detect(&mut json));
-        return Ok(layout.transpose()?.map(RedisDumpFormat::Json));
+        let Ok(mut json) = JsonReader::new(reader) else { return Ok(None) };
+        return Ok(json_dumps::detect(&mut json)?.map(RedisDumpFormat::Json));
     }
 
     let mut beginning = Vec::new();

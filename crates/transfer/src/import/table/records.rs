@@ -14,8 +14,14 @@ pub(super) const NOT_UTF_8: &str = "the text is not UTF-8 and probably uses a Wi
 const TEXT_AFTER_QUOTE: &str = "unexpected text after a closing quote; enclose a cell that \
     contains quotes in quotes, and double each quote inside it";
 
-/// The cells of a row, or the reason why the row is invalid.
-pub(super) type CsvRecord = Result<Vec<String>, &'static str>;
+/// The result of reading one row.
+pub(super) enum CsvRecord {
+    Cells(Vec<String>),
+    /// The row is invalid for this reason.
+    Invalid(&'static str),
+    /// The input has no more rows.
+    End,
+}
 
 /// Whether whitespace around a cell is part of its text or is padding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,37 +69,39 @@ impl<'r> CsvReader<'r> {
         Self { reader, delimiter, whitespace, is_after_cr: false, bytes_read: 0 }
     }
 
-    /// Returns the next row, or `None` at the end of the input.
-    pub(super) fn next(&mut self) -> io::Result<Option<CsvRecord>> {
+    pub(super) fn next(&mut self) -> io::Result<CsvRecord> {
         let is_after_cr = std::mem::take(&mut self.is_after_cr);
         if is_after_cr && self.reader.fill_buf()?.starts_with(b"\n") {
             self.reader.consume(1);
         }
 
         let mut row = PartialRow::default();
-        let mut bytes = 0;
+        let mut row_bytes = 0;
         loop {
             let chunk = self.reader.fill_buf()?;
             if chunk.is_empty() {
-                return Ok((bytes > 0).then(|| row.end(self.whitespace)));
+                return Ok(if row_bytes == 0 { CsvRecord::End } else { row.end(self.whitespace) });
             }
 
-            let end = row.push_chunk(chunk, self.delimiter, self.whitespace);
-            self.is_after_cr = end.and_then(|at| chunk.get(at)) == Some(&b'\r');
+            let line_break = row.push_chunk(chunk, self.delimiter, self.whitespace);
+            let mut consumed = chunk.len();
+            if let Some(offset) = line_break {
+                self.is_after_cr = chunk.get(offset) == Some(&b'\r');
+                consumed = offset + 1;
+            }
 
-            let consumed = end.map_or(chunk.len(), |at| at + 1);
             self.reader.consume(consumed);
-            bytes += consumed;
+            row_bytes += consumed;
             self.bytes_read += consumed as u64;
 
-            if bytes > IMPORT_LINE_BYTES_MAX {
+            if row_bytes > IMPORT_LINE_BYTES_MAX {
                 return Err(io::Error::other(format!(
                     "a row is longer than {IMPORT_LINE_BYTES_MAX} bytes; check for a missing \
                      closing quote"
                 )));
             }
-            if end.is_some() {
-                return Ok(Some(row.end(self.whitespace)));
+            if line_break.is_some() {
+                return Ok(row.end(self.whitespace));
             }
         }
     }
@@ -177,9 +185,16 @@ impl PartialRow {
 
     fn end(mut self, whitespace: WhitespaceMode) -> CsvRecord {
         if self.state == CsvParserState::InQuotes {
-            return Err("a quoted cell is not closed before the end of the input");
+            return CsvRecord::Invalid("a quoted cell is not closed before the end of the input");
         }
         self.end_cell(whitespace);
-        self.error.map_or(Ok(self.cells), Err)
+        match self.error {
+            Some(reason) => CsvRecord::Invalid(reason),
+            None => CsvRecord::Cells(self.cells),
+        }
     }
+}
+
+pub(super) fn read_error(row: u64) -> String {
+    format!("row {row}: cannot read the CSV input")
 }

@@ -7,12 +7,13 @@ use anyhow::bail;
 
 use super::{
     header::{CsvHeader, CsvKind},
-    records::CsvReader,
+    records::{CsvReader, CsvRecord},
 };
 use crate::{
     import::{
-        batcher::{Batcher, ParsedLine, SourceRecord},
+        batcher::Batcher,
         losses::Occurrences,
+        record::{ParsedLine, SourceRecord},
     },
     text_encoding::strip_bom,
 };
@@ -20,14 +21,14 @@ use crate::{
 /// The number of rows that were skipped for each reason, and the first few row numbers.
 pub(super) struct SkippedRows<'a> {
     header: &'a CsvHeader,
-    /// The column names, normalized by [`comparable`].
+    /// The column names, normalized by [`normalized_names`].
     names: Vec<String>,
     reasons: BTreeMap<&'static str, Occurrences>,
 }
 
 impl<'a> SkippedRows<'a> {
     pub(super) fn new(header: &'a CsvHeader) -> Self {
-        Self { header, names: comparable(&header.names), reasons: BTreeMap::new() }
+        Self { header, names: normalized_names(&header.names), reasons: BTreeMap::new() }
     }
 
     /// Checks the text above the header. A row there that looks like data is reported as invalid
@@ -42,30 +43,45 @@ impl<'a> SkippedRows<'a> {
     ) -> anyhow::Result<()> {
         let text = String::from_utf8_lossy(strip_bom(preamble)).replace("\r\n", "\n");
         let header_row = self.header.rows_before + 1;
-        // An error must name its row in the file, but the batcher numbers only the rows that are
-        // pushed to it. Its next number is `offset + pushed rows + 1`, where `count_as_rows` sets
-        // the offset. Only invalid rows are pushed here, so the offset must count the other rows.
-        // For example, if rows 2 and 5 are invalid, row 5 needs the offset 3 (rows 1, 3 and 4).
-        let mut pushed_rows = 0;
 
         for (line, row) in text.split(['\r', '\n']).zip(1..) {
             let cells = self.preamble_cells(line)?;
             let is_comment = line.starts_with("# ");
             if self.looks_like_data(&cells, cells_min) && !is_comment {
-                let rows_above = row - 1;
-                batcher.count_as_rows(rows_above - pushed_rows);
-                pushed_rows += 1;
+                batcher.continue_at_row(row);
                 let reason =
                     format!("it looks like data, but it is above the header in row {header_row}");
-                batcher.push(SourceRecord::from_entry(ParsedLine::Invalid(reason), None))?;
-            } else if filled(&cells) > 0 && !is_directive(line) {
+                batcher.push(SourceRecord::from_entry(ParsedLine::Invalid(reason)))?;
+            } else if filled_count(&cells) > 0 && !is_directive(line) {
                 self.add("above the header", row);
             }
         }
 
-        // Include the header in the offset, so that the next number is that of the first data row.
-        batcher.count_as_rows(header_row - pushed_rows);
+        batcher.continue_at_row(self.header.first_data_row());
         Ok(())
+    }
+
+    /// Splits a line above the header. A line that is not valid CSV counts as a single cell.
+    fn preamble_cells(&self, line: &str) -> anyhow::Result<Vec<String>> {
+        let mut bytes = line.as_bytes();
+        let mut reader = CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace);
+
+        Ok(match reader.next()? {
+            CsvRecord::Cells(cells) => cells,
+            CsvRecord::Invalid(_) => vec![line.to_owned()],
+            CsvRecord::End => Vec::new(),
+        })
+    }
+
+    fn looks_like_data(&self, cells: &[String], cells_min: usize) -> bool {
+        let filled_min = match self.header.kind {
+            // A spreadsheet pads a title with empty cells, so data must fill most of the columns.
+            CsvKind::Rows => filled_count(&self.header.names) / 2 + 1,
+            // A key and a value are enough, because the optional columns are usually empty.
+            CsvKind::Entries | CsvKind::Columns => 2,
+        };
+        let filled_max = self.header.names.len();
+        cells.len() >= cells_min && (filled_min..=filled_max).contains(&filled_count(cells))
     }
 
     /// Returns whether a row below the header is to be skipped.
@@ -73,7 +89,7 @@ impl<'a> SkippedRows<'a> {
     /// # Errors
     /// Fails at a header with reordered columns, because all later rows would be misread.
     pub(super) fn skips(&mut self, cells: &[String], row: u64) -> anyhow::Result<bool> {
-        if filled(cells) == 0 {
+        if filled_count(cells) == 0 {
             return Ok(true);
         }
         if row == self.header.first_data_row() && cells.iter().all(|cell| is_underline(cell)) {
@@ -88,7 +104,7 @@ impl<'a> SkippedRows<'a> {
             return Ok(false);
         }
 
-        let names = comparable(cells);
+        let names = normalized_names(cells);
         if names == self.names {
             self.add("repeating the header", row);
             return Ok(true);
@@ -110,35 +126,12 @@ impl<'a> SkippedRows<'a> {
         })
     }
 
-    /// Splits a line above the header. A line that is not valid CSV counts as a single cell.
-    fn preamble_cells(&self, line: &str) -> anyhow::Result<Vec<String>> {
-        let mut bytes = line.as_bytes();
-        let mut reader = CsvReader::new(&mut bytes, self.header.delimiter, self.header.whitespace);
-
-        Ok(match reader.next()? {
-            Some(Ok(cells)) => cells,
-            Some(Err(_)) => vec![line.to_owned()],
-            None => Vec::new(),
-        })
-    }
-
-    fn looks_like_data(&self, cells: &[String], cells_min: usize) -> bool {
-        let named = filled(&self.header.names);
-        let filled = filled(cells);
-
-        // A spreadsheet pads a title with empty cells, so a data row must fill more than half of
-        // the columns. `CsvKind::Rows` means arbitrary columns. The other kinds are key-value files
-        // and exports, where two cells are enough, because the optional columns are usually empty.
-        let filled_min = if self.header.kind == CsvKind::Rows { named / 2 + 1 } else { 2 };
-        cells.len() >= cells_min && (filled_min..=self.header.names.len()).contains(&filled)
-    }
-
     fn add(&mut self, reason: &'static str, row: u64) {
         self.reasons.entry(reason).or_default().add(|| format!("row {row}"));
     }
 }
 
-fn filled(cells: &[String]) -> usize {
+fn filled_count(cells: &[String]) -> usize {
     cells.iter().filter(|cell| !cell.trim().is_empty()).count()
 }
 
@@ -155,10 +148,11 @@ fn is_underline(cell: &str) -> bool {
 }
 
 /// Converts cells to column names for a comparison, and drops the empty ones at the end.
-fn comparable(cells: &[String]) -> Vec<String> {
+fn normalized_names(cells: &[String]) -> Vec<String> {
     let mut names: Vec<_> = cells.iter().map(|cell| normalize(cell)).collect();
-    let width = names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
-    names.truncate(width);
+    while names.last().is_some_and(String::is_empty) {
+        names.pop();
+    }
     names
 }
 

@@ -5,6 +5,7 @@ use kvstore_types::CollectionKind::{self, Hash, List, Set, SortedSet, Stream};
 
 use super::{
     super::visitor::{CollectionTrailer, RedisElement, RedisVisitor},
+    expiring_hash::{read_expiring_fields, read_expiring_hash, read_expiring_listpack},
     packed::{
         PackedFormat::{self, Intset, Listpack, Ziplist},
         PackedString,
@@ -21,10 +22,6 @@ const NODE_LISTPACK: u64 = 2;
 const SCORE_NAN: u8 = 253;
 const SCORE_INFINITY: u8 = 254;
 const SCORE_NEGATIVE_INFINITY: u8 = 255;
-
-// The expiry time of a hash field that does not expire, which depends on the layout.
-const LISTPACK_NO_EXPIRY: i64 = 0;
-const VALKEY_NO_EXPIRY: i64 = -1;
 
 /// The variant of the format. Some record type codes have different meanings in each.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -157,58 +154,6 @@ fn read_list_node(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) ->
         NODE_SINGLE_ELEMENT => visitor.element(RedisElement::Member(reader.string()?)),
         NODE_LISTPACK => read_packed(reader, Listpack, List, visitor),
         _ => Err(corrupt(offset, "a list node has an invalid type")),
-    }
-}
-
-fn read_expiring_hash(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
-    let earliest = i64::from_le_bytes(reader.array()?);
-
-    reader.repeat(|reader| {
-        // The file stores the delay after the earliest time plus 1, so that 0 can mean no expiry.
-        let delay = reader.number()?.checked_sub(1);
-        let expiry = delay.map(|delay| earliest.saturating_add_unsigned(delay));
-
-        let name = reader.string()?;
-        let value = reader.string()?;
-        visitor.element(field(name, value, expiry))
-    })
-}
-
-fn read_expiring_fields(reader: &mut RdbReader<'_>, visitor: &mut dyn RedisVisitor) -> Result<()> {
-    reader.repeat(|reader| {
-        let name = reader.string()?;
-        let value = reader.string()?;
-        let time = i64::from_le_bytes(reader.array()?);
-
-        let expiry = (time != VALKEY_NO_EXPIRY).then_some(time);
-        visitor.element(field(name, value, expiry))
-    })
-}
-
-fn read_expiring_listpack(
-    reader: &mut RdbReader<'_>,
-    visitor: &mut dyn RedisVisitor,
-) -> Result<()> {
-    let _earliest_expiry = i64::from_le_bytes(reader.array()?);
-    let string = PackedString::read(reader, Listpack)?;
-    let mut entries = string.entries()?;
-
-    while !entries.is_empty() {
-        let name = entries.bytes()?.into();
-        let value = entries.bytes()?.into();
-        let time = entries.integer()?;
-
-        let expiry = (time != LISTPACK_NO_EXPIRY).then_some(time);
-        visitor.element(field(name, value, expiry))?;
-    }
-    Ok(())
-}
-
-/// Returns a field of a hash, with its deadline if it has a TTL.
-const fn field(name: Vec<u8>, value: Vec<u8>, expires_at_millis: Option<i64>) -> RedisElement {
-    match expires_at_millis {
-        Some(deadline) => RedisElement::ExpiringField(name, value, deadline),
-        None => RedisElement::Field(name, value),
     }
 }
 

@@ -1,14 +1,22 @@
 //! Reads the RDB files of Redis and Valkey as a stream. This module handles the header, the records
 //! between the keys and the checksum.
 
+mod checksum;
 mod collection;
+mod expiring_hash;
+mod listpack;
 mod lzf;
 mod packed;
+mod packed_entry;
 mod reader;
 mod stream;
+mod stream_format;
+mod stream_group;
+mod stream_node;
 #[cfg(test)]
 mod tests;
 mod unsupported;
+mod ziplist;
 
 use std::{io::BufRead, ops::RangeInclusive};
 
@@ -128,12 +136,15 @@ impl NextKey {
 fn read_header(reader: &mut RdbReader<'_>) -> Result<RdbDialect> {
     let header = reader.array::<HEADER_BYTES>()?;
 
-    match (version_after("REDIS", &header), version_after("VALKEY", &header)) {
-        (Some(version), _) if REDIS_VERSIONS.contains(&version) => Ok(RdbDialect::Redis),
-        (_, Some(VALKEY_VERSION)) => Ok(RdbDialect::Valkey),
-        (Some(version), _) | (_, Some(version)) => Err(unknown(&format!("version {version}"))),
-        (None, None) => Err(corrupt(0, "it does not start with REDIS or VALKEY and a version")),
+    if let Some(version) = version_after("REDIS", &header) {
+        ensure!(REDIS_VERSIONS.contains(&version), unknown(&format!("version {version}")));
+        return Ok(RdbDialect::Redis);
     }
+    if let Some(version) = version_after("VALKEY", &header) {
+        ensure!(version == VALKEY_VERSION, unknown(&format!("version {version}")));
+        return Ok(RdbDialect::Valkey);
+    }
+    Err(corrupt(0, "it does not start with REDIS or VALKEY and a version"))
 }
 
 fn version_after(magic: &str, header: &[u8]) -> Option<u32> {

@@ -4,7 +4,7 @@ use std::io::{BufRead, ErrorKind};
 
 use anyhow::{Context, Result, anyhow, bail};
 
-use super::lzf;
+use super::{checksum::extend_checksum, lzf};
 use crate::limits::IMPORT_LINE_BYTES_MAX;
 
 // The encodings of a number, by its first byte. The two short encodings have a range of first
@@ -19,28 +19,6 @@ const STRING_INT_8: u8 = 0xc0;
 const STRING_INT_16: u8 = 0xc1;
 const STRING_INT_32: u8 = 0xc2;
 const STRING_LZF: u8 = 0xc3;
-
-/// The lookup table for CRC-64/REDIS.
-#[expect(clippy::indexing_slicing, reason = "the compiler evaluates the indexes")]
-static CRC_TABLE: [u64; 256] = {
-    const POLYNOMIAL: u64 = 0xad93_d235_94c9_35a9_u64.reverse_bits();
-
-    let mut table = [0; 256];
-    let mut byte = 0;
-    while byte < table.len() {
-        let mut crc = byte as u64;
-        let mut bit = 0;
-        while bit < 8 {
-            crc = (crc >> 1) ^ ((crc & 1) * POLYNOMIAL);
-            bit += 1;
-        }
-
-        table[byte] = crc;
-        byte += 1;
-    }
-
-    table
-};
 
 pub(super) fn corrupt(offset: u64, cause: &str) -> anyhow::Error {
     anyhow!(
@@ -105,6 +83,7 @@ impl<'a> RdbReader<'a> {
 
     pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N]> {
         let mut array = [0; N];
+        // The bytes may arrive in several chunks, each of which fills the next slots.
         let mut slots = array.iter_mut();
         self.consume(N as u64, |chunk| {
             for (byte, slot) in chunk.iter().zip(&mut slots) {
@@ -184,8 +163,8 @@ impl<'a> RdbReader<'a> {
     pub(super) fn skip_string(&mut self) -> Result<()> {
         match self.string_header()? {
             RdbStringHeader::Integer(_) => Ok(()),
-            RdbStringHeader::Plain { size: stored }
-            | RdbStringHeader::Compressed { stored, .. } => self.skip(stored),
+            RdbStringHeader::Plain { size } => self.skip(size),
+            RdbStringHeader::Compressed { stored, .. } => self.skip(stored),
         }
     }
 
@@ -228,7 +207,6 @@ impl<'a> RdbReader<'a> {
     }
 
     /// Passes the next `count` bytes to `receive` in one or more chunks.
-    #[expect(clippy::indexing_slicing, reason = "the table has an entry for every byte")]
     fn consume(&mut self, mut count: u64, mut receive: impl FnMut(&[u8])) -> Result<()> {
         while count > 0 {
             if self.is_at_end()? {
@@ -244,9 +222,7 @@ impl<'a> RdbReader<'a> {
             let wanted = usize::try_from(count).unwrap_or(usize::MAX);
             let chunk = buffer.get(..wanted).unwrap_or(buffer);
 
-            self.checksum = chunk.iter().fold(self.checksum, |crc, byte| {
-                CRC_TABLE[usize::from(crc as u8 ^ byte)] ^ (crc >> 8)
-            });
+            self.checksum = extend_checksum(self.checksum, chunk);
             receive(chunk);
 
             let size = chunk.len();

@@ -1,0 +1,53 @@
+//! Explains why a line of an import is in none of the supported formats.
+
+use std::fmt::Display;
+
+use serde::de::IgnoredAny;
+
+use crate::json::{self, RawFields};
+
+/// Returns the most specific reason why a line is in none of the supported formats.
+pub(super) fn explain_unknown_line(text: &[u8], item_error: &dyn Display) -> String {
+    if resembles_consul(text) {
+        "it resembles an entry from Consul, but has an unknown or invalid field; use \
+         --format consul to ignore unknown fields"
+            .into()
+    } else if is_row(text) {
+        format!(
+            "{item_error}; to store each row as a document, specify the key field, for example \
+             --key id"
+        )
+    } else {
+        syntax_error_cause(text).unwrap_or_else(|| item_error.to_string())
+    }
+}
+
+fn resembles_consul(text: &[u8]) -> bool {
+    let Some(fields) = parse_object(text) else { return false };
+    fields.get("Key").is_some() && fields.get("Flags").is_some()
+}
+
+/// Returns whether the line is an object that has neither a `key` nor a `value` field.
+fn is_row(text: &[u8]) -> bool {
+    let Some(fields) = parse_object(text) else { return false };
+    fields.get("key").is_none() && fields.get("value").is_none()
+}
+
+fn parse_object(text: &[u8]) -> Option<RawFields<'_>> {
+    RawFields::parse(str::from_utf8(text).ok()?)
+}
+
+/// Names a common cause of invalid JSON, for which the parser's message would be unclear.
+pub(super) fn syntax_error_cause(text: &[u8]) -> Option<String> {
+    let text = str::from_utf8(text).ok()?;
+    let error = serde_json::from_str::<IgnoredAny>(text).err()?;
+
+    if text.contains("}\r{") {
+        return Some("its entries are separated by CR, but NDJSON needs LF or CRLF".into());
+    }
+
+    json::explain_syntax_error(text, &error, |before| match error.line() {
+        1 => format!("character {}", before.chars().count() + 1),
+        line => format!("line {line} of the item"),
+    })
+}

@@ -1,0 +1,143 @@
+//! Parses one line or JSON item of an import.
+//!
+//! Each line is tried in three forms, in this order:
+//!
+//! 1. A kvstore item with `key` and `value`. An item that an export marked as a paged hash can
+//!    become an append, so that the server stores its fields in pages again.
+//! 2. An append line, which adds elements to a collection.
+//! 3. An item of another program, which is translated to a kvstore item.
+//!
+//! The parse mode is `Lines::Entries` if the import restores metadata. Otherwise, it is
+//! `Lines::Puts` with the current time, which determines whether an entry has expired.
+
+use std::{fmt::Display, sync::LazyLock};
+
+use kvstore_client::{ImportLine, Lines};
+use kvstore_storage::{Clock, SystemClock};
+use kvstore_types::MediaType;
+use memchr::memmem::Finder;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::{
+    append::{is_append_line, parse_append_line},
+    line_errors::explain_unknown_line,
+    losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
+    other_items::{TranslateError, TranslatedItem, translate},
+    paged_hash_line::parse_paged_hash,
+    record::ParsedLine,
+};
+
+/// Parses a line as a kvstore item, or else as an item of another supported program. The JSON of a
+/// returned item is stored in `json`.
+pub(super) fn parse_line<'a>(
+    line: &[u8],
+    parse_mode: Lines,
+    json: &'a mut Vec<u8>,
+) -> ParsedLine<'a> {
+    json.clear();
+    let text = line.trim_ascii();
+    if text.is_empty() {
+        return ParsedLine::Blank;
+    }
+
+    let item = match ImportLine::parse(text, parse_mode) {
+        Ok(item) => item,
+        Err(_) if is_append_line(text) => return parse_append(text, parse_mode),
+        Err(error) => return parse_foreign_line(text, &error, parse_mode, json),
+    };
+    if item.has_expired {
+        return ParsedLine::Expired { key: item.key };
+    }
+
+    if let Lines::Puts(now) = parse_mode
+        && let Some(request) = parse_paged_hash(text, now)
+    {
+        return ParsedLine::Append(Box::new(request));
+    }
+
+    item.write_to(json);
+    if let Err(reason) = check_content_type(json) {
+        return ParsedLine::Invalid(reason);
+    }
+
+    let data_loss = if item.expires_earlier {
+        Some(TTL_CLAMPED)
+    } else if item.has_later_members {
+        Some(UNKNOWN_FIELDS)
+    } else {
+        None
+    };
+    ParsedLine::Item { key: item.key, json, data_loss }
+}
+
+/// Parses a line that appends to a collection.
+fn parse_append(text: &[u8], parse_mode: Lines) -> ParsedLine<'static> {
+    let now = match parse_mode {
+        Lines::Puts(now) => now,
+        Lines::Entries => SystemClock::default().now(),
+    };
+
+    match parse_append_line(text, now) {
+        Ok(request) => ParsedLine::Append(Box::new(request)),
+        Err(reason) => ParsedLine::InvalidAppend(reason),
+    }
+}
+
+/// Parses a line as an item of another program. `item_error` is the reason why the line is not a
+/// kvstore item.
+fn parse_foreign_line<'a>(
+    text: &[u8],
+    item_error: &dyn Display,
+    parse_mode: Lines,
+    json: &'a mut Vec<u8>,
+) -> ParsedLine<'a> {
+    let translated = match str::from_utf8(text) {
+        Ok(text) => translate(text),
+        Err(_) => Err(TranslateError::UnknownFormat),
+    };
+    let TranslatedItem { item, data_loss } = match translated {
+        Ok(translated) => translated,
+        Err(TranslateError::UnknownFormat) => {
+            return ParsedLine::Invalid(explain_unknown_line(text, item_error));
+        }
+        Err(TranslateError::Unsupported(reason)) => return ParsedLine::Unsupported(reason),
+        Err(TranslateError::Invalid(reason)) => return ParsedLine::Invalid(reason),
+    };
+
+    match ImportLine::parse(item.as_bytes(), parse_mode) {
+        Ok(item) if item.has_expired => ParsedLine::Expired { key: item.key },
+        Ok(item) => {
+            item.write_to(json);
+            let ttl_warning = item.expires_earlier.then_some(TTL_CLAMPED);
+            ParsedLine::Item { key: item.key, json, data_loss }.or_warning(ttl_warning)
+        }
+        Err(error) => ParsedLine::Invalid(error.to_string()),
+    }
+}
+
+/// Checks an item's media type as the server does, so that a dry run finds the same errors.
+fn check_content_type(item: &[u8]) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct TypedItem<'a> {
+        #[serde(borrow)]
+        value: &'a RawValue,
+        content_type: Option<String>,
+    }
+    static FIELD: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(br#""content_type""#));
+
+    // Avoid parsing the most common items a second time.
+    if item.ends_with(br#","content_type":"application/json"}"#) || FIELD.find(item).is_none() {
+        return Ok(());
+    }
+
+    let TypedItem { value, content_type } =
+        serde_json::from_slice(item).map_err(|_| "content_type must be a string")?;
+    match content_type.as_deref().map(MediaType::new) {
+        Some(Err(error)) => Err(format!("invalid content_type: {error}")),
+        Some(Ok(kind)) if !kind.is_json() && !value.get().starts_with('"') => {
+            Err("the value must be a string unless content_type is application/json".into())
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,47 @@
+//! Translates a string that the redis-dump tool has written.
+
+use serde::Deserialize;
+use serde_json::{json, value::RawValue};
+
+use super::translated::{TranslateError, TranslatedItem, invalid_value};
+
+/// The TTL that redis-dump writes for a key that has expired.
+const REDIS_EXPIRED_TTL: i64 = -2;
+
+/// A line in the format of the redis-dump tool, in an input that starts with other items. A file
+/// that begins with such a line is read by `redis/json_dumps` instead.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RedisDumpItem<'a> {
+    db: u64,
+    key: String,
+    /// The TTL in seconds. It is -1 if the key does not expire, and -2 if it has expired.
+    ttl: i64,
+    r#type: String,
+    #[serde(borrow)]
+    value: &'a RawValue,
+    #[serde(rename = "size")]
+    _size: Option<u64>,
+}
+
+impl RedisDumpItem<'_> {
+    pub(super) fn translate(self) -> Result<TranslatedItem, TranslateError> {
+        let Self { db, key, ttl, r#type, value, .. } = self;
+        if db != 0 || r#type != "string" {
+            return Err(TranslateError::Unsupported(format!(
+                "the key {key:?} is not a string in database 0; import the Redis dump from a \
+                 file that contains nothing else"
+            )));
+        }
+
+        let text: String = serde_json::from_str(value.get()).map_err(invalid_value)?;
+        let item = if ttl == REDIS_EXPIRED_TTL {
+            json!({ "key": key, "value": text, "expires_at": "1970-01-01T00:00:00Z" })
+        } else {
+            // A negative TTL means no expiry, and 0 means that less than a second is left.
+            let seconds = (ttl >= 0).then_some(ttl.max(1));
+            json!({ "key": key, "value": text, "ttl": seconds })
+        };
+        Ok(TranslatedItem { item: item.to_string(), data_loss: None })
+    }
+}

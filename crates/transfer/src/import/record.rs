@@ -1,0 +1,59 @@
+//! One line, array item or CSV row of an import's source, in the form that the batcher accepts.
+
+use kvstore_types::Key;
+
+use super::append::AppendRequest;
+
+/// Stands in for the input bytes of a record that has none. It advances the offset, because a batch
+/// is only sent if the offset has moved.
+pub(super) const PLACEHOLDER_BYTES: &[u8] = b"?";
+
+pub(super) struct SourceRecord<'a> {
+    /// The original bytes, including the line break.
+    pub(super) raw: &'a [u8],
+    pub(super) parsed: ParsedLine<'a>,
+}
+
+impl<'a> SourceRecord<'a> {
+    /// Creates a record for a source that is not line-based. Such a source cannot be resumed, so
+    /// the original bytes are not needed. `raw` is set to the encoded item, or to a placeholder if
+    /// there is no item.
+    pub(super) fn from_entry(parsed: ParsedLine<'a>) -> Self {
+        let raw: &[u8] = match &parsed {
+            ParsedLine::Item { json, .. } => json,
+            _ => PLACEHOLDER_BYTES,
+        };
+        Self { raw, parsed }
+    }
+}
+
+pub(super) enum ParsedLine<'a> {
+    Item {
+        key: Key,
+        json: &'a [u8],
+        /// Describes any data of the item that the import cannot preserve.
+        data_loss: Option<&'static str>,
+    },
+    Expired {
+        key: Key,
+    },
+    Append(Box<AppendRequest>),
+    /// An invalid line that appends to a collection. The import always stops here.
+    InvalidAppend(String),
+    Blank,
+    /// The line is invalid but can be fixed. The import stops here unless `--skip-invalid` is set.
+    Invalid(String),
+    /// The entry has a type that kvstore does not support. It is always skipped, but it affects the
+    /// exit code.
+    Unsupported(String),
+}
+
+impl ParsedLine<'_> {
+    /// Adds a warning to an item, unless the item already has one.
+    pub(super) fn or_warning(mut self, warning: Option<&'static str>) -> Self {
+        if let Self::Item { data_loss, .. } = &mut self {
+            *data_loss = data_loss.or(warning);
+        }
+        self
+    }
+}

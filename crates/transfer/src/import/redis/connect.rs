@@ -1,0 +1,110 @@
+//! Opens a connection to Redis, optionally over TLS with the CA certificates from `--ca-file`, and
+//! explains why that failed.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, anyhow};
+use kvstore_text::ShellSyntax;
+use kvstore_tls::{self as tls, TrustSource};
+use redis::{
+    AsyncConnectionConfig, Client, ConnectionAddr, ErrorKind, RedisError,
+    aio::MultiplexedConnection,
+};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const UNREACHABLE: &str =
+    "cannot connect to Redis; check the URL and the password, and that Redis is running";
+const TLS_HINT: &str = "; if this port uses TLS, start the URL with rediss://";
+pub(super) const SENTINEL_HINT: &str = "a Sentinel has no keys, so use the address of its master, \
+    which the command `SENTINEL MASTERS` shows";
+
+/// Connects to Redis and also returns the database number from the URL. For a `rediss://` URL, the
+/// server certificate is verified against the system CA certificates and `ca_file`.
+pub(super) async fn connect(
+    url: &str,
+    ca_file: Option<&Path>,
+) -> anyhow::Result<(MultiplexedConnection, i64)> {
+    let client = Client::open(url).with_context(|| explain_invalid_url(url))?;
+    let config = AsyncConnectionConfig::new()
+        .set_connection_timeout(Some(CONNECT_TIMEOUT))
+        .set_response_timeout(Some(RESPONSE_TIMEOUT));
+    let info = client.get_connection_info();
+
+    // The library opens every connection except one with verified TLS, which must use `ca_file`.
+    let ConnectionAddr::TcpTls { host, port, insecure: false, .. } = info.addr() else {
+        let connection = client
+            .get_multiplexed_async_connection_with_config(&config)
+            .await
+            .map_err(|error| {
+                let hint = if may_need_tls(&error, info.addr()) { TLS_HINT } else { "" };
+                anyhow!("{}{hint}", explain_login_error(&error, info.addr()))
+            })?;
+        return Ok((connection, info.redis_settings().db()));
+    };
+
+    let stream = timeout(CONNECT_TIMEOUT, connect_tls(host, *port, ca_file))
+        .await
+        .context("the connection timed out")
+        .context(UNREACHABLE)??;
+
+    let login = MultiplexedConnection::new_with_config(info.redis_settings(), stream, config);
+    let (connection, driver) =
+        login.await.map_err(|error| anyhow!(explain_login_error(&error, info.addr())))?;
+
+    // The task exits when the connection closes.
+    tokio::spawn(driver);
+    Ok((connection, info.redis_settings().db()))
+}
+
+async fn connect_tls(
+    host: &str,
+    port: u16,
+    ca_file: Option<&Path>,
+) -> anyhow::Result<TlsStream<TcpStream>> {
+    let config =
+        tls::client_config(ca_file.map_or(TrustSource::System, TrustSource::SystemAndFile))
+            .map_err(|reason| anyhow!(reason))?;
+    let name = ServerName::try_from(host.to_owned())
+        .with_context(|| format!("{host:?} is not a valid server name"))?;
+
+    let stream = TcpStream::connect((host, port)).await.context(UNREACHABLE)?;
+    let stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
+    stream.map_err(|error| match tls::tls_error(&error) {
+        Some(tls_error) => anyhow!(tls::explain_error(tls_error, "the Redis server", "--ca-file")),
+        None => anyhow!(error).context(UNREACHABLE),
+    })
+}
+
+fn explain_invalid_url(url: &str) -> String {
+    match ShellSyntax::find(url) {
+        Some(syntax) => format!("the Redis URL {syntax}; {}", syntax.advice()),
+        None => "invalid Redis URL; use the format redis://host:6379, or redis://host:6379/0 for \
+                 one database"
+            .to_owned(),
+    }
+}
+
+/// Returns whether a connection without TLS failed although the server neither refused it nor sent
+/// an error reply.
+fn may_need_tls(error: &RedisError, address: &ConnectionAddr) -> bool {
+    let is_plain = matches!(address, ConnectionAddr::Tcp(..));
+    let has_no_reply = !error.is_connection_refusal()
+        && error.kind() != ErrorKind::AuthenticationFailed
+        && error.code().is_none();
+    is_plain && has_no_reply
+}
+
+fn explain_login_error(error: &RedisError, address: &ConnectionAddr) -> String {
+    if error.kind() == ErrorKind::Parse {
+        format!("the server at {address} does not speak the Redis protocol; check the port")
+    } else if error.is_connection_dropped() && !error.is_connection_refusal() {
+        format!("cannot connect to Redis at {address}: {error}; check that this is a Redis port")
+    } else if error.to_string().contains("unknown command") {
+        format!("the server at {address} may be a proxy or a Sentinel ({error}); {SENTINEL_HINT}")
+    } else {
+        format!("{UNREACHABLE} at {address}: {error}")
+    }
+}

@@ -1,0 +1,115 @@
+//! Sends a batch that consists of one line with elements of a collection.
+//!
+//! With `--skip-invalid`, a rejected line skips the whole collection, so the elements that are
+//! already stored are deleted. Each request has a number, from which its idempotency key derives.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kvstore_client::ClientError;
+
+use super::{
+    append::AppendRequest,
+    batch::{ImportBatch, OnInvalid},
+    field_ttls::is_rejected_by_older_server,
+    rejection::{CONTENT_TOO_LARGE, RejectedLine},
+    send::{Delivery, RetryingSender, SendResult, parse_key},
+    send_error::SendError,
+    skipped_collections::AppendPlan,
+};
+use crate::fitting::AppendTarget;
+
+/// The request number of the first append for a line.
+const FIRST_REQUEST_NUMBER: usize = 0;
+const BAD_REQUEST: u16 = 400;
+
+/// Sends one line of a collection. If the line is rejected and can be skipped, this deletes the
+/// elements of the earlier lines. With `AppendPlan::Omit`, nothing is sent, because the
+/// collection is already being skipped.
+pub(super) async fn send_append(
+    sender: &RetryingSender,
+    batch: &ImportBatch,
+    request: &AppendRequest,
+    plan: AppendPlan,
+) -> Result<SendResult, SendError> {
+    if plan == AppendPlan::Omit {
+        return Ok(SendResult::default());
+    }
+
+    let has_written = AtomicBool::new(false);
+    let result = append(sender, batch, request, FIRST_REQUEST_NUMBER, &has_written).await;
+
+    let may_skip = plan == AppendPlan::Skippable && sender.on_invalid == OnInvalid::Skip;
+    let (error, lines) = match result {
+        Ok(()) => return Ok(SendResult::default()),
+        Err(SendError::Server(error, lines)) if may_skip && is_invalid(request, &error) => {
+            (error, lines)
+        }
+        Err(failure) => return Err(failure),
+    };
+
+    let continues_collection = !request.options.replace;
+    let is_partly_stored = continues_collection || has_written.load(Ordering::Relaxed);
+    if is_partly_stored {
+        delete_collection(sender, batch, request).await?;
+    }
+
+    let reason = format!("the whole collection {:?} was skipped: {error}", request.key);
+    let mut rejected = Vec::new();
+    if let Some(&line) = lines.first() {
+        rejected.push(RejectedLine { line, reason });
+    }
+    Ok(SendResult { rejected, needs_resend: false })
+}
+
+/// Deletes the collection that a rejected request appends to.
+async fn delete_collection(
+    sender: &RetryingSender,
+    batch: &ImportBatch,
+    rejected_request: &AppendRequest,
+) -> Result<(), SendError> {
+    let deletion = rejected_request.deletion().map_err(|error| {
+        SendError::Server(ClientError::BadAnswer(error.to_string()), batch.lines.clone())
+    })?;
+
+    // Each array of the rejected request has a request number. The deletion takes the next
+    // number, so that it has a separate idempotency key.
+    let request_number = FIRST_REQUEST_NUMBER + rejected_request.arrays.len();
+    let has_written = AtomicBool::new(false);
+    append(sender, batch, &deletion, request_number, &has_written).await
+}
+
+/// Appends each array of elements with a separate request. Sets `has_written` as soon as the
+/// server has accepted any elements.
+async fn append(
+    sender: &RetryingSender,
+    batch: &ImportBatch,
+    request: &AppendRequest,
+    first_request_number: usize,
+    has_written: &AtomicBool,
+) -> Result<(), SendError> {
+    let AppendRequest { key, kind, arrays, .. } = request;
+    let mut options = request.options.clone();
+    let target = AppendTarget { client: &sender.client, key, kind: *kind, has_written };
+
+    for (request_number, elements) in (first_request_number..).zip(arrays) {
+        let idempotency_key = parse_key(&sender.idempotency_key(batch, request_number))
+            .map_err(|error| SendError::Server(error, batch.lines.clone()))?;
+        options.idempotency = Some(idempotency_key);
+
+        match sender.send_with_retries(|| target.append(elements, &options)).await {
+            Delivery::Applied => {}
+            Delivery::Stopped => return Err(SendError::Stopped),
+            Delivery::Failed(error) => return Err(SendError::Server(error, batch.lines.clone())),
+        }
+
+        // Only the first request may replace the key. The later ones add to its elements.
+        options.replace = false;
+    }
+    Ok(())
+}
+
+/// Returns whether an append was rejected because of its elements, so that it may be skipped.
+fn is_invalid(request: &AppendRequest, error: &ClientError) -> bool {
+    matches!(error.status(), Some(BAD_REQUEST | CONTENT_TOO_LARGE))
+        && !is_rejected_by_older_server(request.field_ttls, error)
+}

@@ -1,0 +1,111 @@
+//! Sends a batch of ordinary items. The batch starts as one *part*, and each part is one request:
+//!
+//! - If the part is too large, its halves are sent in order.
+//! - If the server rejects some items, it stores none of the part. With `--skip-invalid`, the part
+//!   is sent again without those items. A restore (`--with-metadata`) first returns them to the
+//!   caller to be saved.
+
+use super::{
+    batch::{ImportBatch, OnInvalid},
+    batch_part::BatchPart,
+    rejection::{RejectedLine, rejected_lines},
+    send::{Delivery, RetryingSender, SendResult},
+    send_error::SendError,
+};
+use crate::fitting::is_body_too_large;
+
+/// The server's response to one part of a batch, unless that response stops the import.
+enum PartOutcome {
+    Stored,
+    /// The request was too large as a whole, so its halves may succeed.
+    TooLarge,
+    /// Nothing was stored because of these items, which may be skipped.
+    Rejected(Vec<RejectedLine>),
+}
+
+/// Sends a batch without the items on `skipped_lines`. This takes one request, unless the
+/// server finds the request too large or rejects some of its items.
+pub(super) async fn send_batch(
+    sender: &RetryingSender,
+    batch: &ImportBatch,
+    skipped_lines: &[u64],
+) -> Result<SendResult, SendError> {
+    // This is a stack, so the part that was pushed last is sent next.
+    let mut unsent_parts = vec![BatchPart::whole(batch, skipped_lines)];
+    let mut all_rejected = Vec::new();
+
+    while let Some(part) = unsent_parts.pop() {
+        // A part is empty if all of its items were rejected, skipped or expired.
+        let Some(middle_line) = part.middle_line() else { continue };
+        let key = part_idempotency_key(sender, batch, &part, middle_line, all_rejected.len());
+
+        match send_part(sender, &part, &key).await? {
+            PartOutcome::Stored => {}
+            PartOutcome::TooLarge => {
+                let (first_half, second_half) = part.split_before(middle_line);
+                unsent_parts.push(second_half);
+                unsent_parts.push(first_half);
+            }
+            PartOutcome::Rejected(rejected) => {
+                // A resumed restore must repeat its last request exactly, so the rejected
+                // lines must be in the state file before the other lines are sent.
+                if sender.is_restore() {
+                    return Ok(SendResult { rejected, needs_resend: true });
+                }
+
+                unsent_parts.push(part.without_rejected(&rejected));
+                all_rejected.extend(rejected);
+            }
+        }
+    }
+
+    Ok(SendResult { rejected: all_rejected, needs_resend: false })
+}
+
+/// Returns the idempotency key for one part of a batch.
+///
+/// A request without the rejected items has a different body, so it needs a different key. The
+/// number of items that were rejected so far therefore serves as the request number. The parts
+/// of a divided batch also add their middle line and their length, which tell them apart.
+fn part_idempotency_key(
+    sender: &RetryingSender,
+    batch: &ImportBatch,
+    part: &BatchPart<'_>,
+    middle_line: u64,
+    rejected_count: usize,
+) -> String {
+    let mut key = sender.idempotency_key(batch, rejected_count);
+    if part.is_divided {
+        key.push_str(&format!("-{middle_line}-{}", part.lines.len()));
+    }
+    key
+}
+
+/// Sends one part with retries, and classifies the response.
+async fn send_part(
+    sender: &RetryingSender,
+    part: &BatchPart<'_>,
+    idempotency_key: &str,
+) -> Result<PartOutcome, SendError> {
+    let delivery =
+        sender.send_with_retries(|| sender.send_items_once(&part.items, idempotency_key)).await;
+    let error = match delivery {
+        Delivery::Applied => return Ok(PartOutcome::Stored),
+        Delivery::Stopped => return Err(SendError::Stopped),
+        Delivery::Failed(error) => error,
+    };
+
+    let can_be_halved = part.items.len() > 1;
+    if can_be_halved && is_body_too_large(&error) {
+        return Ok(PartOutcome::TooLarge);
+    }
+
+    if sender.on_invalid == OnInvalid::Skip {
+        let rejected = rejected_lines(&error, &part.lines);
+        if !rejected.is_empty() {
+            return Ok(PartOutcome::Rejected(rejected));
+        }
+    }
+
+    Err(SendError::Server(error, part.lines.clone()))
+}
