@@ -12,7 +12,7 @@ use kvstore_types::{Consistency, Entry, Key, KeyRange, Page, Projection, RangeQu
 pub use self::report::{KeyUsage, UsagePage, UsageTotals};
 use crate::{
     Permission, ServiceError, Session, entries::read_range::page::read_page,
-    redis::long_names::record_sizes,
+    redis::name_reads::record_sizes,
 };
 
 impl Session<'_> {

@@ -47,7 +47,7 @@ impl Collection {
         found.ok_or_else(|| view.inconsistent_parts(&self.key))
     }
 
-    fn visit_range<E: From<ViewError>>(
+    pub(super) fn visit_range<E: From<ViewError>>(
         &self,
         view: &mut TransactionView,
         mut range: Range<u64>,

@@ -8,10 +8,9 @@ use std::ops::Range;
 
 use kvstore_types::{CollectionKind, Key, limits::TRANSACTION_ITEMS_MAX};
 
-use super::tree::Direction;
 use super::{
-    collection::Collection, element::has_members, group_records::GroupCursor, head::PagedHead,
-    reminder_state::ReminderState,
+    collection::Collection, element::has_members, group_cursor::GroupCursor, head::PagedHead,
+    reminder_state::ReminderState, tree::Direction,
 };
 use crate::{
     Permission, TransactionView, ViewError,
@@ -79,11 +78,10 @@ impl Collection {
     ) -> Result<bool, ViewError> {
         let mut paged = self.paged(view, head);
         let mut bytes = 0_u64;
-        let reverse = false;
 
         for mut range in ranges.iter().cloned() {
             while !range.is_empty() {
-                let cells = paged.next_cells(&mut range, Direction::reverse_if(reverse))?;
+                let cells = paged.next_cells(&mut range, Direction::Forward)?;
                 bytes =
                     cells.iter().map(|cell| cell.size(self.kind)).fold(bytes, u64::saturating_add);
                 if bytes > TRIM_COPIED_BYTES_MAX {
@@ -108,9 +106,8 @@ impl Collection {
             copy.head.reminder = ReminderState::Missing;
         }
 
-        let reverse = false;
         for range in ranges {
-            self.visit(view, range.clone(), reverse, |view, element| {
+            self.visit_range(view, range.clone(), Direction::Forward, |view, element| {
                 match self.kind {
                     CollectionKind::Hash => copy.copy_field(view, element)?,
                     _ => copy.insert(view, copy.len(), element)?,

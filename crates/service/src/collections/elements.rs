@@ -9,7 +9,7 @@ use super::{
     element::format_stream_id,
     element_cursor::ElementCursor,
     elements_page::{ElementsOutcome, ElementsPage, ElementsQuery},
-    group_records::GroupCursor,
+    group_cursor::GroupCursor,
     page_reader::PageReader,
 };
 use crate::{TransactionView, ViewError};

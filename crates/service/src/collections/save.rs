@@ -1,19 +1,11 @@
 //! Chooses the form in which a changed collection is stored, and writes it. The value under its key
 //! is its *head*, which either holds the elements (*inline*) or names a tree of them (*paged*).
-//!
-//! A hash with field TTLs also needs a *reminder*, a hidden entry that tells a background task when
-//! to remove expired fields. `head.reminder` is in one of three states:
-//!
-//! - `Unused`: The collection does not use field TTLs.
-//! - `Written(time)`: A reminder has been written, and no field expires before `time`. The reminder
-//!   is *pending* while that time is far enough in the future for a command to rely on it.
-//! - `Missing`: No reminder is known to cover the earliest deadline. Saving replaces this state.
 
 use bytes::Bytes;
 use kvstore_storage::RejectionReason;
 use kvstore_types::{CollectionKind, MediaType};
 
-use super::{collection::Collection, reminder_state::ReminderState, reminders::write_reminder};
+use super::collection::Collection;
 use crate::{
     ServiceError, TransactionValue, TransactionView, ViewError, limits::INLINE_HEAD_BYTES_MAX,
 };
@@ -64,10 +56,20 @@ impl Collection {
             return Err(ServiceError::from(RejectionReason::UpgradeIncomplete).into());
         }
 
-        if self.uses_field_ttls()
-            && let Some(form) = self.update_field_ttl_state(view)?
-        {
-            return Ok(form);
+        if self.uses_field_ttls() {
+            if self.has_only_expired_fields(view)? {
+                return Ok(SavedForm::Nothing);
+            }
+            self.update_reminder(view)?;
+
+            // If that has ended its use of field TTLs, a hash cannot stay inline. It becomes a JSON
+            // object, or it becomes paged if that object would be too large for a value.
+            if !self.uses_field_ttls() && self.head.paged().is_none() {
+                match self.document(view)? {
+                    Some(document) => return Ok(SavedForm::Document(document)),
+                    None => self.make_paged(view)?,
+                }
+            }
         }
 
         // A stream with consumer groups is always paged.
@@ -82,66 +84,6 @@ impl Collection {
             bytes = self.head.encode(self.kind);
         }
         Ok(SavedForm::Head(bytes))
-    }
-
-    /// Returns whether this is a hash whose fields have all expired but are still stored.
-    #[inline]
-    pub(super) fn has_only_expired_fields(
-        &self,
-        view: &mut TransactionView,
-    ) -> Result<bool, ViewError> {
-        Ok(self.uses_field_ttls() && self.ranks_to_reclaim(view)? == (0..self.len()))
-    }
-
-    /// Updates the reminder of a hash. Returns the hash's form if it no longer needs a head.
-    fn update_field_ttl_state(
-        &mut self,
-        view: &mut TransactionView,
-    ) -> Result<Option<SavedForm>, ViewError> {
-        if self.has_only_expired_fields(view)? {
-            return Ok(Some(SavedForm::Nothing));
-        }
-
-        self.update_reminder(view)?;
-        if self.uses_field_ttls() || self.head.paged().is_some() {
-            return Ok(None);
-        }
-
-        // Without field TTLs, a hash cannot be inline. It becomes a JSON object, or it becomes
-        // paged if that object would be too large for a value.
-        match self.document(view)? {
-            Some(document) => Ok(Some(SavedForm::Document(document))),
-            None => {
-                self.make_paged(view)?;
-                Ok(None)
-            }
-        }
-    }
-
-    /// Makes sure that a changed hash has a reminder if it needs one.
-    ///
-    /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
-    /// `HEXPIRE` would otherwise convert the hash twice and leave another reminder behind each time.
-    fn update_reminder(&mut self, view: &mut TransactionView) -> Result<(), ViewError> {
-        // A pending reminder is due no later than any field, so no other reminder is needed.
-        if self.head.reminder.pending(view.now()).is_some() {
-            return Ok(());
-        }
-
-        let Some(earliest) = self.earliest_deadline(view)? else {
-            self.head.reminder = ReminderState::Unused;
-            return Ok(());
-        };
-
-        // If the written reminder is for the earliest deadline and that deadline has passed, the
-        // background task has not removed the field yet. That reminder therefore still exists.
-        let has_due_reminder = self.head.reminder == ReminderState::Written(earliest)
-            && earliest.has_passed(view.now());
-        if !has_due_reminder {
-            write_reminder(view, &self.key, earliest)?;
-            self.head.reminder = ReminderState::Written(earliest);
-        }
-        Ok(())
     }
 
     /// Returns whether an inline head of this size may be stored.

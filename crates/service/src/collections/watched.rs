@@ -11,8 +11,10 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use kvstore_types::{ChangeEvent, Consistency, Entry, FeedQuery, Key, limits::PAGE_BYTES_MAX};
 
-use super::documents::{cannot_be_assembled, is_hash_head};
-use super::latest_documents::LatestDocuments;
+use super::{
+    documents::{cannot_be_assembled, is_hash_head},
+    latest_documents::LatestDocuments,
+};
 use crate::{Service, ServiceError};
 
 pub(crate) enum AssembledPage {

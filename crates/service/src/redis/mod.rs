@@ -5,3 +5,4 @@ pub(crate) mod commands;
 mod info;
 pub(crate) mod long_names;
 mod name_collector;
+pub(crate) mod name_reads;

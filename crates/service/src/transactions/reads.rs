@@ -18,8 +18,10 @@ use super::{
     threads::ReadPool,
     view::{AwaitedPart, ReadBarrier, TransactionView},
 };
-use crate::limits::UNLIMITED_RETRIES;
-use crate::{ServiceError, Session, limits::INLINE_READ_ATTEMPTS_MAX};
+use crate::{
+    ServiceError, Session,
+    limits::{INLINE_READ_ATTEMPTS_MAX, UNLIMITED_RETRIES},
+};
 
 /// How an attempt to read on an async worker ended.
 pub enum InlineRead<T> {
@@ -59,9 +61,8 @@ impl Session<'_> {
                 match Box::pin(view.fetch_awaited_part()).await? {
                     AwaitedPart::Fetched => continue,
                     AwaitedPart::NeedsThread => {
-                        return Ok(InlineRead::Unfinished(ReadObstacle::NeedsThread(
-                            ReadPool::Parts,
-                        )));
+                        let obstacle = ReadObstacle::NeedsThread(ReadPool::Parts);
+                        return Ok(InlineRead::Unfinished(obstacle));
                     }
                 }
             }

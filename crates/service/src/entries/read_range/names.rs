@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kvstore_types::{Consistency, Key, Page};
 
 use crate::{
-    Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX, redis::long_names::read_names,
+    Service, ServiceError, Session, limits::PAGE_NAME_BYTES_MAX, redis::name_reads::read_names,
 };
 
 impl Session<'_> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvstore_types::{Consistency, Item, Key};
 
 use super::TransactionView;
-use crate::{LongName, ViewError, redis::long_names::read_names};
+use crate::{LongName, ViewError, redis::name_reads::read_names};
 
 impl TransactionView {
     /// Makes the commit store a name if it stores a value under the name's key.
