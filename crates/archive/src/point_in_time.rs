@@ -62,7 +62,7 @@ impl PointInTime {
     }
 
     /// Returns whether this point is a revision that exceeds the revision of `position` by more
-    /// than `REVISIONS_PER_SYNC_MAX`.
+    /// than `REVISIONS_PER_SYNC_MAX`. Such a jump indicates revisions that a restore has skipped.
     pub(crate) fn is_far_after(self, position: Position) -> bool {
         self.is_revision() && self.distance(position) > REVISIONS_PER_SYNC_MAX
     }

@@ -54,6 +54,7 @@ impl<E: Replica> LocalMember<E> {
         loop {
             self.maintain_disk().await;
             self.enforce_log_retention().await;
+            // Complete a membership change whose leader or caller has disappeared halfway.
             self.finish_change().await;
             self.fail_if_raft_stopped().await;
             sleep(MAINTENANCE_INTERVAL).await;
@@ -75,6 +76,7 @@ impl<E: Replica> LocalMember<E> {
         });
 
         let Ok(Err(error)) = result.await else { return };
+        // A stuck engine keeps rejecting writes until it is reopened.
         if self.engine.is_stuck() {
             self.state.fail(error.to_string());
         } else {

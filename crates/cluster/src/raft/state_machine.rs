@@ -36,6 +36,7 @@ impl StateMachine {
         feed: Arc<ChangeFeed>,
         proposals: Arc<ProposalTracker>,
     ) -> Result<Self, EngineError> {
+        // An earlier version may have skipped log entries, which watchers must not see as changes.
         hide_skipped_entries(&*replica, &feed)?;
 
         // This random ID marks the requests that this process forwards to the leader.

@@ -17,6 +17,7 @@ const REPLY_DRAIN_DELAY: Duration = Duration::from_millis(100);
 impl<E: Replica> ClusterStore<E> {
     pub(super) async fn shut_down(&self) -> Result<(), StoreError> {
         let member = &self.member;
+        // From now on, this node must not be chosen as the leader.
         member.has_resigned.store(true, Ordering::Relaxed);
         member.stopping.cancel();
         let finished = self.finish_writes().await;

@@ -133,6 +133,7 @@ impl Peers {
         let dial_error = self.connector.dial_node(id, url, ConnectionPurpose::Control).await.err();
 
         let mut address = url;
+        // The mutant is a deliberate bug that only tests switch on.
         if dial_error.is_some() && !mutant::is_enabled("ignores-new-addresses") {
             address = self.find_elsewhere(id, url, other_urls).await.unwrap_or(url);
         }

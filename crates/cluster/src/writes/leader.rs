@@ -65,6 +65,7 @@ impl<E: Replica> LocalMember<E> {
         F: Future<Output = Result<T, StoreError>>,
     {
         let Some(writer) = self.local_writer() else { return WriteReply::NotLeader };
+        // Reject new data if too few voters have enough disk space to commit it.
         if class == SpaceClass::Ordinary
             && let Some(shortage) = self.quorum_shortage.lock().clone()
         {

@@ -2,10 +2,10 @@
 //! clock, and publishes the engine's gauges.
 //!
 //! The sweeper finds expired entries in order of expiry and submits their deletion to the
-//! committer, so the deletions are logged and ordered like any other write. Each pass deletes up to
-//! twice as many entries as were written since the previous pass, which lets the sweeper keep up
-//! with any write rate. After each pass it sleeps for as long as the pass took, so that client
-//! writes get at least half of the committer's time.
+//! committer, so the deletions are logged and ordered like any other write. A pass may delete
+//! `RECLAIM_PASS_ITEMS_MIN` entries, or twice as many as were written since the previous pass if
+//! that is more. This lets the sweeper keep up with any write rate. Between passes it sleeps for as
+//! long as the last one took, so that client writes get at least half of the committer's time.
 //!
 //! After a large forward jump, the system clock is on *probation* (`clock_discipline.rs`). Entries
 //! that expired only because of the jump are kept during that time, in case the clock is set back.

@@ -152,7 +152,8 @@ impl Compactor {
         let had_corrupt_table = self.damage.has_corrupt_table();
         self.damage.record(&self.db, error, value_key);
         if self.damage.has_corrupt_table() != had_corrupt_table {
-            // The next flush could start a compaction before the next measurement.
+            // Pause the compactions that would read the corrupt file now, because a flush could
+            // start one before the next regular update.
             self.space.update(&self.db, &self.damage);
         }
     }

@@ -32,7 +32,7 @@ use crate::{
     },
 };
 
-/// How long a reader waits for a write-back that is in progress.
+/// How long a caller with `WhenFull::Fail` waits for a write-back that is in progress.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What write-back does if the disk is full.
@@ -103,6 +103,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         when_full: WhenFull,
         choose: fn(&mut DirtyQueue) -> Option<Arc<WriteSet>>,
     ) -> Result<(), EngineError> {
+        // The lock that serializes write-backs also guards the replay window.
         let mut replay = self.lock_write_back(when_full)?;
         let Some(dirty) = choose(&mut self.dirty.lock()) else { return Ok(()) };
         // A set without a tip is empty.

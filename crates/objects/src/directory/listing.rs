@@ -63,6 +63,7 @@ impl ObjectFiles {
         });
 
         if !level.objects.is_empty() || !level.common_prefixes.is_empty() {
+            // If the root is empty later, its volume is not mounted and uploads must fail.
             self.record_used();
         }
 

@@ -8,7 +8,8 @@
 //!    it rolls back, and the caller may retry with a new snapshot.
 //! 3. It commits (`commit_outcome.rs`).
 //!
-//! A plan that needs only one upsert is instead written by a single autocommit statement.
+//! A plan that needs only one upsert is normally written by a single autocommit statement instead.
+//! A plan's *deadline* is the earliest expiry among the entries that it treats as live.
 
 use kvstore_storage::StoreError;
 use tokio_postgres::Row;

@@ -37,6 +37,8 @@ pub(super) enum ReadSource<'a> {
 /// The rows of a read, without those of missing keys.
 struct ClassifiedRows {
     live: HashMap<Key, Entry>,
+    /// The keys that expired so recently that a writer may still treat them as live.
+    /// `confirm_expired` waits for such writers, and checks that the keys are unchanged.
     just_expired: JustExpired,
 }
 

@@ -47,6 +47,7 @@ pub(super) enum Backlog {
 struct Reclaimed {
     /// The number of entries and tombstones that had expired.
     rows: usize,
+    /// The number of those rows that were entries.
     entries: usize,
 }
 
@@ -95,7 +96,7 @@ impl PostgresState {
         let reclaimed = if self.pool.is_distributed() {
             self.reclaim_distributed(span.now).await?
         } else {
-            self.reclaim_unlocked(span).await?
+            self.reclaim_skipping_locked(span).await?
         };
 
         metrics::record_reclaimed(reclaimed.entries);
@@ -103,7 +104,7 @@ impl PostgresState {
     }
 
     /// Reclaims rows with one statement, which skips the rows that other sessions have locked.
-    async fn reclaim_unlocked(&self, span: ExpiredSpan) -> Result<Reclaimed, StoreError> {
+    async fn reclaim_skipping_locked(&self, span: ExpiredSpan) -> Result<Reclaimed, StoreError> {
         let limit = bigint(RECLAIM_ITEMS_MAX as u64);
         let tombstones_until = tombstone_expiry(span.now);
         let parameters: [&(dyn ToSql + Sync); 4] =

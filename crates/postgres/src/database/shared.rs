@@ -57,6 +57,7 @@ pub(crate) struct PostgresState {
     pub(super) budget: Budget,
     /// The maximum time between reading a write's snapshot and the write's arrival at the database.
     pub(super) arrival_max: Duration,
+    /// The highest revision that this node has written.
     pub(super) applied: AtomicU64,
     /// The last revision that any node had allocated when this node last checked.
     pub(super) last_allocated: AtomicU64,

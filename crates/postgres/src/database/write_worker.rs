@@ -145,8 +145,10 @@ impl WriteQueueWorker {
     }
 
     fn receive(&mut self, queued: QueuedBatch) {
-        // Other batches do not wait for holds, because the database can commit them concurrently.
-        if queued.write.batch.has_successor() {
+        // Only the batches of callers that will write again wait for holds. The database can commit
+        // all other batches concurrently.
+        let expects_to_write_again = queued.write.batch.has_successor();
+        if expects_to_write_again {
             self.holds.postpone(queued);
         } else {
             self.scheduler.push(queued);

@@ -91,9 +91,11 @@ impl CacheConnection {
     }
 
     /// Runs each command that requests depend on, using the empty key, which is never cached. This
-    /// detects missing ACL permissions when connecting instead of on every write.
+    /// detects missing ACL permissions when connecting instead of on every write. `name` serves as
+    /// both the marker and the token.
     async fn self_test(&self, name: &str) -> RedisResult<()> {
         let empty_key: &[u8] = b"";
+        let payload: &[u8] = b"";
         let ttl_millis = millis(SELF_TEST_TTL);
         let [entry_key, ..] = scripts::redis_keys(empty_key);
 
@@ -102,7 +104,7 @@ impl CacheConnection {
         commands.add_command(self.mark_command(std::iter::once(empty_key), name, SELF_TEST_TTL));
         commands.add_command(scripts::unmark(std::iter::once((empty_key, name))));
         commands.add_command(scripts::token(&self.instance, empty_key, name, ttl_millis));
-        commands.add_command(scripts::fill(&self.instance, empty_key, name, ttl_millis, empty_key));
+        commands.add_command(scripts::fill(&self.instance, empty_key, name, ttl_millis, payload));
         commands.cmd("GET").arg(&entry_key).cmd("DEL").arg(&entry_key);
 
         // Ignore out-of-memory errors, because Redis then still accepts markers, which is

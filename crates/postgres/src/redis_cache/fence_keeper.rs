@@ -163,6 +163,7 @@ impl FenceKeeper {
         match coordinator.fencing.agree(&agreement, BootInstant::now()) {
             AgreementResult::Yes => {}
             AgreementResult::NotYet => return,
+            // An agreement cannot change within an epoch. Closing again starts a new epoch.
             AgreementResult::AgreedToOtherInstance => return self.close().await,
             AgreementResult::MarkFirst(unresolved) => {
                 self.mark_again(connection, &unresolved).await;

@@ -133,13 +133,14 @@ impl CacheReader {
     /// Queues the caching of an entry, or of the fact that `key` is missing. Large values are not
     /// cached.
     fn fill(&self, key: &Key, lease: &FenceLease, entry: Option<&Entry>, token: String) {
-        let found = match entry {
-            None => None,
-            Some(entry) => match &entry.value {
-                Some(value) if value.len() <= CACHE_VALUE_BYTES_MAX => Some((entry, value)),
-                _ => return,
-            },
-        };
+        let mut found = None;
+        if let Some(entry) = entry {
+            let Some(value) = &entry.value else { return };
+            if value.len() > CACHE_VALUE_BYTES_MAX {
+                return;
+            }
+            found = Some((entry, value));
+        }
 
         let expires_at = entry.and_then(|entry| entry.header.expires_at);
         let ttl = lease.cache_ttl(expires_at, BootInstant::now());

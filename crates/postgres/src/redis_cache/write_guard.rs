@@ -147,7 +147,9 @@ impl CacheWriteGuard for PendingCacheWrite {
             self.coordinator.forget_heartbeat();
             return false;
         }
-        self.created_at.elapsed() <= self.coordinator.times.heartbeat_age_max * 2
+        // `CACHE_NODE_REMOVAL_MS` includes this lifetime in the wait before a node is removed.
+        let lifetime = self.coordinator.times.heartbeat_age_max * 2;
+        self.created_at.elapsed() <= lifetime
     }
 
     fn begin(&self) {

@@ -31,7 +31,7 @@ use crate::raft::codec;
 const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Retention was already applied when the entries were purged, so nothing more is retained here.
 const NO_RETENTION: ChangeRetention = ChangeRetention { bytes: 0, age: Duration::ZERO };
-/// That includes the entries that were purged to free disk space.
+/// Entries were also already purged to free disk space, so no further space is requested here.
 const NO_SHORTFALL_BYTES: u64 = 0;
 
 pub(super) struct RaftLogWriter {
@@ -92,6 +92,7 @@ impl RaftLogWriter {
     /// Writes the updates as one record. After an error, the log is unwritable.
     fn write(&mut self, mut updates: Vec<LogUpdate>) -> Result<RecordId, AppendError> {
         let start = self.wal.end();
+        // This is a deliberate bug that only tests switch on.
         if mutant::is_enabled("acknowledges-before-sync") {
             acknowledge_before_sync(&mut updates);
         }

@@ -57,6 +57,7 @@ impl RaftStateMachine<Types> for StateMachine {
             SnapshotData::Received(received) => {
                 applier.replica.install(&received.path).map_err(io::Error::other)
             }
+            // A live snapshot refers to this node's data, and has no files until a checkpoint.
             SnapshotData::Live(node) => {
                 applier.replica.install(&node.checkpoint()?.path).map_err(io::Error::other)
             }

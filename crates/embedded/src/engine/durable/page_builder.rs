@@ -3,8 +3,9 @@
 //! its latest change is still only in memory.
 //!
 //! A key is *examined* once the scan has passed it, even if the key has expired or the filter
-//! excludes it. A page ends at its limit of entries, examined keys, bytes or time, so a page can be
-//! empty and still have a successor. The next page starts after the last examined key.
+//! excludes it. Only deleted keys do not count. A page ends at its limit of entries, examined keys,
+//! bytes or time, so a page can be empty and still have a successor. The next page starts after the
+//! last examined key.
 
 use std::{
     ops::ControlFlow,
@@ -129,6 +130,7 @@ impl<'a> PageBuilder<'a> {
         self.reservation.attach(self.page)
     }
 
+    /// Returns whether the page has reached its limit of entries.
     pub(super) fn has_all_entries(&self) -> bool {
         self.page.entries.len() >= self.scan.limit.clamp(1, PAGE_ENTRIES_MAX)
     }

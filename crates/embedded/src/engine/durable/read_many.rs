@@ -87,6 +87,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         tier: ReadTier,
         ticket: &FillTicket,
     ) -> Result<Option<Entry>, EngineError> {
+        // The key filter can prove that a key is missing without a lookup, so any tier may use it.
         if self.storage.lacks_entry(key.as_bytes()) {
             return Ok(None);
         }

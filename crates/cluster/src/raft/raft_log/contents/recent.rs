@@ -68,7 +68,8 @@ impl RecentEntries {
         self.entries.iter().skip(skipped)
     }
 
-    /// Returns the index after the entry with which the entries from `from` on reach `chunk_bytes`.
+    /// Returns the exclusive end of the shortest range that starts at `from` and has at least
+    /// `chunk_bytes`. Returns `None` if the cached entries from there on are too small.
     pub(super) fn chunk_end(&self, from: u64, chunk_bytes: u64) -> Option<u64> {
         let mut bytes = 0;
         for entry in self.starting_at(from) {
