@@ -27,7 +27,8 @@ impl ApiState {
         operation: Operation,
     ) -> Result<(Arc<Caller>, Option<SignedUrl>), ApiProblem> {
         let uri = request.uri().path_and_query().map_or("", |uri| uri.as_str());
-        // Parameters that follow the signature are not signed, so they are dropped.
+        // The signature must be the last parameter. Only `_` and `format=json` may follow it, and
+        // they are dropped because they are not signed.
         let uri = trim_common_parameters(uri);
         if let Some((target, signature)) =
             signed_url::split_last_parameter(uri, signed_url::SIGNATURE)

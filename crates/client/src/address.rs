@@ -183,6 +183,7 @@ impl ServerAddress {
         self.api_url("access")
     }
 
+    /// Returns the URL at which a cluster node upgrades a connection to the peer protocol.
     pub(crate) fn link(&self) -> String {
         self.api_url("cluster/link")
     }

@@ -168,7 +168,8 @@ impl ConnectionPermit {
     /// Returns whether a connection that was asked to close must do so. If it has become busy since
     /// then, it keeps its slot.
     pub(crate) fn confirm_eviction(&self) -> bool {
-        if self.state.evictability().is_some() {
+        let is_still_evictable = self.state.evictability().is_some();
+        if is_still_evictable {
             return true;
         }
 

@@ -65,7 +65,7 @@ pub(crate) fn replace_field(json: &[u8], name: &str, value: &str) -> Option<Vec<
     Some(object(fields).into_bytes())
 }
 
-/// Adds a string field to the object at the end of `json`.
+/// Adds a string field to the object at the end of `json`, which must already have a field.
 pub(crate) fn add_field(json: &mut Vec<u8>, name: &str, text: &str) {
     // Remove the closing brace, which is written again after the new field.
     json.pop();

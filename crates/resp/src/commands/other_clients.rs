@@ -140,6 +140,8 @@ fn interrupt(
 ) -> Result<usize, CommandError> {
     context.view.caller().check(Permission::Admin)?;
 
+    // A node of an earlier version would ignore the age and interrupt all of its clients. A filter
+    // with an age therefore has its own kind of message, which such a node declines.
     let kind = match filter.age_seconds_min {
         Some(_) => peer_message::INTERRUPT_CLIENTS_BY_AGE,
         None => peer_message::INTERRUPT_CLIENTS,

@@ -2,8 +2,8 @@
 //! the caller may read.
 //!
 //! A `SCAN` cursor is a number for which this node remembers the last key that was covered. If the
-//! node does not know a cursor, it restarts the scan and marks the later cursors (see
-//! `scan_cursors.rs`).
+//! node does not know a cursor, it restarts the scan and *marks* the later cursors. An unknown
+//! marked cursor can be rejected, so that a scan does not restart forever (`scan_cursors.rs`).
 
 use bytes::Bytes;
 use kvstore_service::Permission;

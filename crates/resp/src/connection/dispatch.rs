@@ -50,13 +50,15 @@ impl RespConnection<'_> {
             return self.get_all(session, caller, requests).await;
         }
 
-        // Monitors disable this shortcut. If it fell back, they would see the commands twice.
+        // `MONITOR` disables this shortcut. Commands are shown before they run, so `plan` would
+        // show them a second time if the shortcut fell back to the executor.
         let has_only_puts = run.puts == run.len;
         if has_only_puts
             && !self.node.monitors.is_active()
             && let PutOutcome::Finished(result) = self.put_all(session, requests).await
         {
             self.pipeline.has_new_writes |= may_be_applied(&result);
+            // While it waits for the client, the run does not count as a request in flight.
             let _paused = session.pause();
             for request in requests {
                 self.send_result(request, result.clone()).await?;

@@ -38,8 +38,9 @@ impl RespConnection<'_> {
 
         let is_pipeline = requests.len() > 1;
         match session.put_all(batch.items, &batch.long_names, is_pipeline).await {
-            Ok(is_written) if is_written => PutOutcome::Finished(Ok(Reply::OK)),
-            Ok(_) => PutOutcome::NeedsTransaction,
+            Ok(true) => PutOutcome::Finished(Ok(Reply::OK)),
+            // The service has written nothing, for example because a key is locked.
+            Ok(false) => PutOutcome::NeedsTransaction,
             // Nothing was applied, and some of the commands may succeed separately.
             Err(error) if is_pipeline && error.may_succeed_in_parts() => {
                 PutOutcome::NeedsTransaction
@@ -64,6 +65,7 @@ impl PutBatch {
             arguments.clear();
             arguments.extend(request.arguments());
 
+            // A command that can be a put has a function that reports each key that it stores.
             let for_each_put = request.spec?.options.puts?;
             for_each_put(&arguments, now_ms, &mut |name, value, ttl| {
                 batch.add(database, name, Mutation::Put { value: value.clone().into(), ttl })

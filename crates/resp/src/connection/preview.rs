@@ -61,6 +61,7 @@ impl ConnectionPreview {
                 let watched_keys = std::mem::take(&mut self.watched_keys);
                 RunNeeds { keys: block.keys + watched_keys, ..block }
             }
+            // `DISCARD` ends the block. `UNWATCH` gets here only outside a block.
             Some(Discard | Unwatch) => {
                 self.block = None;
                 RunNeeds::default()

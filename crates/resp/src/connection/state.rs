@@ -55,6 +55,7 @@ pub(crate) struct WatchedKeys {
     /// run without the check.
     pub(crate) has_failed: bool,
     pub(crate) reservation: Reservation,
+    /// Includes these keys in the node's statistics until it is dropped.
     pub(crate) counted: CountedWatches,
 }
 

@@ -39,6 +39,7 @@ pub(super) struct ReadSlice<'a> {
     pub(super) node: &'a RespNode,
     pub(super) client: &'a Arc<ClientSettings>,
     pub(super) operations: &'a [Operation],
+    /// Earlier failures of the store, which the affected operations return instead of running.
     pub(super) failures: &'a KnownFailures,
 }
 

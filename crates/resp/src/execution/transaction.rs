@@ -29,6 +29,7 @@ impl RespNode {
     ) -> TransactionOutcome {
         let transaction = plan.spec(caller, client.database);
         let is_pipeline = transaction.is_pipeline;
+        // This is false unless a test has switched on the deliberate bug `read-before-sync`.
         let replies_early = mutant::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);
 

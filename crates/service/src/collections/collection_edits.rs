@@ -72,7 +72,8 @@ impl Collection {
             return Ok(());
         }
 
-        // Each member has an index entry to delete, so this removal could never be committed.
+        // In a set, sorted set or hash, each element has an index entry to delete. A removal of
+        // this size could therefore never be committed.
         if has_members(self.kind) && range.end - range.start > TRANSACTION_ITEMS_MAX as u64 {
             return Err(ViewError::TooManyKeys);
         }
@@ -178,6 +179,7 @@ impl Collection {
             }
             HeadBody::Paged(head) => {
                 let key = &self.key;
+                // `leaves_max` only controls the read-ahead of scans.
                 let mut paged =
                     PagedElements { view, key, kind: self.kind, head: *head, leaves_max: 0 };
                 paged.splice(range, element)?;

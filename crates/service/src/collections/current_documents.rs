@@ -49,6 +49,7 @@ impl Service {
         retries: u32,
     ) -> Result<Option<Entry>, ServiceError> {
         if projection == Projection::Header {
+            // Even a header needs the stored value, because the head records the document's size.
             let entry = self.store.read(key, Projection::Full, consistency).await?;
             return Ok(entry.map(|entry| self.without_value(entry)));
         }

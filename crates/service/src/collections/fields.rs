@@ -28,6 +28,8 @@ impl Collection {
     #[must_use]
     pub const fn empty_with_field_ttls(key: Key, ttl: Option<Ttl>) -> Self {
         let mut hash = Self::empty(key, CollectionKind::Hash, ttl);
+        // A hash with field TTLs needs a *reminder*, which schedules the deletion of its expired
+        // fields. This state makes the next save write one.
         hash.head.reminder = ReminderState::Missing;
         hash
     }
@@ -183,7 +185,8 @@ impl Collection {
         match self.expiry_of(view, Some(sort_key))? {
             FieldExpiry::NoField => Ok(None),
             FieldExpiry::Never => self.paged(view, head).element_at(sort_key).map(Some),
-            // Unlike an insertion counter, this sort key can be shared by several fields.
+            // Only a field without a TTL is sure to have a unique sort key. This one must be
+            // searched among the fields that share its sort key.
             FieldExpiry::At(_) => {
                 let rank = self.rank_of_field(view, sort_key, field)?;
                 self.get(view, rank).map(Some)

@@ -66,6 +66,7 @@ pub(super) fn report_documents(
     batch: &WriteBatch,
     documents: Vec<(usize, Value)>,
 ) {
+    // Remove the outcomes of the parts, which follow the original items.
     applied.items.truncate(batch.items().len());
     for (index, document) in &documents {
         if let Some(header) = applied.items.get_mut(*index).and_then(|item| item.header.as_mut()) {
@@ -73,6 +74,7 @@ pub(super) fn report_documents(
         }
     }
 
+    // A replayed outcome contains only the results of increments.
     if !applied.replayed {
         applied.values.extend(documents);
     }

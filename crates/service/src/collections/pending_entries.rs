@@ -18,12 +18,16 @@ use super::{
 };
 use crate::{ViewError, limits::GROUP_RECORDS_MAX};
 
+/// The largest value of a row: the owner's 16-byte ID and two varints of up to 10 bytes each.
+const ROW_BYTES_MAX: usize = 36;
+
 /// An entry that has been delivered but not acknowledged.
 #[derive(Debug, Clone, Copy)]
 pub struct PendingEntry {
     pub id: u128,
     pub delivery_time: u64,
     pub deliveries: u64,
+    /// The ID of the consumer that owns the entry.
     owner: u128,
 }
 
@@ -85,7 +89,7 @@ impl StreamGroups<'_> {
         id: u128,
         (delivery_time, deliveries): (u64, u64),
     ) -> Result<(), ViewError> {
-        let mut value = Vec::with_capacity(36);
+        let mut value = Vec::with_capacity(ROW_BYTES_MAX);
         value.extend(consumer.id.to_be_bytes());
         value.put_varint(delivery_time);
         value.put_varint(deliveries);

@@ -128,8 +128,8 @@ impl OpenTable<'_, '_> {
     }
 
     fn splice(&mut self, ranks: Range<u64>, cell: Option<&[u8]>) -> Result<(), ViewError> {
-        // This marks the stream as changed, even if the splice only touches the root page in a
-        // record.
+        // `head` is called for its side effect of marking the stream as changed, which is needed
+        // even if the splice only touches the root page in a record.
         self.groups.head()?;
 
         let mut tree = self.tree();

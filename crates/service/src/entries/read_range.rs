@@ -55,8 +55,8 @@ impl Session<'_> {
         });
         let first_key = first_hash.map(|entry| entry.key.clone());
 
-        // `FieldTtlListing::Head` gives such a hash its head as the value whatever the projection,
-        // which the search above relies on. A listing of headers must not return those values.
+        // `FieldTtlListing::Head` returns the stored value (the *head*) of such a hash for any
+        // projection, which the search above relies on. A listing of headers must omit it.
         if scan.projection == Projection::Header {
             for entry in &mut read.page.entries {
                 entry.value = None;

@@ -22,6 +22,7 @@ impl TransactionBundle {
     pub(super) async fn read(&mut self) -> Result<Box<TransactionView>, ServiceError> {
         match std::mem::take(&mut self.source) {
             ReadSource::Store => {}
+            // The previous attempt only read, and its validation has already loaded the keys.
             ReadSource::Validation(view) => return Ok(view),
             ReadSource::Snapshot => {
                 let reads = declared_reads(&self.jobs);

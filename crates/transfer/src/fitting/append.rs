@@ -36,6 +36,8 @@ impl AppendTarget<'_> {
         let elements: Vec<&RawValue> = serde_json::from_str(array.get()).map_err(invalid)?;
         let is_divisible = elements.len() + options.groups.len() > 1;
         if !is_divisible {
+            // Neither future sends anything until `send_either` awaits it. That function chooses
+            // a form by size, and falls back to the other form if the server rejects the first.
             let as_json = self.send(array, options);
             let attached = self.send_attached(array, elements.first().copied(), options);
             return send_either(array.get().len(), as_json, attached).await;

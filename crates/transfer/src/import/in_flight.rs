@@ -14,7 +14,7 @@ pub(super) struct InFlightBatches {
     restores_metadata: bool,
     count: usize,
     large_count: usize,
-    /// Whether a restore request is in flight.
+    /// Whether a restore request is in flight. It is then the only batch in flight.
     has_restore: bool,
     key_hashes: HashSet<u64>,
 }

@@ -80,6 +80,7 @@ impl ImportOptions {
         let selection = KeySelection {
             pattern: self.pattern.clone(),
             prefix: self.rows.prefix().to_owned(),
+            // The source database that a `db<n>:` prefix moves, unless a Redis URL names another.
             moved_database: 0,
         };
 

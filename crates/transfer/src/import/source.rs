@@ -62,6 +62,7 @@ impl ImportSource {
         rows: RowOptions,
         mut batcher: Batcher,
     ) -> anyhow::Result<()> {
+        // Messages cite line numbers only for `DetectedFormat::Lines`, the one resumable format.
         if !self.is_resumable() {
             batcher.count_as_items();
         }

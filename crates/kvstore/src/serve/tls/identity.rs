@@ -100,6 +100,7 @@ impl TlsIdentity {
         let current = self.current.load();
         let is_unknown = match current.verdict_now().ok()? {
             ChainTrust::KnownCa => false,
+            // The chain leads only to a certificate that is bundled in its own file.
             // An operator who sets `--ca-file` expects the chain to lead to one of those CAs.
             ChainTrust::OwnFile => self.files.ca_file.is_some(),
             ChainTrust::Unverified | ChainTrust::UnknownAlgorithm => true,

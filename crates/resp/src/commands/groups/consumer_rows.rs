@@ -58,6 +58,7 @@ pub(super) fn consumer_details(
 
     Ok(Reply::map([
         ("name", Reply::Bulk(consumer.name.clone())),
+        // A polling consumer is recorded as seen in advance, so this time can be in the future.
         ("seen-time", consumer.seen_time.min(now(context)).into()),
         ("active-time", active_time),
         ("pel-count", consumer.pending_count().into()),

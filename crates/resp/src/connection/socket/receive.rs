@@ -46,7 +46,8 @@ impl RespSocket {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        // The input of a single read needs no reservation.
+        // `self.received` counts the input of this iteration, including any that is left from
+        // earlier ones. The input of a single read needs no reservation.
         if self.received > RECEIVE_BYTES {
             let needed = (self.received + RECEIVE_BYTES) as u64 * MEMORY_FACTOR;
             let is_reserved = self.reservation.resize(needed);

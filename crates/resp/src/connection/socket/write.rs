@@ -42,6 +42,8 @@ impl RespSocket {
             if let Poll::Ready(done) = self.poll_write(cx, &mut bytes) {
                 return Poll::Ready(done);
             }
+            // The backlog may only be as large as the unparsed input, so receiving more of a long
+            // pipeline can make room for `bytes`.
             let is_backlogged = self.read_ahead_until_backlogged(cx, bytes);
             if is_backlogged {
                 return Poll::Ready(Ok(()));

@@ -45,7 +45,8 @@ impl Caller {
     pub fn check_key(&self, permission: Permission, key: &Key) -> Result<(), ServiceError> {
         let name = key.as_str();
         if messages::is_reserved(name) || is_part(name) {
-            // The service itself builds some collections under a hidden key before they become visible.
+            // The service itself builds some collections under a hidden key, the *staged head*,
+            // before they become visible. `may_stage` is set only for the service's own callers.
             if self.may_stage && is_staged_head(name) {
                 return Ok(());
             }

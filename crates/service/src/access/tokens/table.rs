@@ -17,7 +17,8 @@ use crate::{
 
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TableState {
-    /// No read of the document has finished yet.
+    /// No read of the document has finished yet. This state counts as having no tokens, but the
+    /// server waits for the first read before it accepts requests.
     #[default]
     NotRead,
     /// All reads since startup have failed.

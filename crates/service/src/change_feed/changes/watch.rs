@@ -25,6 +25,8 @@ impl Session<'_> {
         let permit = if waits { Some(self.acquire_watcher_permit()?) } else { None };
         self.store.check_change_feed()?;
 
+        // `known` says which existing keys the client already has. The watcher lists the others, so
+        // `from_beginning` lists all keys, although the feed is read only from its current end.
         let known = if query.from_beginning { KnownKeys::None } else { KnownKeys::All };
         let cursor = match query.after.clone() {
             Some(cursor) => cursor,

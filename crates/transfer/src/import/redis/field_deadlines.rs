@@ -19,7 +19,8 @@ use super::{
 enum FieldTtlUse {
     /// Some hashes may have field TTLs.
     Possible,
-    /// INFO has counted no hashes with field TTLs, so the user need not be allowed to read them.
+    /// INFO has counted no hashes with field TTLs, so the import also works if the Redis user may
+    /// not run the command that reads them.
     NotReported,
     /// The server does not have the commands.
     Unsupported,
@@ -106,7 +107,7 @@ impl FieldDeadlines {
         Ok(())
     }
 
-    /// Accepts an error if the server is known to have no field TTLs.
+    /// Ignores an error unless the server may have field TTLs.
     fn tolerate(&self, error: &str) -> Result<(), String> {
         match self.usage {
             FieldTtlUse::NotReported | FieldTtlUse::Unsupported => Ok(()),
