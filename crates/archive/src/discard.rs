@@ -95,6 +95,7 @@ impl DiscardPlan {
         id: HistoryId,
     ) -> Result<Self, ArchiveError> {
         let location = archive.location();
+        // The most recently written history comes first.
         let histories = histories(&scan.objects);
         let others: Vec<_> = histories.iter().filter(|history| history.id() != id).collect();
 

@@ -161,6 +161,8 @@ impl<S: RestoreSink> Restore<'_, S> {
         &mut self,
         target: &RestoreEndRecord<'h>,
     ) -> Result<Option<RestorePlan<'h>>, ArchiveError> {
+        // The sink must receive the writes from this revision on as log records, so the restore
+        // must start from a snapshot that does not contain them.
         if let Some(first_replayed) = self.request.replays_from {
             self.obstacles.avoid_snapshots_from(first_replayed, target, self.archive.location())?;
         }

@@ -137,6 +137,8 @@ impl<E: Replica> Store for ClusterStore<E> {
     }
 
     async fn snapshot(&self) -> Result<Option<Arc<dyn StoreSnapshot>>, StoreError> {
+        // A snapshot only has to be as recent as the reads that have finished on this node, so it
+        // needs no read barrier.
         let now = self.prepare_read(Consistency::Stale).await?;
         self.member.reads.snapshot(now).await
     }

@@ -26,7 +26,7 @@ pub enum CollectionKind {
     /// Entries with fields, ordered by their IDs.
     #[serde(rename = "stream")]
     Stream,
-    /// A hash that is too large for one JSON object.
+    /// A hash that is too large for one JSON object, or that has field TTLs.
     #[serde(rename = "hash")]
     Hash,
 }

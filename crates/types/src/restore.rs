@@ -64,7 +64,8 @@ impl RestoreItem {
         if !numbers.contains(&header.version) || !numbers.contains(&header.revision.0) {
             return Err(MetadataError::Number);
         }
-        // `created_at` can be later than `updated_at`, because a store clock can move back.
+        // `created_at` can be later than `updated_at`, because a store clock is set back if it
+        // turns out to have been wrong.
         if header.created_at.min(header.updated_at) <= Timestamp::ZERO {
             return Err(MetadataError::Times);
         }
@@ -205,8 +206,8 @@ pub fn evaluate_restore<'a>(
         return RestoreEvaluation { outcome: RestoreOutcome::Occupied(occupied), ..unchanged };
     }
 
-    // An entry from the far future would advance the store clock permanently, because that clock
-    // never moves back.
+    // An entry from the far future would pull the store clock forward, because the batch raises the
+    // store's timestamp to that of its newest entry.
     let latest_allowed = stamp.max(proposed.plus_seconds(CLOCK_JUMP_SECONDS_MAX));
     let ahead = written_after(batch, latest_allowed);
     if !ahead.is_empty() {

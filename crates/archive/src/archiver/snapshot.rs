@@ -39,6 +39,7 @@ pub(super) async fn take_snapshot(
         }
     };
 
+    // The *claim* is an object that lists the newly uploaded files until the manifest is written.
     let UploadedSnapshot { snapshot, manifest, claim } =
         upload_files_unless_disk_is_low(context, store, stored, cancel).await?;
     unless_canceled(cancel, wait_for_log(context, &snapshot, at_start.gaps)).await?;

@@ -65,7 +65,8 @@ impl<E: Replica> LocalMember<E> {
 
         let mut last_logged = String::new();
         while !self.has_other_voters() {
-            if self.local_writer().is_some() {
+            let is_serving_leader = self.local_writer().is_some();
+            if is_serving_leader {
                 let result = self.try_add_configured_nodes().await;
                 self.log_add_attempt(result, &mut last_logged);
             }

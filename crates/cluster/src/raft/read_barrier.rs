@@ -30,6 +30,7 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) async fn wait_for_read_barrier(&self) -> Result<(), StoreError> {
         self.check_available()?;
 
+        // A mutant is a deliberate bug that a test enables.
         let has_passed_barrier = mutant::is_enabled("reads-without-a-barrier")
             || tokio::select! {
                 biased;
@@ -80,6 +81,7 @@ impl<E: Replica> LocalMember<E> {
             self.read_rounds.committed.store(committed, Ordering::Relaxed);
             let is_applied = applied.wait_for(|applied| *applied >= committed).await.is_ok();
             if is_applied {
+                // This also waits until the next read arrives, for at most `POLL_INTERVAL`.
                 self.read_rounds.finish(round, POLL_INTERVAL).await;
             }
         }

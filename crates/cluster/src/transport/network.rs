@@ -106,6 +106,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         let body = messages::encode_append(&request, log_ends.get(self.id));
 
         let is_heartbeat = request.entries.is_empty();
+        // A mutant is a deliberate bug that a test enables.
         let reply = if is_heartbeat || mutant::is_enabled("appends-within-a-heartbeat") {
             self.call(APPEND, body).await?
         } else {

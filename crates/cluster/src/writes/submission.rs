@@ -44,8 +44,10 @@ impl Submission<'_> {
         self.is_idempotent && matches!(error, StoreError::Unknown(_))
     }
 
-    /// Returns whether `leader` can log a receipt for the request.
+    /// Returns whether `leader` can log a *receipt* for the request, which is a copy of its reply
+    /// in the Raft log.
     pub(super) fn supports_receipt(&self, leader: &PeerConnection) -> bool {
+        // A mutant is a deliberate bug that a test enables.
         self.kind != RESTORE
             && leader.peer.version >= RECEIPTS_VERSION
             && !mutant::is_enabled("retries-blindly")

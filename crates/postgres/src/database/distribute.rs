@@ -108,6 +108,7 @@ async fn shard_table(client: &Client) -> Result<DistributeOutcome, Error> {
         return Ok(DistributeOutcome::AlreadySharded);
     }
 
+    // A sharded table has no change feed, so drop its triggers first.
     let sql = format!("{SET_VACUUM_LOCK_TIMEOUT}; {DISABLE_CHANGE_FEED}; {DISTRIBUTE}");
     client.batch_execute(&sql).await?;
     Ok(DistributeOutcome::Sharded)

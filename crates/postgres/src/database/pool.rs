@@ -155,9 +155,10 @@ impl ConnectionPool {
         &self.state().availability
     }
 
-    /// Records whether a transaction was able to write. If it was not, the server is either a
-    /// read-only primary or a standby. The connections are then reopened, because a new connection
-    /// checks the server's role and skips standbys.
+    /// Records that a transaction was able to write, or reopens the connections if it was not. The
+    /// server is then either a read-only primary or a standby. A new connection tells them apart:
+    /// it skips a standby, and records that a primary is read-only. Once that is recorded, the
+    /// connections are not reopened again.
     pub(super) fn record_writable(&self, is_writable: bool) {
         if is_writable {
             self.availability().record_writable(true);

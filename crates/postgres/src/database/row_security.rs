@@ -38,6 +38,8 @@ pub(super) enum RowAccess {
 
 impl RowAccess {
     pub(super) async fn check(client: &Client, schema: &SchemaQualifier) -> Result<Self, Error> {
+        // Each row describes a restriction that applies to the role, and says whether it hides
+        // rows.
         let sql = schema.qualify(include_str!("sql/row_security.sql"));
         let rows = client.query_typed(&sql, &[]).await?;
         if rows.is_empty() {

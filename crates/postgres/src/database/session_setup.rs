@@ -104,7 +104,8 @@ impl SessionSetup {
         // the tables.
         let can_detect_policies = self.pooling == PoolingMode::Session || !is_distributed;
         let notices_hidden_rows = policies == RolePolicies::None && can_detect_policies;
-        let statements = self.statements(client, notices_hidden_rows).await?;
+        let has_guards = notices_hidden_rows;
+        let statements = self.statements(client, has_guards).await?;
 
         let mut begin = BeginStatements::new(self.pooling);
         if is_distributed {

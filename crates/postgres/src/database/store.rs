@@ -259,6 +259,8 @@ impl Store for PostgresStore {
             }
         };
 
+        // Report the writes of other nodes too. This is the last revision that any node had
+        // allocated when this node last checked.
         let last_allocated = Revision(self.shared.last_allocated.load(Ordering::Acquire));
         StoreStatus {
             backend: "postgres",

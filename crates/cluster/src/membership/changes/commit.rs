@@ -68,7 +68,8 @@ impl<E: Replica> LocalMember<E> {
     /// step.
     pub(crate) async fn finish_change(&self) {
         let Ok(_guard) = self.changing_voters.try_lock() else { return };
-        if self.local_writer().is_none() {
+        let is_serving_leader = self.local_writer().is_some();
+        if !is_serving_leader {
             return;
         }
 

@@ -14,6 +14,7 @@ impl RaftLog {
     /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
     pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
         let contents = self.contents();
+        // A mutant is a deliberate bug that a test enables.
         let start = if mutant::is_enabled("starts-with-a-hole") {
             range.start.max(contents.first())
         } else {

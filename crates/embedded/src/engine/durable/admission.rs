@@ -25,6 +25,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     pub(super) fn space_budget(&self, group: &[WriteProposal]) -> Option<SpaceBudget> {
         let floor_bytes = self.space.floor_bytes();
         let threshold_bytes = threshold_bytes(floor_bytes, self.storage.working_bytes());
+        // In a cluster, the group must also fit on the other nodes that a commit needs.
         let replica_free_bytes = self.log.replica_free_bytes();
         let estimated_free_bytes = self.space.free_bytes().min(replica_free_bytes);
 

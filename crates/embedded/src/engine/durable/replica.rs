@@ -155,8 +155,8 @@ impl<T: StorageEngine> Replica for DurableEngine<T> {
         directory.switch_to(&new_path).map_err(|error| EngineError::Write(error.to_string()))?;
 
         // `inherited_revision` is the highest revision that an earlier generation may have had, so
-        // a read at a later revision is known to come from the new generation. That conclusion is
-        // valid only if the limit covers every revision that the old database has served.
+        // a read at a later revision is known to come from the new generation. It starts at the
+        // snapshot's revision, and must also cover every revision that the old database has served.
         let mut new =
             DatabaseGeneration::new(storage, new_path, tip, Arc::clone(&old.log), context);
         new.inherited_revision = new.inherited_revision.max(old.position().revision);

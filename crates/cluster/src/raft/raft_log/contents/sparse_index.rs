@@ -42,6 +42,7 @@ impl SparseIndex {
                 return;
             }
             Some(_) => {}
+            // This is the first indexed record, so no read can start before it.
             None => self.mark_deletable_before(location),
         }
         self.locations.insert(first, location);
