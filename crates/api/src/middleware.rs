@@ -152,6 +152,7 @@ fn no_route_problem(no_route: NoRoute, request: &Request) -> ApiProblem {
 
 /// Returns whether the middleware reports a request to the slow log if it is slow.
 fn belongs_in_slow_log(operation: Operation, uri: &Uri) -> bool {
+    // Only reads and writes, which are the operations that an overload can shed, are logged.
     // Redis commands and the calls of a list are logged under their own names. Usage scans are slow
     // by design, and would displace the requests of applications.
     operation.can_be_shed()

@@ -62,6 +62,8 @@ impl PageValue<'_> {
 
         if let Some(value) = value {
             out.extend_from_slice(b",\"value\":");
+            // The split includes the whitespace around the value, which is part of the stored
+            // bytes.
             let text =
                 split_around_value(self.page, value).map_or(value.get(), |split| split.value);
             out.extend_from_slice(ndjson_value(text).as_bytes());

@@ -116,7 +116,8 @@ pub(crate) const PREFETCHED_PART_BYTES_MAX: u64 = 16 << 10;
 pub(crate) const PART_CACHE_BYTES_MAX: usize = 4 << 20;
 /// The number of decoded and validated tree pages that a view caches.
 pub(crate) const CHECKED_PAGES_MAX: usize = 112;
-/// The number of inline heads for which a view caches the offsets of the elements.
+/// The number of *split* heads in a view, which are inline heads for which it caches the offsets of
+/// the elements.
 pub(crate) const SPLIT_HEADS_MAX: usize = 16;
 /// For an inline head with fewer elements, finding the offsets again is cheaper than caching them.
 pub(crate) const SPLIT_HEAD_ELEMENTS_MIN: usize = 8;

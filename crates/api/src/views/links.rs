@@ -114,6 +114,7 @@ fn validate_path(path: &str, errors: &mut ValidationErrors) {
     }
 
     let Some((_, query)) = path.split_once('?') else { return };
+    // Both constants end with `=`, so they match only whole parameter names.
     let has_reserved_parameter = query
         .split('&')
         .any(|parameter| parameter.starts_with(SIGNATURE) || parameter.starts_with(FILENAME));

@@ -61,6 +61,7 @@ pub(crate) async fn read_many(
     let received = body::receive(api, &parts.headers, body, limit).await?;
     let keys = parse_keys(&received.bytes)?;
     drop(received);
+    // The slow log names the request by its first key.
     api.set_body_key(keys.first());
 
     let result = if needs_snapshot {
@@ -82,6 +83,7 @@ fn results_response(result: ReadManyResult) -> Response {
 
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::set_applied_revision(response.headers_mut(), applied);
+    // HTTP caches do not know the TTL, so they could serve an entry after it has expired.
     if expires {
         headers::no_store(response.headers_mut());
     }

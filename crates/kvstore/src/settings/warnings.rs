@@ -23,6 +23,7 @@ impl ServerSettings {
 
         warnings.extend(self.redis_listen_warning());
         warnings.extend(self.cache_warning().map(str::to_owned));
+        // The field `cache` is the obsolete cache mode, which is unrelated to the method `cache`.
         if self.cache.is_some() {
             warnings.push(
                 "ignoring the cache mode setting because only one mode exists, which earlier \

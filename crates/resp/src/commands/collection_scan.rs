@@ -35,7 +35,8 @@ pub(super) fn scan(
 
     let mut replies = Vec::new();
     for element in elements {
-        if is_hash && collection.hides(context.view, &element)? {
+        let is_expired_field = is_hash && collection.hides(context.view, &element)?;
+        if is_expired_field {
             continue;
         }
 

@@ -55,6 +55,7 @@ fn collection_value(
 ) -> CommandResult {
     let value = hash.field(context.view, field)?;
     context.charge(size_of::<Reply>() + value.as_ref().map_or(0, Bytes::len))?;
+    // `detached` copies the value, so that the reply does not keep a whole page in memory.
     Ok(value.map(detached).into())
 }
 

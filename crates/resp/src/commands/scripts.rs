@@ -146,6 +146,7 @@ pub(super) fn find(
     }
 
     context.check_deadline()?;
+    // Only the nodes that have the script respond, each with its source.
     let sources = context.view.broadcast(|| peer_message::encode(FIND_SCRIPT, sha.as_bytes()))?;
     let missing = CommandError::text("NOSCRIPT No matching script. Please use EVAL.");
     load(context, sources.first().ok_or(missing)?)

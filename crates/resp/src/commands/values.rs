@@ -18,7 +18,8 @@ pub(super) fn type_name(content: &TransactionValue) -> &'static str {
     }
 }
 
-/// Reads a string that a command is about to edit. Fails with `WRONGTYPE` for any other type.
+/// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash, which [`read_text`]
+/// accepts.
 pub(super) fn read_string(
     context: &mut CommandContext<'_>,
     key: &Key,

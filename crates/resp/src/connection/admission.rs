@@ -80,6 +80,7 @@ impl RespConnection<'_> {
         }
 
         let node = self.node;
+        // `metered` is the number of the run's commands that count toward the rate limit.
         let (session, admitted) = match node.service.enter_run(&caller, run.metered, run.demand()) {
             Ok(admission) => admission,
             Err(error) => return Ok(RunOutcome::Rejected(error.into())),

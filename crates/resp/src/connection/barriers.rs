@@ -48,7 +48,8 @@ pub(crate) struct Barrier {
 impl Barriers {
     /// Adds a barrier. It opens once the mailbox has the messages that this node has committed, and
     /// all those for which `PUBLISH` has counted the ending subscriptions. If the store is
-    /// unreachable, it opens without them.
+    /// unreachable, it opens without them. If they take longer than `DELIVERY_WAIT_MAX`, it also
+    /// opens, but the mailbox fails because of the missed messages.
     pub(crate) fn add(
         &mut self,
         node: Arc<RespNode>,

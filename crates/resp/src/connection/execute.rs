@@ -43,6 +43,7 @@ impl RespConnection<'_> {
 
         loop {
             let stream = &self.socket.stream;
+            // `_meter` keeps the memory of the results reserved while they are sent.
             let CommandResults { results, meter: _meter } =
                 executor.next(&|| stream.is_closed_by_peer()).await.unwrap_or_default();
             let is_executor_finished = results.is_empty();
@@ -70,7 +71,8 @@ impl RespConnection<'_> {
             executor.client = Arc::clone(&self.client);
 
             let _paused = session.pause();
-            // Writing to a disconnected client fails, which stops the rest of its reads.
+            // A client that has closed only its sending side may still expect replies. The flush
+            // fails if the client is really gone, which stops the rest of its reads.
             if executor.only_reads_remain() && self.socket.stream.is_closed_by_peer() {
                 self.socket.flush().await?;
             }

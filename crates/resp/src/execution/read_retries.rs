@@ -14,7 +14,9 @@ use crate::{
 };
 
 impl Executor<'_> {
-    /// Handles an error that has prevented all of the operations from running.
+    /// Handles an error that has prevented all of the operations from running. `failures` holds the
+    /// errors of earlier attempts. An operation that one of them affects gets that error instead of
+    /// running.
     pub(super) fn recover_from_failed_read(
         &mut self,
         operations: Operations,

@@ -30,7 +30,9 @@ use crate::{
 };
 
 impl Executor<'_> {
-    /// Runs the first slice of the operations, and schedules the others.
+    /// Runs the first slice of the operations, and schedules the others. `failures` holds the
+    /// errors of earlier attempts. An operation that one of them affects gets that error instead of
+    /// running.
     pub(super) async fn read(
         &mut self,
         operations: Operations,

@@ -58,6 +58,7 @@ impl CommandContext<'_> {
     fn claim_node(&mut self, spec: &CommandSpec) -> Result<(), CommandError> {
         match self.state.origin {
             CommandOrigin::Client => self.state.uses_node = true,
+            // A transaction that has conflicted on its follower may publish on the leader.
             CommandOrigin::FollowerAfterConflict if spec.has(CommandFlag::Publishes) => {}
             CommandOrigin::Follower | CommandOrigin::FollowerAfterConflict => {
                 self.state.needs_origin = true;

@@ -146,6 +146,7 @@ impl Session<'_> {
                 Item { key: Key::of_access_document(), mutation, condition: Some(condition) };
             let batch = Arc::new(WriteBatch::one(item, None));
 
+            // The lock keeps a concurrent reload from overwriting the cache with older tokens.
             let _guard = self.token_cache().update_lock.lock().await;
             if let BatchWriteOutcome::Applied(_) = self.write(&batch, class).await? {
                 self.token_cache().update(&document, self.now());

@@ -149,7 +149,8 @@ impl Service {
 }
 
 /// Returns the start time of the newest complete backup. Backups dated in the future, which were
-/// created while the clock was ahead, are ignored.
+/// created while the clock was ahead, are ignored. Also removes the leftovers of interrupted
+/// backups, and warns about backups of other stores.
 async fn last_backup_before(backups: &BackupCollection, now: Timestamp) -> Option<Timestamp> {
     let backups = backups.clone();
     let read = on_background_thread(move || {

@@ -55,6 +55,7 @@ pub(crate) fn for_watcher(mut event: ChangeEvent, prefix: &str) -> Option<Change
     }
 
     let channel = Channel::from_key(key)?;
+    // The permission key is `pubsub:<channel>:`, with which every message of the channel starts.
     let covers_channel =
         prefix.starts_with(PREFIX) && channel.permission_key().as_str().starts_with(prefix);
     if !covers_channel {

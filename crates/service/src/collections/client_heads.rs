@@ -53,13 +53,15 @@ pub(crate) fn check_inline_head(kind: CollectionKind, bytes: &[u8]) -> Result<()
     checked.map_err(String::from)
 }
 
-/// Decodes an inline head in any layout. Returns its elements and its highest sort key.
+/// Decodes an inline head in any layout. Returns its elements and the head's `last_key`, which is a
+/// stream's last ID, a set's insertion counter, or else 0.
 pub(super) fn parse_inline(
     kind: CollectionKind,
     bytes: &[u8],
 ) -> Result<(Vec<Element>, u128), String> {
     let json = std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8")?;
     let head: InlineJson<'_> = serde_json::from_str(json).map_err(|e| e.to_string())?;
+    // Serde would also accept the fields as a JSON array, so check for the opening brace.
     if head.length != head.elements.len() || !json.trim_start().starts_with('{') {
         return Err("it must be an object whose length is the number of its elements".into());
     }

@@ -5,8 +5,9 @@
 //! *owner record* contains the key of that head.
 //!
 //! Each round lists the owner records, checks their heads (`dead_trees.rs`) and deletes the dead
-//! trees (`tree_deletion.rs`). To limit its load, the collector sleeps for as long as it has
-//! worked. It has no fixed rate limit, because a fast writer could create garbage at a higher rate.
+//! trees (`tree_deletion.rs`). To limit its load, the collector pauses after each page of checks,
+//! and after each batch of deletions, for as long as that step took. It has no fixed rate limit,
+//! because a fast writer could create garbage at a higher rate.
 
 use futures_util::{StreamExt as _, stream};
 use kvstore_types::{Consistency, Entry, RangeQuery};
@@ -75,6 +76,7 @@ impl Service {
             let started = Instant::now();
             let page = self.store.read_range(&query, Consistency::Linearizable).await?.value;
             let dead = self.find_dead_trees(page.entries, &mut round).await;
+            // The deletions make their own pauses, so they are not timed here.
             let pause = started.elapsed();
 
             self.delete_trees(dead, &mut round).await;

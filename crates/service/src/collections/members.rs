@@ -39,6 +39,7 @@ impl Collection {
     ) -> Result<bool, ViewError> {
         let is_new = self.sort_key_of(view, &member)?.is_none();
         if is_new {
+            // `last_key` is the set's insertion counter, so the new member sorts last.
             self.insert(view, self.len(), Element::new(self.head.last_key + 1, member))?;
         }
         Ok(is_new)

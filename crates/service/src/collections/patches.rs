@@ -66,8 +66,9 @@ impl Service {
                 return Err(RejectionReason::Contention.into());
             }
 
-            // Local locks do not stop the clients of other nodes from changing the hash. A follower
-            // gets here only if its leader has declined the merge, as older versions do.
+            // Local locks do not stop the clients of other nodes from changing the hash. On a
+            // follower, the next attempt therefore takes the leader's locks too. A follower merges
+            // by itself only if its leader has declined the merge, as older versions do.
             lock_scope = LockScope::ThisNodeAndLeader;
             outcome = self.write(batch, class).await?;
         }

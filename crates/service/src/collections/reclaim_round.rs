@@ -97,6 +97,7 @@ impl Service {
             return Vec::new();
         }
 
+        // The hash may be *staged*, which means hidden while a client builds it with many appends.
         let caller = Arc::new(Caller::root().with_staging());
         stream::iter(reminders)
             .map(|reminder| self.handle_reminder(Arc::clone(&caller), reminder))

@@ -71,7 +71,8 @@ impl Session<'_> {
         }
 
         // A forwarded request does not include its caller, so the variant tells the leader about
-        // the `reserve` permission. The leader otherwise treats all variants alike.
+        // the `reserve` permission. Consumer groups have their own variant so that an older leader,
+        // which would ignore them, declines the request.
         let variant = if self.caller.may_use_reserve(key.as_str()) {
             CollectionRequest::AppendWithReserve
         } else if append.groups.is_empty() {

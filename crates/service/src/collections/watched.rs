@@ -68,7 +68,8 @@ impl WatchedDocuments {
                 HashRead::Document(document) => page.push_hash(document),
                 HashRead::ChangedAgain => page.changed_again.push(head.key),
                 HashRead::PageFull if query.limit > 1 => return Ok(AssembledPage::TooLarge),
-                // A batch is never split across pages, so a hash that does not fit keeps its head.
+                // The limit cannot be lowered further and a batch is never split across pages, so a
+                // hash that does not fit keeps its head, like an unreadable one.
                 HashRead::PageFull | HashRead::Unreadable => page.push_hash(head),
             }
         }

@@ -73,6 +73,8 @@ impl Session<'_> {
             }
         }
 
+        // Loading a key has already made a cluster node catch up as far as `consistency` requires,
+        // so reads of further keys do not have to wait for that again.
         view.allow_undeclared_reads(ReadBarrier::after_reading(keys.len()));
         Ok(())
     }

@@ -2,7 +2,8 @@
 //!
 //! A *job* is one transaction, and a *bundle* is a list of jobs that share one commit. When a
 //! bundle unlocks its keys, it *releases* the jobs that have waited for them, which form the next
-//! bundles.
+//! bundles. Its *handover* to them can include the pages of collections that it has committed, and
+//! a *hold*, which makes the store postpone its next commit until they have their batches.
 
 use std::{
     sync::Arc,

@@ -94,6 +94,7 @@ impl CollectionEncoder {
         lines: &mut Vec<u8>,
     ) -> anyhow::Result<()> {
         let line = AppendLine {
+            // This field is never serialized. `end_line` marks an oversized line.
             _large: false,
             key: self.key.as_str().to_owned(),
             redis_name: self.redis_name.clone(),

@@ -30,6 +30,8 @@ pub async fn send_items(
         return request.send(client, items).await;
     }
 
+    // Neither future sends anything until it is awaited. `send_either` awaits the one that suits
+    // the size, and the other one only if the server cannot accept that form.
     let as_json = request.send(client, items);
     let attached = async {
         let with_attachment = attach_value(items);

@@ -48,6 +48,8 @@ impl RowSource {
         Ok(JsonItem { json: item_json(&key, &self.document(row)), warning: key_warning(&key) })
     }
 
+    /// Returns the row without its key field, unless that field is kept. For a nested key, the
+    /// whole top-level field that contains it is removed.
     fn document(&self, row: &str) -> String {
         let row = json::on_one_line(row);
         if self.keeps_key_field {

@@ -58,7 +58,7 @@ impl StartingPoint {
         }
     }
 
-    /// Continues without a state file if it cannot be written.
+    /// Saves the state, and continues without a state file if that fails.
     pub(super) fn drop_unwritable_file(&mut self, messages: &dyn MessageSink) {
         if let Some(file) = &self.file
             && let Err(error) = self.state.save(file)

@@ -67,7 +67,7 @@ impl TransactionView {
         Ok(slot.change.is_unchanged() && revision_of(slot.entry()) == revision)
     }
 
-    /// Stores a value.
+    /// Stores a value, after checking its size and reserving memory for it.
     pub fn put(&mut self, key: &Key, content: TransactionValue) -> Result<(), ViewError> {
         self.caller.check_key(Permission::Write, key)?;
         let bytes = self.admit(content.bytes)?;

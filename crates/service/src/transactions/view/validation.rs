@@ -36,6 +36,8 @@ impl TransactionView {
     }
 
     async fn are_heads_unchanged(&mut self) -> Result<bool, ServiceError> {
+        // A key is *torn* if it changed between the reads of its header and its value. `incomplete`
+        // names a collection of which the view has seen only part of a commit.
         let has_seen_change = !self.torn.is_empty() || self.parts.incomplete.get().is_some();
         if has_seen_change {
             return Ok(false);

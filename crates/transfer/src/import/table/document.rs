@@ -68,6 +68,8 @@ fn field_json(
         return field::from_cell(cell, hint, &layout.numbers);
     }
 
+    // In a file that is not from `export --columns`, a cell is a string unless `--numbers` names
+    // its column.
     let json = if !column.has_numbers {
         json::string(cell)
     } else if cell.trim().is_empty() {
