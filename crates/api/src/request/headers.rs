@@ -90,6 +90,7 @@ pub(crate) fn expect_json(headers: &HeaderMap) -> Result<(), ApiProblem> {
     let is_accepted = match body_type(headers)? {
         // curl sends the form type by default.
         BodyType::Json | BodyType::Form => true,
+        // A missing header is accepted, but an explicit `application/octet-stream` is not.
         BodyType::Bytes => !headers.contains_key(header::CONTENT_TYPE),
         other @ BodyType::Other(_) => other.ends_with("+json"),
     };

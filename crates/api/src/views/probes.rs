@@ -93,6 +93,7 @@ pub(crate) async fn leads(api: &RequestContext<'_>, _: Request) -> Result<Respon
             // not a leader.
             let role =
                 cluster.nodes.first().map_or(MemberRole::Learner, |this_node| this_node.role);
+            // `leader` returns `None` unless a majority of the voters is reachable.
             let has_quorum = cluster.leader().is_some();
             (role, role == MemberRole::Leader && has_quorum)
         }

@@ -60,8 +60,8 @@ pub(super) fn increment(
 
     // `Bytes::from_owner` allocates once, while `Bytes` from a `Vec` can allocate again when
     // cloned.
-    let digits = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
-    let bytes = Bytes::from_owner(digits);
+    let sum_text = SmallVec::<[u8; 20]>::from_slice(itoa::Buffer::new().format(sum).as_bytes());
+    let bytes = Bytes::from_owner(sum_text);
     context.view.put(&key, TransactionValue { bytes, ..current })?;
     Ok(Reply::Integer(sum))
 }

@@ -11,7 +11,8 @@
 //! - `needs` and `only_removes` replace the data to read and a flag, depending on the arguments.
 //! - `puts` and `patch` express a write in a form that does not require reading the key first.
 //! - `steps` estimates extra work, and `is_slow` marks a read that can take as long as a listing.
-//! - `member` is the index of the first argument that is usually a member of the collection.
+//! - `member` is the index of the first argument that is usually a member of the collection, and
+//!   what to prefetch for it. `MemberUse::Edit` adds the member's leaf, so `ZRANK` uses it too.
 //! - `waits` returns the kind of collection that a blocking command waits for, and its timeout.
 //! - `action` names what the connection itself does for the command, such as starting a `MULTI`.
 //! - `with_source` names the command that takes a script's source instead of its digest.

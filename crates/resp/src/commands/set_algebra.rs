@@ -1,7 +1,7 @@
 //! Unions, intersections and differences of sets.
 //!
-//! A member is copied with `detached` before it goes into a reply, so that the reply does not keep
-//! the whole page that stores the member in memory.
+//! `detached` copies a member, so that a reply with only a few members of a page does not keep that
+//! whole page in memory.
 
 use std::{collections::HashSet, ops::ControlFlow};
 

@@ -104,6 +104,7 @@ pub(super) fn zremrange(
 
     update(context, name, SortedSet, |context, set| {
         let range = bounds.ranks(context, set, Forward)?;
+        // If the range needs several batches, this removes only its highest ranks.
         let removed = remove_range(context, set, range.clone(), Reverse)?;
 
         // A large removal runs this handler once for each batch.

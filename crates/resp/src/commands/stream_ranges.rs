@@ -61,6 +61,7 @@ pub(super) fn xrange(
         return Ok(Reply::NullArray);
     }
 
+    // If `start` is after `end`, the range may be inverted, which `take` treats as empty.
     let range = stream.rank_of(context.view, start)?..stream.rank_after(context.view, end)?;
     entries(context, &stream, take(range, count, direction), direction).map(Reply::Array)
 }

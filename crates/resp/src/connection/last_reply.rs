@@ -19,7 +19,8 @@ use crate::{
 
 impl RespConnection<'_> {
     /// Returns whether the connection is closed instead of getting `error` from a node that cannot
-    /// serve. Workers exit on such an error, but reconnect after a close.
+    /// serve. Workers exit on such an error, but reconnect after a close. Even if it returns
+    /// `false`, this may mark the error to be withheld.
     #[cold]
     pub(crate) fn closes_instead_of(&mut self, error: &CommandError) -> bool {
         let is_node_failure = error.may_succeed_elsewhere()

@@ -45,7 +45,8 @@ impl RespConnection<'_> {
         self.subscriptions.as_ref().map(|subscriptions| Arc::clone(&subscriptions.mailbox))
     }
 
-    /// Keeps the next replies from overtaking the messages that have been published so far.
+    /// Keeps the next replies from overtaking the messages that have been published so far. The
+    /// subscriptions in `ending` are removed when this barrier is passed.
     pub(crate) fn add_barrier(&mut self, ending: Vec<Arc<Subscription>>) {
         if let Some(Subscriptions { mailbox, barriers, .. }) = self.subscriptions.as_deref_mut() {
             barriers.add(Arc::clone(self.node), Arc::clone(mailbox), ending);

@@ -18,7 +18,8 @@ use kvstore_net::{ConnectionCloser, DropReason};
 use crate::{connection::state::RespConnection, limits::RELEASE_TIMEOUT};
 
 impl RespConnection<'_> {
-    /// Returns whether the connection must close before it runs further commands.
+    /// Returns whether the connection must close before it runs further commands. The first call
+    /// that finds the node draining or unable to serve starts the `RELEASE_TIMEOUT`.
     pub(crate) fn must_close(&mut self, closer: &ConnectionCloser) -> bool {
         if !closer.is_draining() && !self.rejects_commands() {
             return false;

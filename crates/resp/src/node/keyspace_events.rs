@@ -63,7 +63,8 @@ impl Channels {
     }
 }
 
-/// Returns the name of an event, and the flags of `notify-keyspace-events` that can enable it.
+/// Returns the name of an event, and the flags of `notify-keyspace-events` that can enable it. A
+/// change does not record its command, so every put is a `set` event, even for a collection.
 fn name_and_classes(event: &ChangeEvent) -> (&'static str, &'static str) {
     match event {
         ChangeEvent::Deleted { .. } => ("del", "g"),

@@ -70,6 +70,7 @@ pub(super) fn add_element(
             collection.set_field(view, field, value, ttl).map(drop)
         }
         CollectionKind::Stream => add_stream_entry(view, collection, element),
+        // The only remaining kind is a list.
         _ => match list_end {
             ListEnd::Front => collection.insert(view, 0, element),
             ListEnd::Back => collection.insert(view, collection.len(), element),
@@ -77,7 +78,8 @@ pub(super) fn add_element(
     }
 }
 
-/// Adds an entry to the end of a stream. An entry whose ID is 0 gets the next ID.
+/// Adds an entry to the end of a stream. The ID `*` is decoded as the sort key 0, and such an entry
+/// gets the next ID.
 fn add_stream_entry(
     view: &mut TransactionView,
     stream: &mut Collection,

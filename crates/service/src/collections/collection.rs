@@ -68,7 +68,8 @@ impl Collection {
         view.caller().check_key(Permission::Write, &key)?;
         let collection = Self::open(view, key, kind)?;
 
-        // The key ends with its last field, so a new field must not inherit the key's TTL.
+        // A hash whose fields have all expired counts as missing. Its key is deleted, so that a new
+        // field does not inherit the key's TTL.
         if collection.has_only_expired_fields(view)? {
             view.delete(&collection.key)?;
             return Ok(Self::empty_with_field_ttls(collection.key, None));

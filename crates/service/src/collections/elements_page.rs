@@ -53,7 +53,7 @@ pub struct ElementsPage {
     pub next: Option<String>,
     /// The cursor of the first page of a stream's consumer groups, if it has had any.
     pub groups_cursor: Option<String>,
-    /// Such a page has these records instead of elements.
+    /// A page of consumer groups has these records instead of elements.
     pub groups: Vec<GroupRecord>,
 }
 

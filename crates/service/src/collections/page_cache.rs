@@ -92,6 +92,7 @@ impl TransactionView {
                 *cached = page;
                 key.clone()
             }
+            // The page is deleted or is not cached. A write never adds a page to the cache.
             _ => {
                 self.parts.pages.remove(&(tree, number));
                 tree.part_key(number)

@@ -47,7 +47,8 @@ pub(super) fn patch_hash(
 ) -> Result<PatchOutcome, ViewError> {
     let hash = Collection::open(view, key, CollectionKind::Hash)?;
     if hash.has_only_expired_fields(view)? {
-        // The key has ended with its last field, so new fields must not inherit its TTL.
+        // A hash whose fields have all expired counts as missing, so that new fields do not inherit
+        // the key's TTL.
         return Ok(PatchOutcome::Rejected(PatchError::Absent));
     }
 
@@ -115,7 +116,9 @@ fn json_value(json: Bytes) -> Result<Value, ServiceError> {
     Value::new(json, Some(MediaType::json())).map_err(|_| ServiceError::unexpected_outcome())
 }
 
-/// Returns the fields of a merge patch, if a paged hash would show the same JSON for them.
+/// Returns the fields of a merge patch that only sets strings or removes fields (`None`). Returns
+/// `None` for any other patch, for a very large one, and if a paged hash would not return one of
+/// the strings exactly.
 fn string_fields(patch: &Patch) -> Option<Vec<(Bytes, Option<Bytes>)>> {
     let Edit::Merge(json) = &patch.edit else { return None };
     // Each field has at least two quotes. This bounds the memory of the parsed patch.

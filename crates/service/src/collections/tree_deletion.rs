@@ -26,13 +26,14 @@ pub(super) const DELETED_PARTS: &str = "kvstore_collector_deleted_parts_total";
 #[derive(PartialEq, Eq)]
 enum Deletion {
     Done,
-    /// The owner record has changed, so the tree may be in use and nothing was deleted.
+    /// The owner record has changed, so the tree may be in use and the batch was not applied.
     OwnerChanged,
 }
 
 impl Service {
     /// Deletes the parts of a tree and then its owner record, unless that record has changed.
     pub(super) async fn delete_tree(&self, owner: Entry) -> Result<(), ServiceError> {
+        // A mutant is a deliberate bug that a test enables.
         let condition = if kvstore_storage::mutant::is_enabled("collector-ignores-renames") {
             None
         } else {

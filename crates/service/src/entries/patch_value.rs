@@ -64,6 +64,7 @@ impl Session<'_> {
             BatchWriteOutcome::Applied(mut applied) => {
                 let StoredItem { header, created } = StoredItem::of(&applied)?;
                 let value = applied.values.pop().map(|(_, value)| value);
+                // A caller who may not read the key gets the entry without its value.
                 let entry = self.redact(Entry::with_optional_value(key, header, value));
                 Ok(PatchOutcome::Stored { entry, created, replayed: applied.replayed })
             }

@@ -65,7 +65,8 @@ impl Session<'_> {
         }
     }
 
-    /// Replaces the heads of paged hashes with their documents, and returns whether it got through all.
+    /// Replaces the heads of paged hashes with their documents. With `OnChange::Stop`, returns
+    /// `false` at the first hash that has changed since its head was read.
     async fn try_replace_heads(
         &self,
         entries: &mut [Option<Entry>],

@@ -68,7 +68,8 @@ impl ShortBundles {
     }
 }
 
-/// Removes the next combined bundle from jobs that have arrived together and share no keys.
+/// Removes the jobs for one combined bundle from the end of `jobs`, which have arrived together and
+/// share no keys.
 pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
     let mut steps = 0;
     let mut count = 0;

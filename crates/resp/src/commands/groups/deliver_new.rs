@@ -61,6 +61,7 @@ impl Delivery<'_> {
         no_ack: bool,
     ) -> Result<(), CommandError> {
         for (rank, &id) in (first_rank..).zip(ids) {
+            // Without a usable count, `entries_up_to` tries to derive one from the stream.
             let counted = self.count_after_next_entry(rank);
             self.group.entries_read = entries_up_to(context, self.stream, id, counted)?;
             self.group.last_delivered_id = id;

@@ -62,7 +62,7 @@ impl SpaceException {
         }
 
         // A change of an expiry adds no data, but it writes the value again. Only the renewal of a
-        // lease is small enough to be free.
+        // lease is small enough to be free. `keys` omits the keys that only get a new expiry.
         let only_changes_expiries = keys.is_empty();
         if only_changes_expiries && changes.rewritten_bytes > LEASE_BYTES_MAX as u64 {
             return Some(Self::for_worker(rewritten_bytes));
