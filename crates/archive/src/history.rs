@@ -175,7 +175,8 @@ impl<'a> ArchivedHistory<'a> {
         self.objects().filter(|object| object.is_snapshot())
     }
 
-    /// Returns the contiguous range that contains a record.
+    /// Returns the contiguous range that contains a record. That includes the record `after`,
+    /// because a range that begins with a snapshot has the snapshot's last record there.
     pub(crate) fn range_of(&self, record: u64) -> Option<&ContiguousRange<'a>> {
         self.ranges.iter().find(|range| (range.after..=range.last).contains(&record))
     }

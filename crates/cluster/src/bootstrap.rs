@@ -138,7 +138,7 @@ pub(crate) fn convert_to_single_node_cluster(
     record.meta.extend(meta);
 
     // Skip a large range of revisions, because the lost nodes may have issued later revisions that
-    // clients still hold.
+    // clients still hold. A mutant is a deliberate bug that a test enables.
     if !mutant::is_enabled("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);

@@ -134,6 +134,7 @@ impl UploadSchedule {
     fn is_due(&self, status: &ArchiverStatus, archived: u64, written_bytes: u64) -> bool {
         let has_period_elapsed = match self.last_upload {
             Some(last_upload) => last_upload.elapsed() >= self.period,
+            // `base` is set once the archive has a snapshot from which the store can be restored.
             None if status.base.is_some() => true,
             // Give a small store time to upload its first snapshot. Otherwise, a crash could leave
             // a location with only log objects, which looks used but cannot be restored.

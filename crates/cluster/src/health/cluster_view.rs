@@ -108,6 +108,7 @@ impl<E: Replica> LocalMember<E> {
         let peers = nodes.into_iter().filter(|node| node.id != self.id).map(|node| PeerReport {
             is_reachable: node.is_reachable(),
             dial_error: self.peers.dial_error(node.id),
+            // This is the last committed entry that the peer is known to have had on disk.
             durable: self.log_ends.get(node.id),
             id: node.id,
             url: node.url,

@@ -3,7 +3,8 @@
 //! The leader commits a request only in the term that its ID names, and logs a receipt with its
 //! writes. If the leader disappears, the forwarding node therefore either applies that receipt, or
 //! first applies an entry of a later term, which proves that the request will never be applied. A
-//! commit therefore needs its receipts even if its writes cancel out.
+//! commit must thus log its receipts even if its writes cancel out.
+//!
 //! The forwarding node calls `register` before it sends a request, and then waits on the returned
 //! `PendingReceipt`. The first of these calls determines the outcome:
 //!
@@ -14,6 +15,7 @@
 //! | `revoked` | The leader promised never to commit the request | `Discarded` |
 //! | `abandon` | Receipts may have been missed, as after a snapshot | `Unknown` |
 //!
+//! A record stores its receipts one after another, in one metadata item:
 //!
 //! ```text
 //! receipt   sender (8 bytes), sequence, response (empty if it was too large)
@@ -189,6 +191,7 @@ pub(crate) fn add_receipts(record: &mut CommitRecord, batch: &WriteBatch, outcom
                 &encoded[..]
             }
             Receipt::Response(response) => response,
+            // This is `Receipt::TooLarge`.
             _ => &[],
         };
 

@@ -93,7 +93,7 @@ impl BulkPermit {
         }
     }
 
-    /// Releases the permit after its write has been committed.
+    /// Releases the permit after its write has been committed, and records that as progress.
     pub(super) fn finish(self) {
         *self.lane.last_progress.lock() = Instant::now();
     }

@@ -73,6 +73,7 @@ impl ClockDiscipline {
         let now = self.clock.now();
         let elapsed = micros_between(self.last_checked, now).max(0);
         let system_time = self.clock.wall();
+        // This is positive if the store clock is ahead of the system clock.
         let ahead = micros_between(system_time, now);
         metrics::gauge!("kvstore_clock_ahead_seconds").set(ahead as f64 / MICROS_PER_SECOND as f64);
 

@@ -136,6 +136,7 @@ impl RestoreDestination {
         let source = restored_line(from, end.position.revision);
         let text = format!("{}{source}{}", self.identity.text, lineage.lines());
 
+        // If the closure succeeds, `publish` cancels the removal of the restored files.
         self.cleanup.publish(|| {
             CurrentFile::first().write(&self.root)?;
             HighWaterMark::create(&self.root, &id, &self.database(), end)?;

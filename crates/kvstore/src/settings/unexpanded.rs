@@ -85,6 +85,8 @@ fn directory_warning(name: &str, text: &str, path: &Path) -> Option<String> {
 /// Returns a warning for a directory whose literal name contains shell syntax, such as `~`. The
 /// warning shows the absolute path, because a user who tried to remove that directory with
 /// `rm -r ~` would delete their home directory instead.
+///
+/// If the directory did not exist, the path would already have been expanded or rejected.
 fn literal_path_warning(name: &str, path: &Path) -> Option<String> {
     let syntax = ShellSyntax::find_in_path(path)?;
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());

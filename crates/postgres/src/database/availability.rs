@@ -1,5 +1,6 @@
 //! Tracks whether the database is reachable and accepts writes, based on its most recent responses.
-//! This is only used for health checks and logging, and never to reject a request.
+//! Health checks report this state, and some background jobs consult it. No request is rejected
+//! because of this state alone.
 
 use std::{
     fmt::Display,

@@ -14,8 +14,9 @@ use super::{
 pub(super) struct WriteRequest<'a> {
     pub(super) needs_begin: bool,
     pub(super) upserts: Vec<RowArrays<'a>>,
-    /// The changes that the feed's triggers cannot see.
+    /// The changes that the feed's triggers cannot see, such as one that the same group overwrites.
     pub(super) hidden_changes: Vec<RowArrays<'a>>,
+    /// The idempotency records.
     pub(super) records: RecordArrays<'a>,
     pub(super) needs_clock: bool,
 }

@@ -53,6 +53,7 @@ impl<W: QueuedWrite> WriteScheduler<W> {
         self.waiting.is_empty()
     }
 
+    /// Drops the waiting writes that their callers have withdrawn, which are never applied.
     pub(super) fn remove_withdrawn(&mut self) {
         self.waiting.retain(|waiting| !waiting.write.claim().is_withdrawn());
     }

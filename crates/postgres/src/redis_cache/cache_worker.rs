@@ -1,6 +1,7 @@
 //! The task that performs the operations queued in `background_ops.rs`, with one Redis pipeline for
 //! each batch. It removes the markers of finished writes, evicts unusable entries, and *fills* the
-//! cache with the results of misses.
+//! cache with the results of misses. A *marker* keeps a key out of the cache while the key is being
+//! written. A *token* is issued after a miss and permits one fill.
 //!
 //! Each pipeline sends removals before fills, so a fill that started before a write can run after
 //! the write's marker has been removed. That fill cannot cache stale data, because it needs a token
@@ -178,6 +179,7 @@ impl SortedTasks {
                 CacheTask::Fill(fill) => tasks.fills.push(fill),
                 CacheTask::Evict(key) => tasks.evictions.push(key),
                 CacheTask::Notify(sender) => tasks.waiters.push(sender),
+                // This task only wakes the worker. `move_finished_markers` delivers the markers.
                 CacheTask::Unmark => {}
             }
         }

@@ -173,6 +173,7 @@ impl BatchSender {
     fn send(&mut self, sequence: u64, batch: Box<ImportBatch>) {
         let sender = Arc::clone(&self.sender);
         let skipped_lines = self.stored.state.skipped_lines(&batch.range);
+        // `plan` also records the line in `collections`.
         let plan = batch.append.as_ref().map(|request| self.collections.plan(request));
 
         self.tasks.spawn(async move {

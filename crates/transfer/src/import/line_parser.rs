@@ -64,6 +64,7 @@ pub(super) fn parse_line<'a>(
     let data_loss = if item.expires_earlier {
         Some(TTL_CLAMPED)
     } else if item.has_later_members {
+        // The line has fields from a newer version of kvstore.
         Some(UNKNOWN_FIELDS)
     } else {
         None

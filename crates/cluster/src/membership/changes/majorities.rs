@@ -59,6 +59,7 @@ impl<E: Replica> LocalMember<E> {
     }
 
     /// Fails unless a majority of `voters` has replied with a status that satisfies `is_usable`.
+    /// This node always counts as available.
     fn check_majority(
         &self,
         members: &StoredMembership,

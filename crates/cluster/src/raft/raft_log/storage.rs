@@ -106,6 +106,7 @@ impl RaftLogStorage<Types> for RaftLog {
         let (sender, synced) = Types::oneshot();
         self.change(|contents| {
             contents.vote = Some(*vote);
+            // Every record contains the vote, so an update without entries is enough to store it.
             contents.append(Vec::new(), Some(IOFlushed::signal(sender)));
         })?;
 

@@ -154,6 +154,7 @@ impl Applier {
             self.replica.apply_next(id, record)?;
         }
 
+        // The feed finds records in the Raft log by their index, so it needs no file offset.
         self.feed.publish(id, record, LogOffset::default());
         self.receipts.applied(record);
         Ok(())

@@ -53,7 +53,8 @@ impl Connector {
         Self { id, secrets, connect, connect_timeout, endpoint, outbound: Mutex::default() }
     }
 
-    /// Starts a connection that another node has dialed.
+    /// Starts a connection that another node has dialed. Fails if the handshake fails, or if that
+    /// node's version lacks a feature that the cluster has enabled.
     pub(super) async fn accept(&self, mut stream: BoxStream) -> io::Result<PeerConnection> {
         let handshake = handshake::respond(&mut stream, self.id, &self.secrets);
         let peer = timeout(self.connect_timeout * 2, handshake).await??;

@@ -20,6 +20,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         group: &[WriteProposal],
         proposed_stamp: Timestamp,
     ) -> Result<Vec<Result<Outcome, EngineError>>, EngineError> {
+        // This is `None` if disk space need not be checked, for example because there is plenty.
         let mut space = self.space_budget(group);
         let GroupEvaluation { outcomes, mut record, decided_at } =
             evaluate_group(self, group, proposed_stamp, |proposal| {

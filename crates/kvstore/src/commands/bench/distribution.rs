@@ -61,7 +61,7 @@ impl KeyChooser {
     }
 
     /// Returns a random record number. `count` is the current number of records, including those
-    /// inserted during the benchmark.
+    /// inserted during the benchmark. Only `Latest` draws those inserted records.
     pub(super) fn draw(&self, count: u64, random: &mut impl Rng) -> u64 {
         match &self.sampler {
             RecordSampler::Scrambled(zipfian) => scramble(zipfian.draw(random)) % self.records,

@@ -77,6 +77,7 @@ impl<'a> BatchWriter<'a> {
             };
 
             if let [only_copy] = part {
+                // This fails, and ends the undo, if the error would affect the other keys too.
                 only_copy.count_as_rejected(error, report)?;
             } else if concerns_some_keys(&error) {
                 // `unsent_parts` is a stack, so this order sends the first half first.
