@@ -37,6 +37,7 @@ pub(crate) async fn delete(
 
     archive.delete_objects(&snapshots).await?;
     archive.delete_objects(&log).await?;
+    // An `ArchiveObject` from a listing can stand for several consecutive log objects.
     let deleted_objects = objects.iter().map(|object| object.count as usize).sum();
 
     // An unreadable manifest may refer to any file, so delete no files.

@@ -30,6 +30,8 @@ pub async fn validate_location(
     reject_other_store(archive, &objects, names)
 }
 
+/// Runs the checks of a first startup and tests the permissions. It then writes `MARKER`, an empty
+/// object that marks the location as an archive, and saves the location.
 pub(super) async fn initialize_location(
     archive: &ArchiveHandle,
     source: &dyn ArchiveSource,

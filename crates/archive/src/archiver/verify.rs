@@ -4,6 +4,9 @@
 //! A verification compares the archive with the last scan, which takes only a few requests
 //! (`changes.rs`). If anything differs, a full scan determines what happened. This task runs
 //! concurrently with snapshots, because a snapshot can take a long time.
+//!
+//! The archive *marker* is an empty object that the first startup writes. If it is missing, the
+//! location was unmounted or emptied.
 
 mod changes;
 mod timer;

@@ -37,6 +37,7 @@ impl<E: Replica> LocalMember<E> {
             statuses.filter(|node| node.cluster == cluster || cluster == NO_CLUSTER).collect();
         self.record_log_ends(members.iter().copied());
 
+        // The reports of a member that was removed or has diverged (`Excluded`) are left out.
         let mut max_applied = self.engine.applied().number;
         for member in members {
             if member.eligibility != LeaderEligibility::Excluded {
@@ -52,8 +53,8 @@ impl<E: Replica> LocalMember<E> {
         self.exclusion.set(exclusion);
     }
 
-    /// Adopts the log ends that `member` has recorded, but only while there is no usable leader,
-    /// because this node may then send vote requests.
+    /// Adopts the log ends that `member` has recorded, but only while this node is not ready. It
+    /// then has no usable leader, and may send vote requests.
     ///
     /// A member's log end is the last committed entry that it is known to have had on disk (see
     /// `log_ends.rs`). Each vote request includes the recipient's log end, so that a voter whose

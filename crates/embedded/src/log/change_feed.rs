@@ -55,10 +55,9 @@ pub struct ChangeFeed {
 /// The state at the end of the applied log.
 struct FeedTail {
     end: FeedCursor,
-    /// The last record covered by an installed Raft snapshot. The feed must not serve local log
-    /// entries up to this record, because they might be uncommitted entries that the snapshot
-    /// replaced.
-    snapshot_record: u64,
+    /// The feed must not serve local log entries up to this record. It is usually the last record
+    /// covered by an installed Raft snapshot, which might have replaced uncommitted entries.
+    invalidated_until: u64,
     /// A cache of the newest records, for the watchers that keep up.
     latest: LatestRecords,
     waiters: FeedWaiters,
@@ -84,7 +83,7 @@ impl ChangeFeed {
     pub fn new(history: Arc<dyn ReadableLog>, end: FeedCursor, budget: Budget) -> Self {
         let tail = FeedTail {
             end,
-            snapshot_record: 0,
+            invalidated_until: 0,
             latest: LatestRecords::new(&budget),
             waiters: FeedWaiters::default(),
         };
@@ -138,7 +137,7 @@ impl ChangeFeed {
     /// Returns the underlying log and its readable range, for callers that read entire records.
     pub(crate) fn history(&self) -> (&dyn ReadableLog, ReadableRange) {
         let tail = self.tail.read();
-        (&*self.history, ReadableRange { after: tail.snapshot_record, end: tail.end })
+        (&*self.history, ReadableRange { after: tail.invalidated_until, end: tail.end })
     }
 
     /// Restarts the feed after a Raft snapshot was installed. The changes that the snapshot covers
@@ -149,7 +148,7 @@ impl ChangeFeed {
         if !mutant::is_enabled("listeners-sleep-through-a-copy") {
             let before = tail.end;
             tail.waiters.interrupt(before);
-            tail.snapshot_record = id.number;
+            tail.invalidated_until = id.number;
         }
 
         tail.end = cursor_after(tail.end.store, id, LogOffset::default());
@@ -158,7 +157,7 @@ impl ChangeFeed {
 
     /// Invalidates the cursors before a record, as if the log began there.
     pub fn invalidate_until(&self, record: u64) {
-        self.tail.write().snapshot_record = record;
+        self.tail.write().invalidated_until = record;
     }
 
     /// Sets the store ID that cursors carry to identify this history.

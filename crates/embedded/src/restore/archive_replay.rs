@@ -66,6 +66,7 @@ impl<T: StorageEngine> ArchiveReplay<T> {
             idempotency_bytes: record.idempotency_bytes,
         };
 
+        // Drop the deletions that this restore undoes, and the later changes to their keys.
         deletions.apply(&mut record.keys);
         self.batch.add_record(&record, self.tip);
         for change in &record.keys {

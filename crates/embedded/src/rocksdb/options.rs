@@ -64,7 +64,8 @@ impl SharedResources {
 
         let mut options = Options::default();
         if files.keep_preallocated {
-            // This must come before the other settings. `get_options_from_string` returns a new
+            // This file system never frees unused preallocated space, so turn preallocation off.
+            // That must come before the other settings. `get_options_from_string` returns a new
             // `Options` value, which would not keep objects such as `env` and the write buffer
             // manager alive if they had already been set.
             options = options.get_options_from_string("allow_fallocate=false")?;

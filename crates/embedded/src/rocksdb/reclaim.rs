@@ -27,7 +27,8 @@ pub(super) enum RoundOutcome {
 
 impl Compactor {
     /// Runs the sweeps that are due and at most one relocation, so that a long series of
-    /// relocations cannot delay a sweep.
+    /// relocations cannot delay a sweep. It first forgets the corrupt values and files (`damage`)
+    /// that no longer exist.
     pub(super) fn run_round(&self, urgency: Urgency) -> Result<RoundOutcome, CompactionError> {
         self.damage.forget_removed(&self.db);
         let sweep_errors = self.run_due_sweeps(urgency);

@@ -31,7 +31,7 @@ pub(super) struct DatabaseSnapshot {
     pub(super) records: HashMap<String, IdempotencyRecord>,
     /// One new revision for each batch. All are higher than every revision in `rows`.
     pub(super) revisions: Vec<Revision>,
-    /// The incarnation of the server from which the snapshot was read.
+    /// The incarnation (one run of the database server) from which the snapshot was read.
     pub(super) server: u64,
     /// The latest time at which a write based on this snapshot may reach the database, in
     /// microseconds on the database's clock.

@@ -50,7 +50,7 @@ impl PostgresState {
     }
 
     async fn try_read_page(&self, scan: &RangeQuery) -> Result<PageAttempt, QueryError> {
-        let applied = self.applied();
+        let applied_revision = self.applied();
         let builder = self.build_page(scan).await?;
 
         let confirmed = match self.confirm_expired(builder.just_expired()).await? {
@@ -60,7 +60,7 @@ impl PostgresState {
                 None => return Ok(PageAttempt::FirstKeyChanged),
             },
         };
-        Ok(PageAttempt::Read(confirmed.into_page(applied)))
+        Ok(PageAttempt::Read(confirmed.into_page(applied_revision)))
     }
 
     async fn build_page(&self, scan: &RangeQuery) -> Result<PageBuilder, QueryError> {

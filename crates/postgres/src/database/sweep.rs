@@ -86,6 +86,8 @@ impl Sweeper {
     async fn sweep(&mut self) -> Result<Backlog, StoreError> {
         let clock = self.shared.read_clock().await?;
         let now = self.shared.time.read(&clock, CLOCK_MICROS)?;
+        // `saved` is a time that is stored in the database. Entries that had expired by then stay
+        // expired, even if the database's clock is set back.
         self.clock.observe(rows::column(&clock, CLOCK_MICROS)?, now.saved);
 
         let oldest_expiry = self.oldest_expiry(now.at).await?;

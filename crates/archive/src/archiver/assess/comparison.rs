@@ -128,6 +128,8 @@ fn update_from_own_history<'a>(
     Some(RestoreBase { history, snapshot })
 }
 
+/// Sets the base in the status. If the previous base is gone and there is no other, this also
+/// reports that objects were deleted from the archive.
 fn replace_base(status: &mut ArchiverStatus, base: Option<BaseSnapshots>) {
     let has_lost_base = status.base.is_some() && base.is_none();
     if has_lost_base {

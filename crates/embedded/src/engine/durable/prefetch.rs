@@ -23,9 +23,10 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let generation = self.generation;
         let mut values = HashMap::default();
 
-        // A batch that deletes a listed page carries the headers from that page, so it needs no
-        // reads. The headers are ignored if the page may have been read before a Raft snapshot
-        // replaced the database.
+        // A batch that deletes the keys from one page of a listing carries their headers from that
+        // page, so it needs no reads. The headers are ignored if the page may have been read before
+        // a Raft snapshot replaced the database. Only a revision above `inherited_revision` rules
+        // that out.
         if let Some((as_of, listed)) = batch.listed_headers()
             && as_of > self.inherited_revision
         {

@@ -16,6 +16,8 @@
 //!              evicted (tag 1): timestamp
 //! meta         name, value
 //! ```
+//!
+//! The out-of-line flag is set if the previous value is stored separately from its entry's row.
 
 use bytes::Bytes;
 use kvstore_storage::Position;

@@ -94,6 +94,7 @@ fn valid_headers(
     chunk: &[u8],
     start: u64,
 ) -> impl Iterator<Item = (u64, RecordHeader)> {
+    // Records start only at multiples of `ALIGNMENT`, so `start` must be such a multiple.
     let candidates = (start..).zip(chunk.array_windows()).step_by(ALIGNMENT as usize);
     candidates.filter_map(|(offset, bytes)| {
         let header = RecordHeader::decode(bytes, name.seed(offset))?;

@@ -65,8 +65,8 @@ impl<E: Engine> EngineReader<E> {
         Ok(partial.complete(parts.into_iter().flatten()))
     }
 
-    /// Runs the first part of a prefetch, on the async worker if the batch is short and needs no
-    /// disk.
+    /// Takes the cached headers and the values for the patches of a large batch. This still runs on
+    /// the async worker if the batch has at most `INLINE_READ_ENTRIES_MAX` items and needs no disk.
     async fn start_prefetch(&self, batch: &Arc<WriteBatch>) -> Result<PartialPrefetch, StoreError> {
         if batch.items().len() <= INLINE_READ_ENTRIES_MAX {
             match self.engine.start_prefetch(batch, ReadTier::Cache) {
