@@ -9,9 +9,10 @@ use crate::{ClientError, Problem, address};
 
 const PROBLEM_PREFIX: &str = "urn:kvstore:problem:";
 
-/// The statuses other than 2xx that a call accepts as a valid result.
+/// The statuses that a call accepts as a valid result, in addition to 2xx.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AcceptedStatus {
+    /// No additional status.
     Success,
     /// A 404 that reports a missing key. Any other 404 indicates a wrong path or a different
     /// server.

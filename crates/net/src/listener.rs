@@ -259,6 +259,7 @@ fn record_opened(metrics: &ConnectionMetrics, permit: &ConnectionPermit, allowed
     if permit.caused_eviction {
         metrics.evicted.increment(1);
     }
+    // A connection that may only send a health probe also counts as rejected.
     if allowed == AllowedRequests::Probes {
         metrics.rejected.increment(1);
     }

@@ -69,6 +69,7 @@ impl ConnectionService<'_> {
     /// Reports a new request to the tracker, and wraps its body so that the tracker sees its progress.
     fn start_request(&self, mut request: hyper::Request<Incoming>) -> Request {
         self.tracker.start_request();
+        // A request with any `Connection` header is treated as if it might close the connection.
         let keeps_alive = request.version() == Version::HTTP_11
             && !request.headers().contains_key(header::CONNECTION);
         // If a body follows, its wrapper sets this flag when the body has been read.

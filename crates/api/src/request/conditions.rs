@@ -12,7 +12,8 @@ pub(crate) use self::read::{PreconditionOutcome, evaluate_read};
 use self::validators::{opaque_tag, parse_date_header, revision};
 use crate::problem::{ApiProblem, ProblemKind};
 
-/// The conditional headers that a write of a single key may have.
+/// The conditional headers that a write of a single key may have. `If-Modified-Since` and
+/// `If-Range` are accepted and ignored, because RFC 9110 defines them only for reads.
 const ALLOWED_ON_WRITE: &[&str] =
     &["if-match", "if-none-match", "if-modified-since", "if-unmodified-since", "if-range"];
 

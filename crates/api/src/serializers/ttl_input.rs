@@ -63,7 +63,8 @@ impl TtlInput {
         json::field(raw, || json::pointer(at, "ttl"), &expected, errors)
     }
 
-    /// Returns the expiry for a put. If `ttl` is omitted, the value does not expire.
+    /// Returns the expiry for a put. If `ttl` is omitted, the value does not expire. Null is an
+    /// error here, so a caller that accepts it must pass `None` instead.
     pub(crate) fn expiry_for_put(
         ttl: Option<Self>,
         at: impl Fn() -> String,

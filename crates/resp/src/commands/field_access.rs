@@ -41,7 +41,8 @@ pub(super) fn hsetex(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     }
 
     // A deadline in the future needs a collection. Keeping or removing TTLs does not, and a
-    // deadline that has passed deletes the fields.
+    // deadline that has passed deletes the fields. `store` is the variant of `update` for a command
+    // that is sure to store `added`.
     let applied = match change {
         TtlChange::Set(ttl @ FieldTtl::Until(_)) => {
             update_with_ttls(context, name, NewTtls::Certain, |hash| set_fields(hash, pairs, ttl))

@@ -21,7 +21,8 @@ pub(super) enum HashEditor<'a> {
 }
 
 impl HashEditor<'_> {
-    /// Call this before editing the item at `index`, which starts with a field.
+    /// Reads ahead for the next fields of a large hash. Call this before editing the item at
+    /// `index`. The first string of each item is the name of a field.
     pub(super) fn prefetch<const N: usize>(
         &mut self,
         items: &[[Bytes; N]],

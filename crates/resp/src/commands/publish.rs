@@ -28,8 +28,9 @@ pub(super) const PUBSUB: Subcommands = Subcommands {
 pub(super) fn publish(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, message], _) = split(arguments)?;
 
-    // A store that has no change feed could never deliver the message, so report the store's
-    // reason. A feed that is only unavailable at the moment does not fail the command.
+    // A store that has no change feed could never deliver the message, so let `check_change_feed`
+    // fail with the store's reason. A feed that is only unavailable at the moment does not fail the
+    // command.
     if !context.node.service.has_change_feed() {
         context.node.service.check_change_feed()?;
     }

@@ -47,11 +47,13 @@ impl RandomSample {
         random_ranks(context, length, self.count.unwrap_or(1))
     }
 
+    /// Reads a sample of a collection. `replies_for` returns the member of an element, followed by
+    /// its score or value. The reply includes the first `self.columns` of them.
     pub(super) fn read<R: IntoIterator<Item = Reply>>(
         self,
         context: &mut CommandContext<'_>,
         collection: &Collection,
-        columns: impl Fn(Element) -> R,
+        replies_for: impl Fn(Element) -> R,
     ) -> CommandResult {
         let expired = collection.expired_ranks(context.view)?;
         let expired_count = expired.end - expired.start;
@@ -63,7 +65,7 @@ impl RandomSample {
             let rank =
                 if live_rank < expired.start { live_rank } else { live_rank + expired_count };
             let element = collection.get(context.view, rank)?;
-            for reply in columns(element).into_iter().take(self.columns) {
+            for reply in replies_for(element).into_iter().take(self.columns) {
                 context.charge(reply.memory_bytes())?;
                 replies.push(reply);
             }

@@ -66,6 +66,7 @@ pub(super) fn replies_while(
     let mut visited = 0_u32;
 
     collection.visit(view, range, direction.is_reverse(), |_, mut element| {
+        // Copy a large payload, so that the reply does not keep the store's memory reservation.
         if element.payload.len() > INLINE_VALUE_BYTES_MAX {
             element.payload = detached(element.payload);
         }

@@ -30,6 +30,9 @@ enum GetStep {
 }
 
 impl RespConnection<'_> {
+    /// Answers the `GET` requests in order. Each batch buffers replies until it meets an
+    /// *obstacle*: a key whose reply it cannot buffer. The session is paused during waits for the
+    /// client, so that it does not count against the limit on requests in flight.
     pub(super) async fn get_all(
         &mut self,
         session: &Session<'_>,

@@ -47,6 +47,7 @@ impl RespConnection<'_> {
             self.pipeline.start(is_single_command);
         }
         if is_long_work(argument_ranges.len(), parsed_bytes) {
+            // `|| true` marks every step of the pipeline as long work.
             Box::pin(long_work::run(|| true, self.execute_pipeline(&requests))).await?;
         } else {
             self.execute_pipeline(&requests).await?;
@@ -87,7 +88,8 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Sends a subscriber's messages and delayed replies, and a monitor's lines.
+    /// Sends a subscriber's messages and delayed replies, and a monitor's lines. A *barrier* delays
+    /// replies until the messages that were published before them have been sent.
     async fn send_pushes(&mut self, executed: &[RespRequest<'_>]) -> io::Result<()> {
         let mut has_unsubscribed = false;
         if self.subscriptions.is_some() {

@@ -99,6 +99,8 @@ impl RespConnection<'_> {
     /// toward the rate limit.
     pub(crate) fn next_run(&self, requests: &[RespRequest<'_>], metered_max: usize) -> CommandRun {
         let mut run = CommandRun::default();
+        // The preview tracks the state that the connection will have after the commands so far,
+        // such as being inside `MULTI`.
         let mut preview = ConnectionPreview::of(self);
 
         for request in requests {

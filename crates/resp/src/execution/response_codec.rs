@@ -63,6 +63,8 @@ impl TransactionOutcome {
         Some(out)
     }
 
+    /// Decodes a response. `is_removal_batch` means that the transaction's only command removes
+    /// part of a range.
     pub(super) fn decode(body: &Bytes, is_removal_batch: bool) -> Result<Self, DecodeError> {
         let rest = &mut &body[..];
         let mut done = match rest.take_u8()? {

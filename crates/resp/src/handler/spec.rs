@@ -35,7 +35,8 @@ impl CommandSpec {
         self.writes() || self.kind == CommandKind::Script
     }
 
-    /// Returns whether the command may be slow or use keys that are not known in advance.
+    /// Returns whether the command may be slow or use keys that are not known in advance. This is
+    /// unrelated to `CommandKind::Blocking`, the kind of commands such as `BLPOP`.
     pub(crate) const fn may_block(&self) -> bool {
         use CommandKind::{CrossDb, Flush, Listing, Script};
         matches!(self.kind, CrossDb | Listing | Flush | Script)
@@ -59,7 +60,8 @@ impl CommandSpec {
         Ok(())
     }
 
-    /// Returns whether the command is subject to load shedding.
+    /// Returns whether the command counts as using the store, which makes it subject to load
+    /// shedding.
     pub(crate) const fn uses_store(&self) -> bool {
         use ConnectionAction::{Exec, Watch};
         match self.kind {

@@ -45,8 +45,8 @@ impl Session<'_> {
         Ok(usage)
     }
 
-    /// Adds entries to `usage` until the cost limit of a page is reached, and returns those
-    /// entries.
+    /// Adds the leading entries to `usage`, and returns those entries. It stops early if the
+    /// collections among them are expensive to measure.
     async fn measure_entries<'a>(
         &self,
         entries: &'a [Entry],
@@ -56,6 +56,7 @@ impl Session<'_> {
     ) -> Result<&'a [Entry], ServiceError> {
         let sizes = self.collection_sizes(entries).await?;
         let measured = entries.get(..sizes.len()).unwrap_or(entries);
+        // A Redis name that is too long for a key is stored in a separate record.
         let name_sizes = record_sizes(&*self.store, measured).await?;
 
         for ((entry, size), name_bytes) in measured.iter().zip(sizes).zip(name_sizes) {

@@ -95,7 +95,8 @@ impl LowSpacePolicy {
     ) -> Result<Outcome, StoreError> {
         // A failed read only means that the allowance is not replenished.
         if let Ok(BatchComparison::Changes(changes)) = BatchChanges::read(store, batch, now).await {
-            self.used_allowance.refund(-changes.growth());
+            let freed_bytes = -changes.growth();
+            self.used_allowance.refund(freed_bytes);
         }
 
         store.write_as(Arc::clone(batch), SpaceClass::Removal).await

@@ -34,8 +34,8 @@ pub(super) fn cannot_be_assembled(error: &ServiceError) -> bool {
 }
 
 impl Service {
-    /// Replaces a head with the document at the same revision. Returns `None` if the hash has
-    /// changed since the head was read.
+    /// Replaces a head with the document at the same revision, unless the hash cannot be assembled.
+    /// Returns `None` if the hash has changed since the head was read.
     pub(crate) async fn document_if_unchanged(
         &self,
         mut head: Entry,

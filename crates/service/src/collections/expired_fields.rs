@@ -65,8 +65,9 @@ impl Service {
         }
     }
 
-    /// A listing makes the embedded store search its recent writes and write them back early. If the
-    /// last round has found nothing, a store that is busy with writes therefore gets a longer pause.
+    /// Sleeps until the next round. A round lists the reminders, which makes the embedded store
+    /// search its recent writes and write them back early. If the last round has found nothing, a
+    /// store that is busy with writes therefore gets a longer pause.
     async fn wait_for_next_round(&self, has_found_fields: bool) {
         for _ in 0..RECLAIM_BUSY_INTERVALS_MAX {
             let revision_before = self.store.applied_revision().0;

@@ -70,7 +70,8 @@ impl StreamGroups<'_> {
         self.read_consumer(child_id(group.id, name))
     }
 
-    /// Returns the names of a group's consumers, or else those of the groups, in order.
+    /// Returns the sorted names of a group's consumers, or those of the groups if `group` is
+    /// `None`.
     pub fn names(&mut self, group: Option<&ConsumerGroup>) -> Result<Vec<Bytes>, ViewError> {
         let parent = group.map_or(STREAM, |group| group.id);
         let mut names = Vec::new();

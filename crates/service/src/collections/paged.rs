@@ -56,6 +56,7 @@ impl PagedElements<'_> {
 
     /// Returns the element with a sort key that the index has named, and that no other element has.
     pub(super) fn element_at(&mut self, sort_key: u128) -> Result<Element, ViewError> {
+        // The wanted cell is the last one before the next higher sort key.
         let next_key = self.encode_sort_key(sort_key.wrapping_add(1));
         let cell = self.tree().last_before(self, &next_key)?.ok_or_else(|| self.inconsistency())?;
 

@@ -35,6 +35,7 @@ impl PagedElements<'_> {
             // One entry beyond the page provides the next cursor.
             query.limit = (count.saturating_sub(entries.len()) + 1).max(PREFETCHED_PARTS_MAX);
             query.after = self.list_index(&query, &mut entries)?;
+            // A listing returns the transaction's pending writes after the stored entries.
             entries.sort_unstable();
 
             if let Some(next) = truncate_to_page(&mut entries, count) {

@@ -41,9 +41,11 @@ enum RecordUpdate {
 impl RecordUpdate {
     fn choose(record: &Entry, key_entry: Option<Entry>, grace_end: Timestamp) -> Self {
         match (key_entry, record.header.expires_at) {
-            (None, Some(expiry)) if expiry <= grace_end => Self::Nothing,
+            (None, Some(record_expiry)) if record_expiry <= grace_end => Self::Nothing,
             (None, _) => Self::ExpireAt(grace_end),
-            (Some(entry), Some(expiry)) if entry.header.is_live(expiry) => Self::RemoveTtl,
+            (Some(entry), Some(record_expiry)) if entry.header.is_live(record_expiry) => {
+                Self::RemoveTtl
+            }
             (Some(_), _) => Self::Nothing,
         }
     }

@@ -1,5 +1,5 @@
 //! Checks the values and TTLs that clients write, and the size of their reads, against the
-//! service's limits.
+//! service's limits. `item` is the index of a batch item, which an error reports.
 
 use kvstore_storage::{RejectionReason, StoreError, limits::CLOCK_TOLERANCE_MICROS};
 use kvstore_types::{CollectionKind, Consistency, Key, Projection, Ttl, Value};

@@ -104,7 +104,8 @@ impl TransactionBundle {
             return;
         }
 
-        // Only a thread may wait for the pages of a remote store.
+        // Only a thread may wait for the pages of a remote store. With a local store, `Trial` first
+        // tries the async worker under a time limit.
         let mode = if view.reads_locally() { JobMode::Trial } else { JobMode::Thread };
         for job in &mut self.jobs {
             // The modes are ordered from `Quick` to `Alone`, so a job only moves to a slower one.

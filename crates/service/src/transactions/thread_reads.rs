@@ -30,6 +30,7 @@ impl Service {
     ) -> Result<Option<T>, ServiceError> {
         let mut view = Box::new(self.view(Caller::unrestricted(), 1));
         view.insert(&head.key.clone(), Some(head));
+        // `Passed` means that further reads need not wait for this node to catch up.
         view.allow_undeclared_reads(ReadBarrier::Passed);
 
         let thread = self.read_thread(ReadPool::Parts).await?;
@@ -53,6 +54,7 @@ impl Service {
         let thread = self.read_thread(ReadPool::Parts).await?;
         if let Some(view) = self.snapshot_view(&caller, &keys).await? {
             let finished = read_on_thread(thread, view, read).await?;
+            // Outside a transaction, `fence_earlier_writes` adds its key to `torn`.
             let needs_commit = !finished.view.torn.is_empty();
             if !needs_commit {
                 return Ok(finished.result);
@@ -126,6 +128,7 @@ pub(super) async fn read_on_thread<
     let mut finished = running.await?;
 
     finished.view.runtime = None;
+    // The view records why its read was interrupted. Only a failure replaces the result.
     match finished.view.interruption.take() {
         Some(AttemptOutcome::Failed(error)) => Err(error),
         _ => Ok(finished),

@@ -109,6 +109,7 @@ impl<'a> CollectionReader<'a> {
             }
             Err(error) => {
                 self.skip_if_unreadable(error)?;
+                // The earlier pages are already in the output, so the collection ends with them.
                 Ok(CollectionLines::empty(CollectionStatus::Exported))
             }
         }

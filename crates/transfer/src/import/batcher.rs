@@ -119,6 +119,7 @@ impl Batcher {
                     "{location}: {reason}; fix it, or skip invalid entries with --skip-invalid"
                 );
             }
+            // `check_collection_has_no_gap` has already failed for an `InvalidAppend`.
             ParsedLine::Invalid(reason)
             | ParsedLine::InvalidAppend(reason)
             | ParsedLine::Unsupported(reason) => {

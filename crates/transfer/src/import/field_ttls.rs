@@ -1,8 +1,8 @@
 //! Examines the field TTLs in an append to a hash. A field with a TTL is an array of its name, its
 //! value and its deadline in Unix milliseconds.
 //!
-//! The server leaves out expired fields. If the import removed them from a line, a resumed import
-//! would send another request under the same idempotency key.
+//! The import sends expired fields too, and the server drops them. If the import removed them from
+//! a line, a resumed import would send another request under the same idempotency key.
 
 use kvstore_client::ClientError;
 use kvstore_types::Timestamp;

@@ -95,6 +95,7 @@ fn read_etcd_entries(
         push_entry(decode_base64("key", &key), value.as_deref(), data_loss, batcher)?;
 
         // Check for missing values now, because the first batch is full and is about to be sent.
+        // With `--skip-invalid`, they cause only a note, which `read_etcd` prints at the end.
         let is_first_batch_full = tally.entries == IMPORT_BATCH_ITEMS_MAX as u64;
         if is_first_batch_full && !tally.has_values && !batcher.skips_invalid() {
             handle_missing_values(batcher, tally.entries)?;

@@ -39,7 +39,7 @@ impl Delivery<'_> {
         context: &mut CommandContext<'_>,
         id: u128,
         pending: Option<PendingEntry>,
-        claim: &mut ClaimOptions,
+        options: &mut ClaimOptions,
     ) -> Result<ClaimOutcome, CommandError> {
         let Some(rank) = self.rank(context, id)? else {
             let owners = (&mut self.group, Some(&mut self.consumer));
@@ -48,22 +48,22 @@ impl Delivery<'_> {
         };
 
         if let Some(entry) = pending
-            && now(context).saturating_sub(entry.delivery_time) < claim.min_idle
+            && now(context).saturating_sub(entry.delivery_time) < options.min_idle
         {
             return Ok(ClaimOutcome::Done);
         }
 
-        if claim.just_id {
+        if options.just_id {
             context.charge(ID_REPLY_BYTES)?;
             self.replies.push(id_reply(id));
         } else {
-            let fits = self.add_entry(context, rank, &mut claim.limit)?;
+            let fits = self.add_entry(context, rank, &mut options.limit)?;
             if !fits {
                 return Ok(ClaimOutcome::ReplyFull);
             }
         }
 
-        self.assign(context, id, claim.delivery_time, claim.deliveries_after_claim(pending))?;
+        self.assign(context, id, options.delivery_time, options.deliveries_after_claim(pending))?;
         self.consumer.active_time = Some(now(context));
         Ok(ClaimOutcome::Done)
     }

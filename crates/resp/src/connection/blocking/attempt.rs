@@ -50,6 +50,7 @@ impl RespConnection<'_> {
 
         // An attempt can wait for an election, during which the client may leave. The attempt is
         // then withdrawn rather than dropped, so that a write that has been submitted can finish.
+        // `watch_client` detects the disconnect, so the executor itself is told to ignore it.
         let withdrawn = executor.withdrawn.insert(CancellationToken::new()).clone();
         let watch_client = async {
             sleep(DISCONNECT_CHECK_INTERVAL).await;

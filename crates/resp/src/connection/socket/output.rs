@@ -108,6 +108,8 @@ impl RespSocket {
         self.output.len() >= SEND_BYTES
     }
 
+    /// Writes the output buffer, and leaves it as the thread's spare buffer. This first writes the
+    /// *backlog*, which holds earlier replies for a client that was not reading yet.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         if self.output.capacity() > 0 || self.backlog.is_some() {
             let mut output = std::mem::take(&mut self.output);

@@ -30,6 +30,7 @@ pub(super) struct WaitTable {
     last_id: u64,
     /// The number of waiters that are consumers.
     consumers: usize,
+    /// Makes the woken clients start their attempts in the order in which they were woken.
     turns: TurnLine,
 }
 
@@ -61,7 +62,8 @@ impl WaitTable {
         }
     }
 
-    /// Wakes the clients that compete with a waiter that has left.
+    /// Wakes the clients that compete with a waiter that has left. The plain readers of a stream do
+    /// not compete, so none of them is woken.
     pub(super) fn wake_successors(&self, keys: &[QueueKey], waiter: &Waiter) {
         for key @ (_, kind) in keys {
             if waiter.group.is_some() {

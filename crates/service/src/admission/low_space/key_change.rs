@@ -44,6 +44,8 @@ impl KeyChange {
         let mut stored = store.read(&item.key, Projection::Header, consistency).await?;
         let expires_at = expiry_after(item, stored.as_ref(), now);
         if stored.as_ref().is_some_and(|entry| needs_stored_value(item, entry)) {
+            // The read of the header has already brought the local data as far up to date as
+            // `consistency` requires.
             stored = store.read(&item.key, Projection::Full, Consistency::Stale).await?;
         }
 
@@ -87,6 +89,7 @@ impl KeyChange {
             },
         };
 
+        // A delivery or an acknowledgment changes only the consumer groups of a stream.
         if after.differs_only_in_groups(&before) {
             return Comparison::Unchanged;
         }

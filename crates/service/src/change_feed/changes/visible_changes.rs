@@ -47,6 +47,7 @@ impl Watcher {
                     continue;
                 }
             };
+            // An internal watcher gets the events unfiltered.
             if self.is_internal || page.value.events.is_empty() {
                 return Ok(page);
             }

@@ -9,8 +9,8 @@ use std::{ops::Range, sync::Arc};
 use super::{IndexedPage, InnerCell, LENGTH_BYTES, NUMBER_BYTES, TreePage, elements_below};
 
 impl TreePage {
-    /// Replaces a range of cells. Returns `None` if the range is invalid, a cell has 64 KiB, or a
-    /// cell for an inner page does not refer to any elements.
+    /// Replaces a range of cells. Returns `None` if the range is invalid, a cell has 64 KiB or
+    /// more, or a cell for an inner page does not refer to any elements.
     pub(in crate::collections) fn splice(
         &self,
         range: Range<usize>,

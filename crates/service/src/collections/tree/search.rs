@@ -26,8 +26,8 @@ impl CountedTree {
         let mut page = self.root(store)?;
         let mut rank = 0;
         while page.level() > 0 {
-            // Descend into the last child whose lowest sort key is less than `key`, if there is
-            // one.
+            // `find_key` counts the cells whose sort key is less than `key`. Descend into the child
+            // of the last such cell, if there is one.
             let Some(index) = page.find_key(key).checked_sub(1) else { return Ok((rank, None)) };
 
             // The sum cannot wrap around, because it is at most the page's count. `wrapping_add`
@@ -54,6 +54,7 @@ impl CountedTree {
     ) -> Result<Option<Bytes>, S::Error> {
         let mut page = self.root(store)?;
         loop {
+            // The index of the last cell whose sort key is less than `key`.
             let Some(index) = page.find_key(key).checked_sub(1) else { return Ok(None) };
             let cell = page.cell(index).ok_or_else(|| store.inconsistency())?;
             if page.level() == 0 {

@@ -50,8 +50,9 @@ impl Session<'_> {
         }
 
         let mut reservations = Vec::new();
-        let mut small: Vec<_> = entries.iter_mut().filter(|entry| is_previewable(entry)).collect();
-        let mut unread = small.as_mut_slice();
+        let mut previewable: Vec<_> =
+            entries.iter_mut().filter(|entry| is_previewable(entry)).collect();
+        let mut unread = previewable.as_mut_slice();
         while !unread.is_empty() {
             let candidates = unread.iter().take(READ_KEYS_MAX).map(|entry| &**entry);
             let group_length = count_within_limit(candidates, PREVIEWS_READ_BYTES_MAX);

@@ -41,7 +41,8 @@ impl TransactionView {
         let keeps_pages =
             !self.reads_locally && self.resources.store.capabilities().common_snapshot;
 
-        // A collection of which the view has seen an incomplete commit also counts as changed.
+        // The *torn* keys are those that changed while the jobs ran. A collection of which the view
+        // has seen an incomplete commit also counts as changed.
         let torn = self.torn.into_iter().chain(self.parts.incomplete.take()).collect();
 
         PendingCommit {

@@ -55,6 +55,7 @@ impl TransactionView {
 
     /// Reads a part that no head guards, and makes it a condition of the commit.
     pub(crate) fn read_validated_part(&mut self, key: &Key) -> Result<Option<Bytes>, ViewError> {
+        // An earlier job that shares this commit may have a pending write of the part.
         self.usage.may_see_others = true;
         Ok(self.read_value(key, Projection::Full, ReadDependency::Revision)?.map(|part| part.bytes))
     }

@@ -29,6 +29,7 @@ impl ElementSalvage<'_> {
         position: &mut u64,
     ) -> Result<Option<ElementsResponse>, ClientError> {
         let key = self.key;
+        // `shrink` halves the limit until the page is readable, or until even one element is not.
         let outcome =
             shrink(ELEMENTS_MAX, |limit| self.reader.read_elements(key, cursor, limit)).await?;
         if let ReadOutcome::Readable(page) = outcome {
