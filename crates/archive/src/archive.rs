@@ -142,8 +142,8 @@ impl ArchiveHandle {
         Ok(())
     }
 
-    /// Deletes objects in the given order. A merged object is first expanded to the stored objects
-    /// that it represents.
+    /// Deletes objects in the given order. A *merged* object is not stored itself. It stands for
+    /// several stored log objects, which are listed and deleted instead.
     pub(crate) async fn delete_objects(
         &self,
         objects: &[&ArchiveObject],

@@ -123,7 +123,8 @@ fn finding(description: String, advice: &str) -> CheckFinding {
     CheckFinding { location: "the archive".into(), key: None, description }
 }
 
-/// Describes the missing log records that no gap marker explains.
+/// Describes the missing log records that no gap marker explains, and the lack of a snapshot for
+/// the newest log.
 fn losses(histories: &[ArchivedHistory<'_>]) -> Vec<String> {
     let mut losses: Vec<_> = histories.iter().flat_map(ArchivedHistory::losses).collect();
 

@@ -141,9 +141,8 @@ impl<'a> Ancestry<'a> {
 /// Checks whether the data directory of a stopped store is stale, and returns the archived writes
 /// that follow the store's last record, `end`.
 ///
-/// For a restored store that has not archived anything yet, this returns the writes that follow its
-/// restore point, `restored`. That does not apply if the restore deliberately abandoned those
-/// writes.
+/// For a restored store that has not archived anything yet, the restore point `restored` replaces
+/// `end`, unless the restore deliberately abandoned the writes after that point.
 ///
 /// # Errors
 /// Returns an error if the archive cannot be listed.

@@ -120,6 +120,7 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
 
     let meta = single_node_meta(engine.id(), url)?;
     let meta: Vec<_> = meta.iter().map(|(name, value)| (&**name, &**value)).collect();
+    // This only stores `meta`, because the timestamp is set to its current value.
     engine.set_stamp(engine.position().stamp, &meta).map_err(open_error)?;
 
     // The node keeps its ID, which is also the name under which it has been archived so far.
@@ -134,6 +135,8 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     require_existing_store(config)?;
+    // An interrupted recovery may have left no Raft log. The *mutant* is a deliberate bug that a
+    // test enables.
     let missing_log = if mutant::is_enabled("recover-cannot-be-repeated") {
         MissingLog::Fail
     } else {

@@ -44,9 +44,9 @@ pub struct MemoryPlan {
 }
 
 impl MemoryPlan {
-    /// Divides the budget into a quarter for in-flight data, an eighth for copies of that data, an
-    /// eighth for the entry cache, and half for RocksDB. The process overhead comes out of RocksDB's
-    /// half, but takes at most an eighth of the budget.
+    /// Gives half of the budget to RocksDB and an eighth to the entry cache. The process overhead
+    /// comes out of RocksDB's half, but takes at most an eighth of the budget. The remainder is
+    /// mostly `never_lent` and `spare`, which hold the in-flight data and its copies.
     #[must_use]
     pub fn from_mb(memory_mb: u64) -> Self {
         let total = memory_mb << 20;

@@ -92,8 +92,9 @@ impl<E: Replica> LocalMember<E> {
     /// Returns what the initial bootstrap of the cluster is waiting for, if anything.
     fn bootstrap_problem(&self) -> Option<String> {
         let blocker = self.bootstrap_blocker.lock().clone()?;
-        // The cluster number is 0 until the first entry is applied.
-        if self.cluster_number() != 0 {
+        // The number that identifies the cluster is 0 until the first entry is applied.
+        let has_joined = self.cluster_number() != 0;
+        if has_joined {
             return None;
         }
 

@@ -153,7 +153,8 @@ impl<E: Replica> LocalMember<E> {
             }
         }
 
-        if node.is_member && !self.is_member(node.id) {
+        let has_ever_joined_a_cluster = node.is_member;
+        if has_ever_joined_a_cluster && !self.is_member(node.id) {
             return Err(format!(
                 "{url} already contains cluster data; start it with an empty data directory"
             ));
@@ -211,6 +212,7 @@ fn is_voter(members: &StoredMembership, id: u64) -> bool {
 
 /// Returns whether `members` lists the node `id` under an address other than `url`.
 fn has_moved(members: &StoredMembership, id: u64, url: &str) -> bool {
+    // A *mutant* is a deliberate bug that a test enables.
     members.get_node(&id).is_some_and(|known| known.addr != url)
         && !mutant::is_enabled("ignores-new-addresses")
 }

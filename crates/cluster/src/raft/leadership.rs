@@ -133,6 +133,7 @@ impl<E: Replica> LocalMember<E> {
     /// Obtains the cluster time and commits the blank entry of `term`. Returns whether this node
     /// may start a writer.
     async fn prepare_to_lead(&self, term: u64) -> bool {
+        // The cluster time is derived from polls of the other members.
         if self.clock.now().is_none() {
             self.poll_round().await;
         }
@@ -140,6 +141,7 @@ impl<E: Replica> LocalMember<E> {
             return false;
         }
 
+        // A *mutant* is a deliberate bug that a test enables.
         if mutant::is_enabled("leads-before-it-caught-up") {
             return true;
         }
@@ -167,7 +169,8 @@ impl<E: Replica> LocalMember<E> {
         Some(Arc::new(writer))
     }
 
-    /// Makes `writer` available to requests, and enables data features. This never completes.
+    /// Makes `writer` available to requests, and enables features such as field TTLs once all
+    /// members support them. This never completes.
     async fn serve_with(&self, writer: &Arc<EngineWriter<E>>) {
         self.enable_features_before_serving(writer).await;
         self.writer.send_replace(Some(Arc::clone(writer)));

@@ -47,9 +47,9 @@ impl<E: Replica> LocalMember<E> {
         let purgeable_end =
             log.oldest_files_while(|file| !inputs.retains(file)).map_or(0, |file| file.end);
 
-        // Raft only purges entries that a snapshot covers. Request a snapshot even if there is
-        // nothing to purge yet, so that one exists before the disk fills up. A full disk blocks the
-        // state machine, which then cannot build a snapshot.
+        // Raft only purges entries that a snapshot covers. Request a snapshot of all flushed
+        // entries even if there is nothing to purge yet, so that one exists before the disk fills
+        // up. A full disk blocks the state machine, which then cannot build a snapshot.
         let snapshot_end = self.snapshot_until(inputs.persisted.max(purgeable_end)).await;
         self.purge_before(purgeable_end.min(snapshot_end)).await;
     }
@@ -68,6 +68,7 @@ impl<E: Replica> LocalMember<E> {
         }
     }
 
+    /// `persisted` is the number of entries that the storage engine has flushed.
     fn retention_inputs(&self, persisted: u64, disk: Option<DiskUsage>) -> RetentionInputs {
         let log = &self.log.raft_log;
         let log_bytes = log.stats().bytes();

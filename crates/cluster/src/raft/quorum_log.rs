@@ -87,7 +87,8 @@ impl QuorumLog {
         self.term.load(Ordering::Acquire)
     }
 
-    /// Rejects the sender's requests up to `last` in every group that is evaluated from now on.
+    /// Rejects the requests that another node has forwarded, up to its request `last`, in every
+    /// commit group that is evaluated from now on.
     pub(crate) fn revoke(&self, last: ForwardId) {
         self.revocations.add(last);
     }
@@ -178,10 +179,14 @@ impl CommitLog for QuorumLog {
         }
     }
 
+    /// A failed condition reveals the leader's state and time, so it is logged too. A later read on
+    /// another node then cannot see an older state.
     fn logs_rejections(&self) -> bool {
         true
     }
 
+    /// Fails if the batch has a forwarded request that may no longer be committed. Each such
+    /// request has a *receipt*, which reports its outcome through the log.
     fn check_receipts(&self, batch: &WriteBatch) -> Result<(), EngineError> {
         if batch.receipts().iter().all(|(id, _)| self.may_commit(id)) {
             Ok(())
@@ -205,7 +210,8 @@ impl CommitLog for QuorumLog {
     /// Returns whether the storage engine should flush. `persisted` is the number of entries that
     /// the engine has flushed, and `shortfall_bytes` is the disk space that must be freed.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
-        // Nothing is deleted here, because `log_retention.rs` deletes the log files.
+        // Nothing is deleted here, because `log_retention.rs` deletes the log files. Retention
+        // keeps the newest bytes, so a file is unwanted if the later files have that many.
         let last_unwanted_file = self
             .raft_log
             .oldest_files_while(|file| shortfall_bytes > 0 || file.later_bytes >= retention.bytes);

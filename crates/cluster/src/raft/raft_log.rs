@@ -89,14 +89,15 @@ impl RaftLog {
         applied: Option<&LogId>,
         memory: MemoryPlan,
     ) -> io::Result<Self> {
-        let (recovery, reached) = verify_and_find_end(dir, identity)?;
+        let (recovery, log_end) = verify_and_find_end(dir, identity)?;
         recovery.truncate(&dir.join("damaged"))?;
         let wal = WriteAheadLog::open(dir, identity, &recovery)?;
-        let high_water_mark = HighWaterMark::create(dir, identity, dir, reached)?;
+        let high_water_mark = HighWaterMark::create(dir, identity, dir, log_end)?;
 
         let files = LogFiles::new(wal.reader());
         let recent_bytes_max = RECENT_BYTES_MAX.min(memory.in_flight / 2);
         let mut contents = LogContents::read(&files, applied, recent_bytes_max)?;
+        // A *mutant* is a deliberate bug that a test enables.
         if mutant::is_enabled("resumes-without-its-vote") {
             contents.vote = None;
         }
@@ -140,7 +141,7 @@ impl RaftLog {
         self.0.state.changed.notify_all();
     }
 
-    /// Returns the index after the last entry that is known to be committed.
+    /// Returns the index after the last entry that is in this log and known to be committed.
     pub(crate) fn committed_end(&self) -> u64 {
         let contents = self.contents();
         contents.committed.min(contents.last).next_index()

@@ -80,6 +80,7 @@ impl<E: Replica> LocalMember<E> {
             return WriteReply::NotLeader;
         };
 
+        // A *tracked* request carries the ID under which the leader logs its receipt.
         let body = encode_tracked(request.kind, body, receipt.id);
         let reply = pin!(self.call(&connection, leader.url, TRACKED, body));
         self.wait_for_outcome(leader, &mut receipt, reply).await
@@ -106,7 +107,8 @@ impl<E: Replica> LocalMember<E> {
             }
             FirstReport::Log(logged) => reply_from_log(logged),
 
-            // The reply was lost, so force an answer from the log until the wait is overdue.
+            // The reply was lost. A revocation lets the log settle the outcome. If that takes too
+            // long, `keep_revoking` returns, and the outcome stays unknown.
             FirstReport::Leader(reply) if reply.is_outcome_unknown() => tokio::select! {
                 biased;
                 logged = receipt.outcome() => reply_from_log(logged),
@@ -133,9 +135,9 @@ impl<E: Replica> LocalMember<E> {
 
         match decoded {
             Ok((WriteReply::Done(Err(error)), _)) => WriteReply::Done(Err(error.at_node(url))),
-            Ok((reply, applied)) => {
+            Ok((reply, applied_on_leader)) => {
                 // This lets a client see its own write even in stale reads on this node.
-                let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(applied)).await;
+                let _ = timeout(CATCH_UP_MAX, self.wait_until_applied(applied_on_leader)).await;
                 reply
             }
             Err(error) => WriteReply::Done(Err(unknown(format!("invalid reply: {error}")))),
@@ -191,6 +193,7 @@ fn reply_from_call_error<T>(error: CallError) -> WriteReply<T> {
             WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
         }
         CallError::NotSent(_) => WriteReply::NotLeader,
+        // A *mutant* is a deliberate bug that a test enables.
         CallError::Lost if mutant::is_enabled("retries-blindly") => WriteReply::NotLeader,
         CallError::Lost => WriteReply::Done(Err(unknown(error))),
     }

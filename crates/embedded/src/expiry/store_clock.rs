@@ -122,7 +122,7 @@ impl StoreClock {
         if self.may_rewind() { None } else { Some(now) }
     }
 
-    /// Returns how far the store clock is ahead of the system clock.
+    /// Returns how far the underlying clock is ahead of the system clock.
     pub(crate) fn ahead_micros(&self) -> i64 {
         self.clock.now().as_micros().saturating_sub(self.clock.wall().as_micros())
     }

@@ -129,6 +129,8 @@ pub(super) fn not_applied(error: &Error) -> StoreError {
         SqlState::INVALID_ROW_COUNT_IN_LIMIT_CLAUSE,
     ];
 
+    // `is_broken` covers only this node's own session. Any other lost connection is one between the
+    // Citus coordinator and a worker.
     let is_worker_lost = is_connection_lost(error) && !is_broken(error);
 
     if is_read_only(error) {

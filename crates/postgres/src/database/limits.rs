@@ -16,8 +16,8 @@ pub(crate) const DATABASE_CONNECT_MS_MAX: u64 = 10_000;
 /// The timeout for connecting to one of several hosts, unless the connection string sets
 /// `connect_timeout`.
 pub(crate) const DATABASE_HOST_MS_MAX: u64 = 5_000;
-/// The shortest time for which no connection is opened after an attempt has failed while others
-/// were open.
+/// If a node has open connections but fails to open another, it stays at that lower number of
+/// connections for at least this long.
 pub(crate) const DATABASE_CONNECTION_LIMIT_PAUSE_MS: u64 = 1_000;
 /// How long a connection to a read-only database is kept after a rejected write. It is then
 /// reopened, because another host may accept writes by then.
@@ -50,8 +50,8 @@ pub(crate) const DATABASE_MIGRATION_PAUSE_MS: u64 = 1_500;
 /// How long a node waits for a response before it closes the connection. If no commit was sent, the
 /// write was certainly not applied.
 pub(crate) const DATABASE_RESPONSE_MS_MAX: u64 = 15_000;
-/// The maximum number of commit groups in flight for medium writes, and separately for large
-/// writes. These two size classes are called bulk writes.
+/// The maximum number of commit groups in flight. Writes are classed by size as small, medium or
+/// large. This limit applies to medium writes, and separately to large ones.
 pub(crate) const DATABASE_GROUPS_MAX: usize = 4;
 /// The same limit for small writes. It is lower, so that more of them share a commit.
 pub(crate) const DATABASE_SMALL_BATCH_GROUPS_MAX: usize = 2;

@@ -103,7 +103,8 @@ impl PlannedKey {
         self.is_changed && self.stored.is_none() && self.current.is_none()
     }
 
-    /// Returns whether the stored entry has just expired, and the group has not changed its key.
+    /// Returns whether the group has not changed the key, and its stored entry expired so recently
+    /// that another writer may still treat it as live.
     pub(super) fn is_just_expired(&self, now: ClockReading) -> bool {
         let Some(stored) = &self.stored else { return false };
         !self.is_changed && matches!(visibility_of(stored, now), RowVisibility::JustExpired)

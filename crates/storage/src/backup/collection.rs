@@ -141,8 +141,9 @@ impl BackupCollection {
         Ok(obsolete.len())
     }
 
-    /// Returns the complete backups beyond the newest `keep`. Incomplete backups do not count toward
-    /// `keep`, but are included if they are at least as old as one of those.
+    /// Returns the backups to remove, which are the complete ones beyond the newest `keep`. A
+    /// backup that cannot be opened does not count toward `keep`. It is removed if it is at least
+    /// as old as a complete backup that is removed.
     fn surplus_backups(&self, keep: usize, newest: &Path) -> Result<Vec<ListedDir>, BackupError> {
         let mut others = self.complete_backups()?;
         others.retain(|backup| backup.path != newest);

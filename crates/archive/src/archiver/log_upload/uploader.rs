@@ -77,7 +77,8 @@ impl<'a> LogUploader<'a> {
         };
         let bytes: u64 =
             records.iter().map(|record| (record.headers.len() + record.values.len()) as u64).sum();
-        // A full read would suggest that more records are waiting after this object.
+        // A read below the limit is taken as the end of the backlog, after which the memory
+        // reservation is released.
         let is_last_object = bytes < bytes_max;
 
         let before = (self.cursor.record, self.cursor.position);
@@ -128,6 +129,7 @@ impl<'a> LogUploader<'a> {
         // The gap stays open until its marker is stored, so that retries do not log the gap again.
         let was_gap_open = {
             let mut status = self.context.status.lock();
+            // No existing snapshot can restore the latest state across the gap.
             status.set_base(None);
             std::mem::replace(&mut status.has_open_gap, true)
         };

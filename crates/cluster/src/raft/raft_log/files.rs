@@ -3,7 +3,7 @@
 //! A *record* is one write to the files. It holds *updates*, each of which discards the Raft
 //! entries after its `previous` entry and then appends new ones. A record has two parts: the
 //! *headers* describe all updates and entries, and the *values* are the stored values of those
-//! entries. The reader always loads the headers, and then asks `has_values_of` whether to load the
+//! entries. The reader always loads the headers, and then asks `needs_values` whether to load the
 //! values too, because they can be large.
 //!
 //! ```text
@@ -63,7 +63,7 @@ impl LogFiles {
         let range = from..u64::MAX;
 
         while let Some((record, next)) =
-            records.read(offset, &mut |record| has_values_of(record, &range))?
+            records.read(offset, &mut |record| needs_values(record, &range))?
         {
             let location = RecordLocation { start: offset, number: record.id.number };
             let decoded = decode(&record, &range).map_err(corrupt)?;
@@ -86,7 +86,7 @@ impl LogFiles {
         let mut found = Vec::new();
 
         while let Some((record, next)) =
-            records.read(offset, &mut |record| has_values_of(record, range))?
+            records.read(offset, &mut |record| needs_values(record, range))?
         {
             if span.before.is_some_and(|before| record.id.number >= before) {
                 break;
@@ -108,7 +108,7 @@ impl LogFiles {
 /// `record.values` is still empty at this point, so a trial decoding fails exactly if a requested
 /// entry has values or the record is corrupt. Answering yes for a corrupt record hides nothing,
 /// because the caller decodes the record again with its values and then reports the error.
-fn has_values_of(record: &RawWalRecord, range: &Range<u64>) -> bool {
+fn needs_values(record: &RawWalRecord, range: &Range<u64>) -> bool {
     decode(record, range).is_err()
 }
 
@@ -150,7 +150,7 @@ fn take_update(
         if range.contains(&index) {
             update.entries.push(entry.decode(values)?);
         } else if !record.values.is_empty() {
-            // There are only values to skip if they were loaded (see `has_values_of`).
+            // There are only values to skip if they were loaded (see `needs_values`).
             take_values(values, entry.values_len())?;
         }
     }

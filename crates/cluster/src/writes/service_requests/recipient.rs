@@ -16,7 +16,8 @@ use super::wire::{BROADCAST, ServiceReply, kind};
 use crate::member::LocalMember;
 
 /// How long the leader waits for its service tier to respond. A transaction may wait for 10
-/// seconds, run for 5 seconds, and then wait for 5 seconds in the committer's queue.
+/// seconds, run for 5 seconds, and then wait for 5 seconds in the committer's queue. The limit
+/// exceeds that sum by 5 seconds, and adds the time that the commit itself may take.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(25_000 + COMMIT_WAIT_MS_MAX);
 
 impl<E: Replica> LocalMember<E> {
@@ -38,6 +39,7 @@ impl<E: Replica> LocalMember<E> {
         body: Bytes,
         id: Option<ForwardId>,
     ) -> Bytes {
+        // The request contains the sending end of the channel `response`.
         let (request, response) = ForwardedRequest::new(body, id);
         if kind != BROADCAST && !self.is_leader_for(id) {
             return self.declined_reply(id);
@@ -51,6 +53,7 @@ impl<E: Replica> LocalMember<E> {
             return self.declined_reply(id);
         }
 
+        // The service tier declines a request by responding with `None`.
         match timeout(RESPONSE_WAIT_MAX, response).await {
             Ok(Ok(Some(response))) => {
                 let applied = self.engine.applied().number;

@@ -1,17 +1,14 @@
 //! Shares memory between the entry cache and the storage engine, by one rule that has no state.
 //!
-//! Requests, subscriptions and write buffers take what they need, up to their limits. The storage
-//! engine keeps its indexes and filters cached. Entries may use all the rest, and the engine caches
-//! data blocks in whatever the entries leave. Memory that the entries use beyond their planned
-//! share is called *borrowed*.
+//! Requests, subscriptions and write buffers take what they need, up to their limits. Data is *in
+//! flight* while it is charged to the request budget or waits for write-back. Each round divides
+//! the rest between the entry cache and the storage engine's block cache:
 //!
-//! The `MemoryPlan` gives each cache its planned share. Data is *in flight* while it is charged to
-//! the request budget or waits for write-back. Each round works as follows:
-//!
-//! 1. The plan yields the *shared* memory of both caches, which shrinks as more data is in flight.
-//! 2. The entry cache may grow to the shared memory minus what the storage engine requires.
-//! 3. The block cache is limited to what the entries actually leave. The limit is at least the
-//!    required memory and at most the block cache's planned share.
+//! 1. The `MemoryPlan` yields a total for both caches, which shrinks as more data is in flight.
+//! 2. The storage engine keeps a minimum, which holds its write buffers, indexes and filters.
+//! 3. The entry cache may grow to the total minus that minimum. What it uses beyond its own share
+//!    (`plan.entry_cache`) is *borrowed*.
+//! 4. The block cache gets what the entries actually leave, up to its own share.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -29,8 +26,9 @@ use crate::{
     util::stop_signal::{StopSignal, StoppableThread},
 };
 
-/// How often the rule is applied while the entry cache has borrowed memory, or much data is in flight.
-/// A burst of uploads needs several times as long to use up the memory that is never lent.
+/// How often the rule is applied while the entry cache has borrowed memory, or much data is in
+/// flight. Until the next round, a burst of uploads uses the memory that the plan never lends to
+/// the caches, which lasts several times as long as this interval.
 const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -62,6 +60,7 @@ fn share_until_stopped<T: StorageEngine>(
     stop: &StopSignal,
 ) {
     let mut interval = Duration::ZERO;
+    // `wait` sleeps for the interval, and returns `false` once the thread must stop.
     while stop.wait(interval) {
         let entry_bytes = database.load().share_memory(plan, budget);
 
@@ -84,20 +83,20 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let in_flight_bytes = budget.total_used() + self.dirty_bytes.load(Ordering::Relaxed);
         // Separate shares of the budget, such as that of subscriptions, do not count as in flight,
         // so their memory is subtracted on its own.
-        let shared_bytes =
+        let total_bytes =
             plan.shared_bytes(in_flight_bytes).saturating_sub(budget.separately_used());
 
-        let required_bytes = self.storage.required_memory().min(plan.block_cache);
-        self.cache.resize(shared_bytes.saturating_sub(required_bytes));
+        let engine_bytes_min = self.storage.required_memory().min(plan.block_cache);
+        self.cache.resize(total_bytes.saturating_sub(engine_bytes_min));
 
         // The block cache gets the memory that the entries leave. Cached blocks need more memory
         // than RocksDB counts, so each borrowed byte costs the block cache two bytes: one as part
-        // of `entry_bytes` and one as `borrowed_bytes`. For example, with 300 MiB of shared memory
-        // and a planned share of 64 MiB, entries of 100 MiB leave 300 - 100 - 36 = 164 MiB.
+        // of `entry_bytes` and one as `borrowed_bytes`. For example, if the total is 300 MiB and
+        // `plan.entry_cache` is 64 MiB, entries of 100 MiB leave 300 - 100 - 36 = 164 MiB.
         let entry_bytes = self.cache.bytes();
         let borrowed_bytes = entry_bytes.saturating_sub(plan.entry_cache);
-        let left_bytes = shared_bytes.saturating_sub(entry_bytes + borrowed_bytes);
-        self.storage.limit_memory(left_bytes.clamp(required_bytes, plan.block_cache));
+        let left_bytes = total_bytes.saturating_sub(entry_bytes + borrowed_bytes);
+        self.storage.limit_memory(left_bytes.clamp(engine_bytes_min, plan.block_cache));
         entry_bytes
     }
 }

@@ -29,6 +29,8 @@ use crate::{
 /// The time at which to evaluate expiry if expired entries must be found too.
 pub(super) const BEFORE_ANY_EXPIRY: Timestamp = Timestamp::ZERO;
 
+/// Returns how the storage engine may serve a read of this tier. `Cached` may block on the disk,
+/// and adds what it reads to the block cache.
 pub(super) fn read_mode(tier: ReadTier) -> ReadMode {
     if tier == ReadTier::Disk { ReadMode::Cached } else { ReadMode::MemoryOnly }
 }
@@ -80,9 +82,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             EntryCacheLookup::Miss(ticket) => ticket,
         };
 
-        // Report a key that is known to be missing even in the cache tier. Such reads would
-        // otherwise raise the hit rate of the memory tier, and cold reads would try that tier in
-        // vain.
+        // Even the cache tier asks the key filter. Callers try the memory tier only while its hit
+        // rate is high. If missing keys were answered there, they would inflate that rate, and
+        // reads of keys on disk would try the memory tier in vain.
         if self.storage.lacks_entry(key.as_bytes()) {
             return Ok(None);
         }

@@ -1,10 +1,10 @@
 //! The write-ahead log, which makes each commit group durable before it is acknowledged or becomes
 //! visible.
 //!
-//! Each group is one record, which is appended, synced and then applied. The state remembers the
-//! last record that it contains, and later records are replayed after a crash. This module owns the
-//! log's files, their format and their recovery. It must not depend on the contents of records or
-//! on the state.
+//! Each group is one record, which is appended, synced and then applied. The stored data remembers
+//! the last record that it contains, and later records are replayed after a crash. This module owns
+//! the log's files, their format and their recovery. It must not depend on the contents of records
+//! or on the stored data.
 //!
 //! # Format
 //!
@@ -200,7 +200,8 @@ impl WriteAheadLog {
         if self.current.is_too_full_for(bytes) {
             self.next_segment()?;
         } else if self.current.should_end_early(bytes) {
-            // If no file can be created, the current segment may still have space.
+            // Disk space is low, and shorter segments can be deleted sooner. If no file can be
+            // created, the current segment may still have space.
             let _ = self.next_segment();
         }
 
@@ -309,6 +310,8 @@ impl WriteAheadLog {
             return false;
         };
 
+        // Retention keeps the newest bytes of the log. If the later segments alone have that many,
+        // the first unflushed segment is kept only because it has not been flushed.
         let is_outside_retention =
             later_bytes >= self.retention_of_closed_segments(retention).bytes;
         shortfall_bytes > 0 || is_outside_retention

@@ -134,7 +134,8 @@ impl LogScanner {
         let Some(batch_header) = self.batch_header.take() else { return };
         let Some(last) = last_sequence(&batch_header) else { return };
 
-        // After a corrupt byte, this record may really be part of a stored value.
+        // After a corrupt byte, this record may really be part of a stored value. A real record
+        // there follows everything that RocksDB recovers, because recovery stops at corruption.
         let is_plausible = self.recovered < last && last <= self.max_plausible_sequence;
         if self.is_after_corruption && !is_plausible {
             return;

@@ -1,8 +1,8 @@
 //! Defines `ChangeFeed`, which searches the change log for a reader and waits for new changes.
 //!
 //! A commit is readable only after a *call* of the SQL function `kv_advance()` has numbered it. A
-//! background task, the *tail*, makes these calls. A read therefore cannot conclude that there are
-//! no changes until a call that began after the read has ended.
+//! background task, the *tail*, makes these calls. Before a read concludes that there are no
+//! changes, it therefore waits for the next call to start and to finish.
 
 use std::{sync::Arc, time::Duration};
 
