@@ -81,6 +81,7 @@ struct BatchExecution<'a> {
 }
 
 impl BatchExecution<'_> {
+    /// `errors` has the parse errors of a pipeline's commands, by the index of the command.
     async fn execute_all(&mut self, errors: &BTreeMap<usize, String>) -> Result<(), CommandError> {
         let calls = self.admit_and_check(errors);
 

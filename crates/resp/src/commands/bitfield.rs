@@ -75,7 +75,10 @@ fn execute(
     if length > context.node.service.limits().value_bytes_max {
         return Err(CommandError::string_too_large());
     }
-    if length - previous.bytes.len() > INLINE_PADDING_BYTES_MAX {
+    // Much padding takes too long for an async worker. On one, `require_thread` fails, and the
+    // transaction then runs again on a blocking thread.
+    let padding_bytes = length - previous.bytes.len();
+    if padding_bytes > INLINE_PADDING_BYTES_MAX {
         context.view.require_thread()?;
     }
 

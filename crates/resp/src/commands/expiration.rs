@@ -82,7 +82,8 @@ impl Expiration {
     /// the system clock. The command would otherwise delete data that its client meant to keep.
     fn check_clock(self, context: &CommandContext<'_>) -> Result<(), CommandError> {
         if self.ttl.is_none() && self.is_absolute {
-            let checked = context.node.service.check_ttl(Some(ttl_until(self.at_ms)), None);
+            let batch_item = None;
+            let checked = context.node.service.check_ttl(Some(ttl_until(self.at_ms)), batch_item);
             checked.map_err(|error| format!("ERR {error}"))?;
         }
         Ok(())

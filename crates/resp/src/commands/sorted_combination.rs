@@ -84,7 +84,8 @@ impl Combination {
         deadline: &Deadline,
         mut visit: impl FnMut(Bytes, f64) -> Result<ControlFlow<()>, CommandError>,
     ) -> Result<(), CommandError> {
-        // Redis also sorts the operands of a union, and the order affects the rounding of sums.
+        // An intersection starts with its smallest operand. A union is sorted only because Redis
+        // does so, and the order affects the rounding of sums.
         if self.operator != SetOperator::Diff {
             self.operands.sort_by_key(|operand| operand.set.len());
         }
@@ -149,7 +150,7 @@ impl Operand {
             set => (set?, true),
         };
 
-        // An inline set keeps the position of each member.
+        // An open inline set keeps the byte offset of each member in memory.
         let positions = set.len().min(INLINE_MEMBERS_MAX) as usize;
         context.charge(size_of::<Self>() + positions * size_of::<usize>())?;
         Ok(Self { set, has_scores, weight: 1.0 })

@@ -30,6 +30,8 @@ impl RespConnection<'_> {
     ) -> io::Result<Option<Reply>> {
         let reply = match result {
             Ok(reply) => reply,
+            // If this node cannot serve, closing is better than an error reply. Job queue workers
+            // exit on such an error, but reconnect after a close.
             Err(error) if self.closes_instead_of(&error) => {
                 let has_failed = true;
                 self.node.metrics.count(request.table_index, has_failed, 1);
@@ -87,6 +89,7 @@ impl RespConnection<'_> {
             Reply::Error(text) => text.split(|byte| *byte == b' ').next(),
             _ => None,
         };
+        // Only a client that has authenticated, or need not, can cause this warning in the log.
         if error_code.is_some() && self.has_token() {
             request.log_if_unsupported(self.node);
         }

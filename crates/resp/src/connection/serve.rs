@@ -51,6 +51,7 @@ impl RespServer {
             let connections = accept(listener, self, options, release).await;
             node.is_stopping.store(true, Ordering::Relaxed);
 
+            // Each wakeup makes the connections check whether they must close now.
             let wake_clients = async {
                 loop {
                     node.wake_clients();
@@ -114,7 +115,7 @@ impl ListenerProtocol for RespServer {
         let tracker = RequestTracker::new(&permit);
         let mut connection = self.connection(stream, &tracker);
         Either::Right(Box::pin(async move {
-            // Only a main loop that ends with `Ok` has last replies to wait for.
+            // Run the main loop. Unless it ends with `Ok`, there are no last replies to wait for.
             {
                 let activity = Arc::clone(&connection.client.activity);
                 let serving = pin!(connection.serve(&tracker, closer));

@@ -4,6 +4,10 @@
 //! subscriptions, which the client has canceled but whose last messages have not been sent.
 //! `SUBSCRIBE` does not wait for those. It gives them an end revision instead, so that they skip
 //! later messages.
+//!
+//! A command such as `UNSUBSCRIBE` adds a *barrier* (`barriers.rs`), behind which all further
+//! replies wait until the earlier messages have been sent. The barriers keep the ending
+//! subscriptions.
 
 use std::{collections::HashMap, future::poll_fn, sync::Arc};
 
@@ -47,8 +51,9 @@ impl RespConnection<'_> {
         let names =
             names.iter().map(|name| self.stored_name(kind, name)).collect::<Result<Vec<_>, _>>()?;
 
-        // An ending subscription must still deliver each `PUBLISH` that has counted it. Those that
-        // have finished by now precede the start revision, so this must run before that is read.
+        // An ending subscription must still deliver each `PUBLISH` that has counted it. It can end
+        // at the new start revision only if those commands finished before that revision was read,
+        // so this must precede `start_delivery`, which reads it.
         let without_publishers = self.ending_without_publishers();
 
         let node = self.node;

@@ -113,7 +113,8 @@ impl RedisHash {
         plain_pairs.chain(indexed_pairs)
     }
 
-    /// Returns whether the hash would show the same JSON values as a collection.
+    /// Returns whether all values are plain strings. A collection stores only strings, so only such
+    /// a hash can become one without changing its JSON form.
     pub(crate) fn has_only_strings(&self) -> bool {
         self.pairs().flatten().all(HashElement::is_plain_string)
     }
@@ -150,6 +151,7 @@ impl RedisHash {
             && let HashForm::Plain(plain) = &mut self.form
             && plain.replace(name.as_bytes(), json.as_bytes()).is_some()
         {
+            // The whole text is now a copy, in addition to the stored document.
             self.added_bytes = plain.json.len();
             return false;
         }

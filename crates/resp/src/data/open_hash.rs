@@ -77,8 +77,8 @@ impl OpenHash {
         is_reserved
     }
 
-    /// Returns whether the hash must be written, so that it is converted to a paged hash before it
-    /// has more fields than one transaction can convert.
+    /// Returns whether unwritten changes have made the hash large and given it many fields. Writing
+    /// it now spreads it over several entries (*pages*), while one transaction can still do that.
     fn is_conversion_due(&self, view: &TransactionView) -> bool {
         // The size of the changed JSON is unknown, so the hash's memory estimates its growth.
         let estimated_bytes = self.stored_bytes + self.hash.memory_bytes();
@@ -129,6 +129,7 @@ impl OpenHash {
         let ttl = view.expiry_before_write(key)?.ttl();
         let length = json.len();
 
+        // The closure could edit the paged hash, but all changes are already in `self.hash`.
         if is_large(view, length) && self.write_paged(view, key, |_, _| Ok(()))?.is_some() {
             self.stored_bytes = 0;
             return Ok(());

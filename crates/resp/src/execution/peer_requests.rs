@@ -30,6 +30,7 @@ impl RespNode {
             .service
             .serve_forwarded(topic, &shutdown, |request| Arc::clone(&self).answer_peer(request));
         let has_redis_port = self.address.port() != 0;
+        // Only `serve_peers` watches for the shutdown. When it ends, the other futures are dropped.
         tokio::select! {
             () = serve_peers => {}
             () = counts.announce(&self.service) => {}

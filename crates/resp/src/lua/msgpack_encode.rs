@@ -79,6 +79,7 @@ impl MessagePackEncoder<'_> {
             }
             Value::Number(number) => {
                 let single = number as f32;
+                // The comparison matches -0, which is written as the integer 0.
                 let Ok(()) = if number == 0.0 {
                     encode::write_sint(output, 0).map(drop)
                 } else if f64::from(single) == number {

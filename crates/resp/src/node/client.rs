@@ -31,9 +31,9 @@ pub(crate) struct ClientSettings {
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
-    /// Whether the replies to the reads in the client's last transaction were too large to log.
-    /// A follower normally forwards writes to the leader, which logs their replies. If this hint is
-    /// set, the follower first tries to run the client's next transaction with reads itself.
+    /// A follower normally forwards a transaction that writes to the leader, which puts its replies
+    /// in the Raft log. This hint is set if the reads in the client's last such transaction had
+    /// replies too large for that. The follower then first tries to run the next one itself.
     pub(crate) has_large_reads: bool,
     /// Whether the client may flush database 0. For commands that arrive over HTTP, this is only
     /// true if the token has the `admin` permission.
@@ -49,12 +49,13 @@ pub(crate) struct ClientSettings {
 /// Selects the connections that match all fields that are set.
 #[derive(Default, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ClientFilter {
+    /// The name of the connection's token.
     pub(crate) user: Option<Box<str>>,
     pub(crate) is_subscriber: Option<bool>,
     pub(crate) ids: Option<HashSet<i64>>,
     pub(crate) except_id: Option<u64>,
     pub(crate) address: Option<Box<str>>,
-    /// The user as `CLIENT LIST` shows it.
+    /// The user as `CLIENT LIST` shows it, which is `default` for the root token or no token.
     pub(crate) listed_user: Option<Box<str>>,
     pub(crate) age_seconds_min: Option<u64>,
 }

@@ -142,8 +142,8 @@ impl Mailbox {
     /// Adds a message, unless its subscription is canceled. That flag is read under the queue's
     /// lock, so no message can arrive after the connection has set it and emptied the queue.
     ///
-    /// The connection cannot run while the messages of one delivery round are being added, so the
-    /// limits are only checked at the start of a round.
+    /// The connection may get no chance to send while one delivery round adds its messages, so the
+    /// size of the queue is only checked at the start of a round.
     pub(crate) fn put(&self, route: Arc<MessageRoute>, message: Arc<PubSubMessage>, round: u64) {
         let mut queue = self.queue.lock();
         if queue.has_missed_message || route.is_cancelled.load(Ordering::Relaxed) {

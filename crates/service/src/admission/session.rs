@@ -109,7 +109,8 @@ impl Service {
         // Create the session before the checks, so that a rejection drops it and undoes the count.
         let in_flight = counter.fetch_add(1, Ordering::Relaxed);
         let mut session = Session { service: self, caller, client: None, counter, _memory: None };
-        // The counter can be negative while sessions are paused.
+        // Each `pause` subtracts one, so overlapping pauses of a session can make the counter
+        // negative.
         if usize::try_from(in_flight).unwrap_or(0) >= requests_max {
             return Err(RejectionReason::TooManyRequests.into());
         }

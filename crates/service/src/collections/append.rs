@@ -78,7 +78,8 @@ impl AppendStep {
         view: &mut TransactionView,
         key: &Key,
     ) -> Result<AppendOutcome, ViewError> {
-        // The largest element must fit even if it changes more pages than when it was first added.
+        // An attached element was sent as raw bytes and can be as large as a request body. The
+        // transaction may then exceed its size limit by the pages and records that hold it.
         let extra_bytes =
             if self.extras.attached.is_some() { APPEND_OVERHEAD_BYTES_MAX } else { 0 };
         view.with_extra_bytes(extra_bytes, |view| self.append_once(view, key))
@@ -135,8 +136,8 @@ impl AppendStep {
         let mut elements = decode_elements(self.kind, json_elements)?;
         elements.extend(self.extras.attached.clone());
 
-        // A small hash whose TTLs have all passed would be saved as a JSON object, which the next
-        // append could not extend.
+        // A new hash uses field TTLs only if one of them is still in the future. With only passed
+        // TTLs, a small hash would be saved as a JSON object, which the next append cannot extend.
         let has_field_ttls = self.kind == CollectionKind::Hash
             && elements
                 .iter()

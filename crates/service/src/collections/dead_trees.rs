@@ -20,15 +20,16 @@ impl Service {
     /// result is `false` until the next round.
     pub(super) async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
         let tree = tree_of(owner)?;
-        let name = owner.value.clone().ok_or_else(|| corrupt(owner))?;
+        let head_key_bytes = owner.value.clone().ok_or_else(|| corrupt(owner))?;
 
         // An earlier round has marked the tree as dead.
-        if name.is_empty() {
+        if head_key_bytes.is_empty() {
             return Ok(true);
         }
 
-        let key = Key::from_bytes(&name).map_err(|_| corrupt(owner))?;
+        let key = Key::from_bytes(&head_key_bytes).map_err(|_| corrupt(owner))?;
         let is_named = self.key_may_name(&key, tree).await?;
+        // In a cluster, only the leader may collect garbage.
         if is_named || !self.store.may_collect_garbage() {
             return Ok(false);
         }
@@ -41,7 +42,7 @@ impl Service {
         // make an owner record visible before its head, so a live tree looks dead. Only a write
         // waits for such a commit to finish, so check the head again in a write transaction. The
         // next round then deletes the tree.
-        self.mark_if_dead(tree, key, name).await?;
+        self.mark_if_dead(tree, key, head_key_bytes).await?;
         Ok(false)
     }
 
@@ -64,8 +65,13 @@ impl Service {
     }
 
     /// Marks a tree as dead by storing an empty owner record, if `key` does not name the tree and
-    /// the record still contains `name`.
-    async fn mark_if_dead(&self, tree: TreeId, key: Key, name: Bytes) -> Result<(), ServiceError> {
+    /// the record still contains `key_bytes`.
+    async fn mark_if_dead(
+        &self,
+        tree: TreeId,
+        key: Key,
+        key_bytes: Bytes,
+    ) -> Result<(), ServiceError> {
         let caller = Arc::new(Caller::root().with_staging());
 
         self.transact_on_key(caller, key.clone(), SMALL_TRANSACTION_STEPS, move |view| {
@@ -74,8 +80,8 @@ impl Service {
                 return Ok(());
             }
 
-            let current_name = view.read_validated_part(&tree.owner_key())?;
-            if current_name.as_ref() == Some(&name) {
+            let owner_record = view.read_validated_part(&tree.owner_key())?;
+            if owner_record.as_ref() == Some(&key_bytes) {
                 view.put_part(&tree.owner_key(), Bytes::new())?;
             }
             Ok(())

@@ -1,7 +1,7 @@
 //! The deadline of a hash's field, which is stored in the field's sort key.
 //!
 //! The sort key of a field without a TTL is an insertion counter. That of a field with a TTL has
-//! its highest bit set, followed by 48 bits for the deadline and 15 bits of the field's hash. The
+//! bit 63 set, followed by 48 bits for the deadline and 15 bits of a hash of the field's name. The
 //! fields without a TTL therefore come first, and the others follow in order of expiry, so the
 //! expired fields are one range of ranks. No second index is needed to find or count them.
 
@@ -68,7 +68,8 @@ impl FieldDeadline {
         }
     }
 
-    /// Returns the lowest sort key with this deadline. An inline head uses only these keys.
+    /// Returns the lowest sort key with this deadline. A hash that is stored in one entry uses only
+    /// these keys, without the hash bits.
     pub(super) const fn first_sort_key(self) -> u128 {
         FIRST_EXPIRING_KEY + ((self.0 as u128) << HASH_BITS)
     }

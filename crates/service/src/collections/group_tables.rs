@@ -30,14 +30,16 @@ impl Collection {
         self.head.groups.map_or(0, |groups| groups.count)
     }
 
-    /// Returns the counters of a stream. They ignore what was removed before its first group was
-    /// created, because earlier versions must be able to read a stream without groups.
+    /// Returns the counters of a stream. They are stored only once the stream has had a group, so
+    /// that earlier versions can read any other stream. They therefore ignore the entries that
+    /// were removed before then.
     #[must_use]
     pub fn counters(&self) -> StreamCounters {
         let initial = StreamCounters { entries_added: self.len(), max_deleted_id: 0 };
         self.head.groups.map_or(initial, |groups| groups.counters)
     }
 
+    /// Does nothing unless the stream has had a group.
     pub const fn set_counters(&mut self, counters: StreamCounters) {
         if let Some(groups) = &mut self.head.groups {
             groups.counters = counters;

@@ -1,7 +1,7 @@
 //! The keys of *parts*, which are the hidden entries that store paged collections. Such a
 //! collection keeps its elements in a *tree* of pages, and its *head* is the entry under its key.
 //!
-//! They share a reserved prefix that sorts after nearly all other keys. It is followed by:
+//! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
 //! - `eTIMEHASH` for the [reminder](super::reminders) of a hash with field TTLs,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
@@ -138,7 +138,7 @@ pub(super) fn reminder_key(due_ms: u64, key_hash: u128) -> Key {
 /// Returns the range of the reminders that are due at this time.
 pub(super) fn reminder_keys_until(now_ms: u64) -> KeyRange {
     let all = KeyRange::prefix(&[PREFIX, "e"].concat());
-    // The range is never empty, because the last key has its prefix.
+    // `up_to` fails only for a key before the range, and every reminder key is inside it.
     all.up_to(&reminder_key(now_ms, u128::MAX)).unwrap_or(all)
 }
 

@@ -66,7 +66,8 @@ fn schedule_next_reminder(
     mut hash: Collection,
 ) -> Result<(), ViewError> {
     let Some(earliest) = hash.earliest_deadline(view)? else {
-        // Saving the hash now returns it to the form that it had without field TTLs.
+        // `Missing` makes `save` look for a deadline. It finds none, and returns the hash to the
+        // form that it had without field TTLs.
         hash.head.reminder = ReminderState::Missing;
         hash.is_changed = true;
         return hash.save(view);

@@ -98,6 +98,8 @@ impl TransactionBundle {
         let mut leader_locks = None;
         while !self.jobs.is_empty() {
             self.become_single_if_one_job_is_left();
+            // After a write has conflicted on a follower, the leader locks the keys too, because
+            // its own clients could otherwise cause a conflict in every attempt.
             if self.needs_leader_locks() {
                 Box::pin(self.lock_on_leader(&mut leader_locks)).await;
             }
@@ -119,8 +121,8 @@ impl TransactionBundle {
         }
     }
 
-    /// Turns a `Queued` bundle with one remaining job into a `Single` bundle, so that `next_step`
-    /// treats that job like any other job that runs alone.
+    /// A `Queued` bundle consists of jobs that left the lock queue together. Once only one remains,
+    /// the bundle becomes `Single`, so that `next_step` treats it like any job that runs alone.
     fn become_single_if_one_job_is_left(&mut self) {
         if self.jobs.len() == 1 && self.kind == BundleKind::Queued {
             self.kind = BundleKind::Single;

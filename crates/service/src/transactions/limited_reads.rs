@@ -33,6 +33,7 @@ pub(super) async fn read_limited(
         return Ok(Vec::new());
     }
 
+    // Only PostgreSQL lacks a store-wide order, and only there is the data on another server.
     let has_local_data = store.capabilities().store_wide_order;
     if has_local_data {
         let limit = (PAGE_BYTES_MAX as u64).min(budget_bytes / 4);

@@ -47,14 +47,14 @@ pub struct TransactionSpec {
     pub may_block: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
-    /// Whether the transaction consists of unrelated writes. On a full disk it then fails as a
-    /// whole, so that the caller can submit them separately.
+    /// Whether the transaction has several unrelated writes, of which a nearly full disk might
+    /// accept only some. It then fails as a whole, so that the caller can submit them separately.
     pub is_divisible: bool,
-    /// Whether the transaction consists of independent operations. It then fails instead of reading
-    /// many large values, so that the caller can split it.
+    /// Whether the transaction has several independent operations, which may be reads or writes. It
+    /// then fails instead of reading many large values, so that the caller can split it.
     pub is_pipeline: bool,
     /// The deadline for waiting for locks, threads and retries. By default it is set on first use,
-    /// so that a bundle reads the clock once for all of its jobs.
+    /// so that transactions that run together read the clock only once.
     pub deadline: Option<Instant>,
 }
 

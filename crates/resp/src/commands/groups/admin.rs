@@ -30,6 +30,7 @@ pub(crate) const XGROUP: Subcommands = Subcommands {
 /// The most arguments that can follow the group's name: an ID, `MKSTREAM` and `ENTRIESREAD n`.
 const POSITION_ARGUMENTS_MAX: usize = 4;
 
+/// Returns whether the subcommand adds no data, so that it is accepted on a full disk.
 pub(crate) fn only_removes(arguments: &[Bytes]) -> bool {
     arguments
         .first()
@@ -41,6 +42,7 @@ pub(crate) fn xgroup(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     // An arity also counts the names of the command and the subcommand.
     XGROUP.check(subcommand, arguments.len() + 2)?;
     let [key, name, after_name @ ..] = arguments else {
+        // Only `HELP` is valid without a key, and `other` replies to that subcommand.
         return XGROUP.other(subcommand, arguments.len());
     };
     let action = keyword(subcommand);

@@ -86,8 +86,9 @@ impl RespConnection<'_> {
         let result = loop {
             queued.begin_attempt();
             let attempt = Box::pin(self.attempt(caller, &mut call));
-            // The first poll queues the attempt for the key's lock. Dropping the turn only after
-            // that poll keeps the next woken client from overtaking this one.
+            // The next woken client waits until `turn` is dropped, and `permit` limits the number
+            // of concurrent attempts. `join!` first polls the attempt, which queues it for the
+            // key's lock, and only then drops the turn, so the next client cannot overtake it.
             let AttemptTicket { turn, permit } = ticket;
             let (attempt, ()) = tokio::join!(biased; attempt, async { drop(turn) });
             drop(permit);

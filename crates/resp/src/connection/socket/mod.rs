@@ -36,7 +36,8 @@ pub(crate) struct RespSocket {
     backlog_budget: Option<Budget>,
     /// The budget for the buffers of a connection that is waiting for its client to read.
     reply_budget: Budget,
-    /// Set while the connection sends messages. Their mailbox then limits how long it may wait.
+    /// The queue of Pub/Sub messages, while the connection sends them. A write then normally has no
+    /// timeout, because the mailbox disconnects a subscriber that falls too far behind.
     subscriber: Option<Arc<Mailbox>>,
 }
 
@@ -70,7 +71,8 @@ impl RespSocket {
         reply_budget: &Budget,
         read_ahead_bytes: usize,
     ) {
-        // Every iteration calls this. Switching again would release the input's reservation.
+        // Every iteration calls this, and switching again would release the input's reservation.
+        // The read-ahead limit is 0 until the first switch, so it shows whether that has happened.
         let is_up_to_date = self.read_ahead_bytes == read_ahead_bytes;
         if !is_up_to_date {
             self.reservation = budget.empty_reservation();

@@ -46,10 +46,13 @@ impl CollectionHead {
         let tree = TreeId::parse(take_string(rest, b"")?)?;
         let length = take_number(rest, b",\"length\":")?;
         let bytes = take_number(rest, b",\"bytes\":")?;
-        // A stream with consumer groups has another name for this field.
+        // A stream with consumer groups calls this field `parts`, so that a version without groups
+        // cannot decode its head.
         let last_part =
             take_number(rest, b",\"last_part\":").or_else(|| take_number(rest, b",\"parts\":"))?;
 
+        // `last_key` is the highest sort key so far: a stream's last ID, or the *insertion counter*
+        // that numbers the members of a set or a hash.
         let last_key = match kind {
             CollectionKind::Stream => {
                 let id = take_string(rest, b",\"last_id\":\"")?;

@@ -61,8 +61,8 @@ impl DelimitedPage {
                 return Ok(Some(cursor));
             }
 
-            // The filter for `prefixes_only` also passes keys that end with the delimiter, which
-            // are entries and not common prefixes.
+            // With `prefixes_only`, the store returns only keys that contain the delimiter. A key
+            // such as `a/` still gets here, because nothing follows its delimiter, and is dropped.
             if !query.prefixes_only {
                 self.entries.push(entry);
             }
@@ -97,6 +97,7 @@ impl Session<'_> {
         // that finds no common prefix.
         let mut keys_per_read = 1;
         loop {
+            // A cursor that marks a common prefix expands to the last possible key under it.
             query.scan.after = cursor.map(|after| expand_cursor(after, prefix, delimiter, reverse));
             query.scan.limit = keys_per_read.min(limit - listing.result_count());
             let ReservedRead { value: page, reservation } =
@@ -117,8 +118,9 @@ impl Session<'_> {
         self.finish_listing(listing, cursor, &query.scan).await
     }
 
-    /// Assembles the paged hashes of a listing and sets its cursor. If that shortens the page, the
-    /// common prefixes after its new end are removed too.
+    /// Sets the cursor of a listing, and builds the JSON object of each hash that is stored in
+    /// several entries. If those objects make the page too large or too slow, it ends earlier, and
+    /// the common prefixes after its new end are removed too.
     async fn finish_listing(
         &self,
         mut listing: DelimitedPage,
@@ -130,6 +132,7 @@ impl Session<'_> {
             self.assemble_documents(&mut listing.entries, query.projection, consistency).await?;
 
         if let Some(last) = &shortened_after {
+            // A prefix equal to `last` stands for longer keys, which a reverse scan has passed.
             if query.reverse {
                 listing.prefixes.retain(|prefix| prefix.as_str() >= last.as_str());
             } else {

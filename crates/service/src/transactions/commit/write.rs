@@ -64,8 +64,8 @@ impl TransactionBundle {
 
     /// Returns the terms on which the batch may be written if disk space is low.
     fn space_claim(&self, batch: &WriteBatch) -> SpaceClaim {
-        // The contents of a batch that combines unrelated writes must not earn it an exception,
-        // because a push would then be accepted along with a pop.
+        // On a nearly full disk, a batch can be accepted because of what it does, such as a pop.
+        // That must not apply to unrelated writes, or a push would be accepted along with the pop.
         let is_divisible =
             self.kind != BundleKind::Single || self.jobs.iter().any(|job| job.spec.is_divisible);
         SpaceClaim { class: space_class(&self.jobs, batch), is_divisible }
@@ -104,11 +104,8 @@ impl TransactionBundle {
             }
         }
 
-        if self.jobs.iter().any(|job| job.outcome.is_some()) {
-            Ok(Verdict::SomeJobsFailed)
-        } else {
-            Err(error)
-        }
+        let has_failed_job = self.jobs.iter().any(|job| job.outcome.is_some());
+        if has_failed_job { Ok(Verdict::SomeJobsFailed) } else { Err(error) }
     }
 }
 

@@ -73,8 +73,8 @@ impl TransactionView {
         // Hidden entries, such as messages and the parts of collections, are not recorded as used.
         if is_first_use && !messages::is_reserved(key.as_str()) && !is_part(key.as_str()) {
             // Jobs are numbered from 1, so 0 means that no earlier job has used the key.
-            let is_shared = previous_job != 0;
-            self.usage.may_see_others |= is_shared;
+            let was_used_by_earlier_job = previous_job != 0;
+            self.usage.may_see_others |= was_used_by_earlier_job;
             self.usage.keys.push(key.clone());
         }
         Ok((index, slot))
@@ -82,7 +82,8 @@ impl TransactionView {
 
     /// Replaces the pending write of a key, unless the transaction would exceed its limits.
     pub(super) fn change(&mut self, key: &Key, change: PendingWrite) -> Result<(), ViewError> {
-        // Admission control has reserved memory only for the slots of an ordinary batch.
+        // Admission control has reserved memory for as many slots as a batch can have items. Each
+        // new slot beyond that number is charged separately.
         if self.slots.len() >= BATCH_ITEMS_MAX && self.find_slot(key).is_none() {
             self.charge_slot(key, None)?;
         }
