@@ -75,6 +75,7 @@ use crate::{
     state::RequestContext,
 };
 
+// `with_operations!` calls this macro with the table in `operation.rs`, one row for each operation.
 macro_rules! define {
     ($($operation:ident $view:ident $class:ident $routes:tt $problems:tt)+) => {
         /// Calls the handler for `operation`.

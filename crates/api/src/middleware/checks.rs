@@ -46,7 +46,9 @@ fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProbl
         .close());
     }
 
-    if request.extensions().get::<ProbesOnly>().is_some() && !operation.is_probe() {
+    // A connection beyond the connection limit is accepted only for health probes.
+    let is_over_connection_limit = request.extensions().get::<ProbesOnly>().is_some();
+    if is_over_connection_limit && !operation.is_probe() {
         return Err(ApiProblem::from(RejectionReason::TooManyConnections).close());
     }
 

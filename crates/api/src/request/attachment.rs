@@ -32,7 +32,7 @@ use crate::{
 /// The media type of a body that consists of one line of JSON, a line feed and the attachment.
 const MEDIA_TYPE: &str = "application/vnd.kvstore.attachment";
 
-/// The factor by which escaping can enlarge a Redis name, as in `ATTACHMENT_JSON_BYTES_MAX`.
+/// The factor by which escaping can enlarge a Redis name, which the line of JSON may contain.
 const ESCAPED_SIZE_FACTOR: usize = 7;
 
 /// Returns the JSON and the attachment. The reservation of the body covers both.
@@ -50,6 +50,7 @@ pub(crate) async fn receive_document<'a>(
     }
 
     // The size limit applies only to the attachment, so the line of JSON gets an extra allowance.
+    // It has room for the longest Redis name that fits the limit, with every byte escaped.
     let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(ESCAPED_SIZE_FACTOR));
     let size_limits = SizeLimits::with_attachment(api, limit, allowance);
     let mut received = receive_within(api, headers, body, size_limits).await?;

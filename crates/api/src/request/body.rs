@@ -75,8 +75,8 @@ pub(super) async fn receive_within<'a>(
     }
 
     if received.bytes.len() >= long_work::BYTES_MIN {
-        // Parsing this body would stall the other connections of this worker thread. The flag
-        // prevents that, but the middleware only reads it between polls, so yield once.
+        // Parsing this body would stall the other connections of this worker thread. The flag makes
+        // the middleware hand them to another thread. It is only read between polls, so yield once.
         api.has_large_body.store(true, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }

@@ -64,6 +64,7 @@ pub(crate) fn serve(
 }
 
 async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
+    // A *mutant* is a deliberate bug that a test enables.
     #[cfg(feature = "mutants")]
     if let Some(mutant) = settings.mutant.clone() {
         kvstore_storage::mutant::mutate(mutant);

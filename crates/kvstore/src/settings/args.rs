@@ -35,6 +35,8 @@ impl SettingsArgs {
     /// # Errors
     /// Returns an error that names the invalid setting and suggests a fix.
     pub(crate) fn resolve(&self) -> anyhow::Result<ServerSettings> {
+        // Ignoring one of these empty variables could disable authentication or select another
+        // store. It is harmless only if a flag provides the setting.
         for (name, variable) in NEVER_EMPTY {
             let is_empty = self.explicit_source(name).is_none() && is_set_to_empty(variable);
             ensure!(!is_empty, "{variable} is set but empty; set it to a value, or unset it");

@@ -153,7 +153,8 @@ impl PendingChunk {
             return Ok(LineHandling::Keep);
         }
 
-        // An import stores a paged hash with appends, so it must follow all entries with metadata.
+        // A *paged* hash is listed as one JSON object, but the server stores it in several entries.
+        // An import stores it with appends, so it must follow all entries with metadata.
         match *self.format {
             ExportEntryFormat::WithMetadata => Ok(LineHandling::Defer),
             _ => Ok(LineHandling::MarkAsPaged),

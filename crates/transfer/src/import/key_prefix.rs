@@ -30,7 +30,7 @@ impl KeyPrefix {
                 }
                 ParsedLine::Item { key, json: buffer, data_loss }
             }
-            // An expired entry is not stored, so its key may be too long.
+            // An expired entry is not stored, so a key that becomes too long is no error.
             ParsedLine::Expired { mut key } => match self.prepend_or_shorten(&mut key, &mut None) {
                 Ok(()) => ParsedLine::Expired { key },
                 Err(reason) => ParsedLine::Invalid(reason),
@@ -75,6 +75,7 @@ impl KeyPrefix {
         redis_name: &mut Option<String>,
     ) -> Result<(), String> {
         let named = NamedKey { key: key.clone(), redis_name: redis_name.take() };
+        // `with_prefix` replaces one prefix with another, and here there is none to remove.
         let removed_prefix = "";
         let prefixed = named.with_prefix(removed_prefix, &self.0)?;
         *key = prefixed.key;

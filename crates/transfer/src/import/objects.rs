@@ -1,5 +1,8 @@
 //! Reads JSON formats other than NDJSON items: a single object of keys and values, pretty-printed
 //! items, and rows exported from another database.
+//!
+//! `parse_mode` tells whether an item is a put or an entry with metadata. It is called for each
+//! item, because the mode of a put includes the current time, against which expiry is checked.
 
 use kvstore_client::Lines;
 

@@ -9,16 +9,19 @@ use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 
 pub(super) struct PendingBatch {
     pub(super) items: EncodedItems,
+    /// Set if the batch is one append to a collection instead of a list of items.
     pub(super) append: Option<Box<AppendRequest>>,
+    /// The input line number of each item, or of the append.
     pub(super) lines: Vec<u64>,
-    /// The index of each key's item, or `None` if the latest entry for the key has expired. Expired
-    /// entries still count toward the batch size, so that the batch boundaries stay the same if
-    /// more entries have expired by the time the import is resumed.
+    /// The index of each key's item, or `None` if the key's latest line is an append or has
+    /// expired. Expired entries still count toward the batch size, so that the batch boundaries
+    /// stay the same if more entries have expired by the time the import is resumed.
     pub(super) keys: HashMap<Key, Option<usize>>,
     /// The indexes of the items whose key occurs again later in the batch.
     superseded: Vec<usize>,
     /// The total input size of the lines with these keys.
     pub(super) bytes: usize,
+    /// Hashes the input that the batch covers.
     pub(super) hasher: blake3::Hasher,
 }
 

@@ -41,7 +41,8 @@ impl ImportTotals {
     /// and ignores blank lines.
     #[must_use]
     pub fn entries_read(&self) -> u64 {
-        // `skipped` also counts entries that are missing from the input.
+        // `skipped` also counts entries that are missing from the input. Those were never read and
+        // have no line, so the number of lines caps the sum.
         self.lines.min(self.entries + self.skipped + self.expired)
     }
 }

@@ -55,7 +55,8 @@ async fn with_previews(
     let PreviewPage { entries, truncated_after, reservations } =
         api.session.read_previews(page.entries, bytes, consistency(query)?).await?;
 
-    // The prefixes that follow the last entry of a shortened page belong to the next page.
+    // The prefixes that follow the last entry of a shortened page belong to the next page. A prefix
+    // that equals that entry's key stands for longer keys, which follow it only in a forward scan.
     if let (Some(last), Some(prefixes)) = (&truncated_after, &mut page.prefixes) {
         let is_reverse = query.flag("reverse")?;
         if is_reverse {
@@ -81,12 +82,12 @@ fn serialize_page(page: PageContents, to_element: fn(Entry) -> ArrayElement) -> 
     after.extend(names_field);
     write_cursor_fields(&mut after, next.as_ref());
 
-    let expires = entries.iter().any(|entry| entry.header.expires_at.is_some());
+    let has_expiring_entry = entries.iter().any(|entry| entry.header.expires_at.is_some());
     let elements = entries.into_iter().map(to_element).collect();
     let body = array_body(before, elements, after, reservations);
 
     let mut response = headers::kv_json(StatusCode::OK, body);
-    if expires {
+    if has_expiring_entry {
         headers::no_store(response.headers_mut());
     }
     response

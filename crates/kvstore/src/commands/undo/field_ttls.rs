@@ -3,9 +3,9 @@
 //! The fields are appended to a hidden copy on the server, and a final commit request moves that
 //! copy to the key. The random ID `stage` names the hidden copy.
 //!
-//! Fields keep expiring in the hidden copy, and a request fails if the copy has lost its last TTL.
-//! A placeholder field prevents that, but it makes the server store the hash in pages. A small hash
-//! is therefore first copied without a placeholder.
+//! Fields keep expiring in the hidden copy, and a request fails if the last field with a TTL has
+//! expired there. A placeholder field prevents that, but it makes the server store the hash in
+//! pages. A small hash is therefore first copied without a placeholder.
 
 use std::sync::atomic::AtomicBool;
 
@@ -22,7 +22,8 @@ use super::collections::{
     commit_options, expired_copy, new_idempotency_key, staged_options,
 };
 
-/// The longest pause between two requests. The hidden copy expires after an hour.
+/// The longest allowed time between two requests. It is half of the hour after which the hidden
+/// copy expires.
 const PAUSE_MICROS_MAX: i64 = 30 * 60 * 1_000_000;
 const PAST_DEADLINE: &str = "0";
 const BAD_REQUEST: u16 = 400;

@@ -43,6 +43,8 @@ pub(super) async fn serve_store(
     let configured_tls = ServerTls::from_settings(settings)?;
 
     let archive = archive::from_settings(settings)?;
+    // The *bootstrap blocker* is the reason why this node must not form a new cluster, which would
+    // serve an empty store in place of the one in the archive.
     let checking_archive = archive::bootstrap_blocker(archive.as_ref(), settings);
     let bootstrap_blocker = match shutdown.run_until_cancelled(checking_archive).await {
         Some(checked) => checked?,

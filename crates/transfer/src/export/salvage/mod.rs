@@ -85,6 +85,7 @@ impl Salvage {
         limit: usize,
     ) -> Result<Option<RawPage>, ClientError> {
         loop {
+            // `shrink` halves the limit until the page is readable or even one entry is not.
             let remaining_range = &*query;
             let outcome =
                 shrink(limit, |limit| self.reader.first_entries(remaining_range, limit)).await?;
@@ -130,6 +131,7 @@ impl Salvage {
     /// are exported as a collection.
     async fn skip_value(&self, key: &Key) {
         let format_has_collections = self.format != ExportFormat::Csv;
+        // That page exists only for a collection, and needs none of its elements to be readable.
         if format_has_collections
             && let Ok(Some(_)) = self.reader.page_after_last_element(key).await
         {

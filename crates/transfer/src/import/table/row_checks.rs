@@ -54,6 +54,8 @@ pub(super) fn row_warnings(
     }
 
     let label = row.cell(Some(layout.header.key)).trim().trim_end_matches(':');
+    // A file with a `guard` column comes from a kvstore export. In an export of keys and values,
+    // `total` is an ordinary key.
     let is_entries_export =
         layout.header.kind == CsvKind::Entries && layout.reserved.guard.is_some();
     let has_sum_label = SUM_LABELS.iter().any(|sum| label.eq_ignore_ascii_case(sum));
@@ -68,7 +70,7 @@ pub(super) fn row_warnings(
         warnings.push(OTHER_HEADER_WARNING);
     }
 
-    // A file with a `guard` column comes from a kvstore export, which does not alter keys.
+    // Other programs may turn a key into `42.0` or `NaN`, but a kvstore export does not.
     if layout.reserved.guard.is_none()
         && let Some(warning) = key_warning(label)
     {

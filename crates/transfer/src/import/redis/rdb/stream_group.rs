@@ -19,7 +19,7 @@ use super::{
 
 /// An entry that was delivered to a consumer group and has not been acknowledged.
 struct PendingEntry {
-    /// The name of the consumer, or `None` if the entry was released.
+    /// The name of the consumer. It stays `None` for a *released* entry, which no consumer owns.
     owner: Option<Rc<str>>,
     delivery_time: u64,
     deliveries: u64,
@@ -27,6 +27,7 @@ struct PendingEntry {
 
 type PendingEntries = BTreeMap<StreamEntryId, PendingEntry>;
 
+/// `revision` is the version of the file's stream format.
 pub(super) fn read_group(
     reader: &mut RdbReader<'_>,
     revision: u8,
@@ -63,6 +64,7 @@ pub(super) fn read_group(
     }
 
     if revision >= REVISION_RELEASED_ENTRIES {
+        // Skip the IDs of the released entries, which `pending` has already covered.
         reader.repeat(|reader| reader.skip(ID_BYTES))?;
     }
     Ok(())
