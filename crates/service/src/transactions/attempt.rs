@@ -142,7 +142,7 @@ impl TransactionBundle {
             return true;
         }
 
-        let Some(batch) = &changes.batch else { return false };
+        let Ok(Some(batch)) = &changes.batch else { return false };
         self.kind == BundleKind::Combined && delays_smaller_job(batch, &self.jobs)
     }
 }

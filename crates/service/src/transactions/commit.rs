@@ -13,6 +13,7 @@ mod verdict;
 mod write;
 
 use foldhash::HashSet;
+use kvstore_storage::RejectionReason;
 use kvstore_types::{Key, Mutation, WriteBatch};
 
 use self::verdict::Verdict;
@@ -29,6 +30,7 @@ impl TransactionBundle {
         changes: PendingCommit,
     ) -> Result<AttemptOutcome, ServiceError> {
         let PendingCommit { batch, torn, has_read_parts, may_be_stale, pages, .. } = changes;
+        let batch = batch.map_err(|error| RejectionReason::MemoryFull.caused_by(error))?;
         let is_read_only = batch.as_ref().is_none_or(only_checks);
 
         if is_read_only && may_be_stale {

@@ -286,3 +286,34 @@ async fn json_skips_validation_only_if_it_was_edited_from_a_valid_document() {
         assert_eq!(fixture.entry("a").await.unwrap().media_type.is_some(), is_trusted, "{index}");
     }
 }
+
+/// The record of a long name is one more item in the commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_name_at_the_limit_on_keys_is_stored_or_rejected() {
+    use kvstore_types::{limits::TRANSACTION_KEYS_MAX, redis_names};
+
+    let name = "n".repeat(1_000);
+    let shortened = redis_names::stored_key(0, name.as_bytes()).unwrap().into_owned();
+    for is_name_first in [true, false] {
+        let fixture = TransactionFixture::new();
+        let long_name = crate::LongName::new(&key(&shortened), name.as_bytes()).unwrap();
+        let written = shortened.clone();
+
+        let result = fixture.run(&shortened, true, move |view| {
+            view.require_thread()?;
+            if is_name_first {
+                view.keep_name(long_name.clone())?;
+            }
+            for number in 1..TRANSACTION_KEYS_MAX {
+                let other = key(&number.to_string());
+                view.insert(&other, None);
+                view.get(&other, Projection::Header)?;
+            }
+            view.keep_name(long_name.clone())?;
+            append(view, &written)
+        });
+
+        let is_acknowledged = result.await.unwrap().is_ok();
+        assert_eq!(fixture.entry(&shortened).await.is_some(), is_acknowledged);
+    }
+}

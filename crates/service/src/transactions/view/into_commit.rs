@@ -32,9 +32,10 @@ impl TransactionView {
         } else {
             were_keys_read_together || items.len() == 1
         };
-        let needs_no_batch =
-            are_reads_consistent && items.iter().all(|item| item.mutation == Mutation::Check);
-        let batch = if needs_no_batch { None } else { WriteBatch::last_of_each(items).ok() };
+        let only_reads = items.iter().all(|item| item.mutation == Mutation::Check);
+        let needs_no_batch = items.is_empty() || (only_reads && are_reads_consistent);
+        let batch =
+            if needs_no_batch { Ok(None) } else { WriteBatch::last_of_each(items).map(Some) };
 
         // The next bundle can reuse the pages of a remote store. Local pages are cheap to read
         // again. If the store has no common snapshot, each page needs its own condition.

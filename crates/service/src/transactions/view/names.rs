@@ -12,13 +12,19 @@ impl TransactionView {
     /// Makes the commit store a name if it stores a value under the name's key.
     ///
     /// # Errors
-    /// Fails if the memory budget is exhausted.
+    /// Fails if the memory budget is exhausted, or if the transaction has too many keys.
     pub fn keep_name(&mut self, name: LongName) -> Result<(), ViewError> {
-        if !self.long_names.contains_key(&name.key) {
-            self.unreserved_bytes += name.name().len();
-            self.charge_slot(&name.key, None)?;
-            self.long_names.insert(name.key.clone(), name);
+        if self.long_names.contains_key(&name.key) {
+            return Ok(());
         }
+        if self.is_full() {
+            self.needs_own_commit = true;
+            return Err(ViewError::TooManyKeys);
+        }
+
+        self.unreserved_bytes += name.name().len();
+        self.charge_slot(&name.key, None)?;
+        self.long_names.insert(name.key.clone(), name);
         Ok(())
     }
 

@@ -1,14 +1,14 @@
 //! What remains of a view after the transactions (*jobs*) of a bundle have run on it.
 
 use foldhash::HashSet;
-use kvstore_types::{Key, WriteBatch};
+use kvstore_types::{BatchError, Key, WriteBatch};
 
 use crate::collections::CheckedPages;
 
 /// The changes that the jobs of a bundle have made to their view.
 pub(in crate::transactions) struct PendingCommit {
-    /// `None` if there is nothing to commit or validate.
-    pub(in crate::transactions) batch: Option<WriteBatch>,
+    /// `None` if there is nothing to commit or validate. This fails if there are too many items.
+    pub(in crate::transactions) batch: Result<Option<WriteBatch>, BatchError>,
     /// The keys that changed while the jobs ran.
     pub(in crate::transactions) torn: HashSet<Key>,
     /// Whether the jobs have read the hidden entries of a large collection.

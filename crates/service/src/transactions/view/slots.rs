@@ -57,10 +57,15 @@ impl TransactionView {
         self.reservations.push(read.reservation);
     }
 
+    /// Returns whether the commit has no room for another item. Each key and each long name is one.
+    pub(super) fn is_full(&self) -> bool {
+        self.slots.len() + self.long_names.len() >= TRANSACTION_KEYS_MAX
+    }
+
     /// Returns the index and the slot of a key, which it adds if necessary. It also records that
     /// the running job uses the key.
     pub(super) fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        if self.slots.len() >= TRANSACTION_KEYS_MAX && self.slots.index_of(key).is_none() {
+        if self.is_full() && self.slots.index_of(key).is_none() {
             self.needs_own_commit = true;
             return Err(ViewError::TooManyKeys);
         }
