@@ -45,6 +45,7 @@ drop_reasons! {
     SubscriberBacklog "subscriber_backlog" "it had too many unread messages"
     SlowPattern       "slow_pattern"       "its pattern took too long to match a channel name"
     MissedMessage     "missed_message"     "this node could not read all of its messages"
+    LateInvalidation  "late_invalidation"  "it could not be told in time that its cache is stale"
     MonitorBacklog    "monitor_backlog"    "it had too many unread lines of MONITOR"
     TokenRevoked      "token_revoked"      "its token is no longer valid"
     Unavailable       "unavailable"        "this node cannot serve it at the moment"

@@ -228,3 +228,23 @@ pub(crate) const CONSUMER_LEASE_MS: u64 = 30_000;
 pub(crate) const WOKEN_CONSUMERS_MAX: usize = 8;
 /// `XAUTOCLAIM` examines this many pending entries for each one that it may claim.
 pub(crate) const AUTOCLAIM_ATTEMPTS_FACTOR: u64 = 10;
+
+// Client-side caching. `TimeLimits` has the limits on the age of an invalidation.
+
+/// The default of `tracking-table-max-keys`, as in Redis. Memory usually limits the keys first.
+pub(crate) const TRACKED_KEYS_MAX: usize = 1_000_000;
+/// The number of keys that are invalidated under one lock of the tracking table.
+pub(crate) const TRACKED_KEYS_PER_STEP: usize = 1_000;
+/// Above this size, a connection's unsent invalidations become one of its whole cache.
+pub(crate) const INVALIDATIONS_BYTES_MAX: u64 = 4 << 20;
+/// The number and the total size of one connection's prefixes.
+pub(crate) const TRACKING_PREFIXES_MAX: usize = 256;
+pub(crate) const TRACKING_PREFIX_BYTES_MAX: usize = 16 << 10;
+/// How often the deadlines of tracked keys are checked.
+pub(crate) const TRACKED_DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a node checks that its change feed is current and that invalidations are sent.
+pub(crate) const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a command waits for the invalidations of other clients' earlier writes.
+pub(crate) const FEED_CATCH_UP_WAIT: Duration = Duration::from_millis(20);
+/// How long a connection in a blocking command waits for its client to read an invalidation.
+pub(crate) const BLOCKED_INVALIDATION_WAIT: Duration = Duration::from_secs(1);

@@ -70,6 +70,6 @@ pub use redis::commands::{RedisBatch, RedisBatchMode, RedisCommandRunner, RedisF
 pub use redis::long_names::LongName;
 pub use service::{Service, ServiceLimits};
 pub use transactions::{
-    DeclaredKeys, InlineRead, KeyExpiry, ReadObstacle, ReadPool, ReadRequirement,
+    CommitRevisions, DeclaredKeys, InlineRead, KeyExpiry, ReadObstacle, ReadPool, ReadRequirement,
     TransactionManager, TransactionSpec, TransactionValue, TransactionView, ViewError,
 };

@@ -24,6 +24,10 @@ pub struct TimeLimits {
     pub transaction: Duration,
     /// How long a transaction waits for its key locks and a thread, including retries.
     pub lock_wait: Duration,
+    /// How long a node waits for the latest change in its feed, before it empties its clients' caches.
+    pub feed_lag: Duration,
+    /// How long an invalidation waits for its connection, before that connection is closed.
+    pub invalidation_wait: Duration,
 }
 
 impl TimeLimits {
@@ -36,6 +40,8 @@ impl TimeLimits {
         pipeline: Duration::from_millis(250),
         transaction: Duration::from_secs(5),
         lock_wait: Duration::from_secs(10),
+        feed_lag: Duration::from_secs(3),
+        invalidation_wait: Duration::from_secs(10),
     };
 
     /// The limits for tests, which an overloaded machine does not reach.
@@ -47,5 +53,7 @@ impl TimeLimits {
         pipeline: Duration::from_secs(20),
         transaction: Duration::from_secs(50),
         lock_wait: Duration::from_secs(50),
+        feed_lag: Duration::from_secs(30),
+        invalidation_wait: Duration::from_secs(100),
     };
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_service::AuthenticationFailure;
 use kvstore_types::Consistency;
 
-use super::other_clients;
+use super::{other_clients, tracking};
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, SYNTAX, display_bytes},
@@ -37,6 +37,10 @@ pub(super) const CLIENT: Subcommands = Subcommands {
         ("reply", 3),
         ("no-evict", 3),
         ("no-touch", 3),
+        ("tracking", -3),
+        ("caching", 3),
+        ("trackinginfo", 2),
+        ("getredir", 2),
     ],
 };
 
@@ -241,6 +245,10 @@ pub(super) fn client(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
         }
         // Keys are never evicted, so there is no access time to update.
         ("no-touch", [mode]) => parse_on_off(mode).map(|_| Reply::OK),
+        ("tracking", [_, ..]) => tracking::tracking(context, arguments),
+        ("caching", [answer]) => tracking::caching(context, answer),
+        ("trackinginfo", []) => Ok(tracking::tracking_info(client)),
+        ("getredir", []) => Ok(Reply::Integer(client.redirect_id())),
         // This replies to `CLIENT HELP`, and returns an error for anything else.
         _ => CLIENT.other(subcommand, arguments.len()),
     }

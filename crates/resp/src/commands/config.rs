@@ -1,9 +1,9 @@
 //! Implements `CONFIG GET` for the settings that clients commonly ask for, and `CONFIG SET` for the
-//! two settings that they can change.
+//! few settings that they can change.
 
 use bytes::Bytes;
 
-use super::script_admin::check_server_permission;
+use super::{counts::parse_count, script_admin::check_server_permission};
 use crate::{
     data::glob::Glob,
     error::{CommandError, SYNTAX, display_bytes},
@@ -32,6 +32,11 @@ pub(super) fn config(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
             log.set_threshold_micros(parse_integer(micros)?.cast_unsigned());
             Ok(Reply::OK)
         }
+        ("set", [name, count]) if keyword(name) == "tracking-table-max-keys" => {
+            check_server_permission(context, "CONFIG SET")?;
+            context.node.tracker.table.lock().keys_max = parse_count(count)? as usize;
+            Ok(Reply::OK)
+        }
         ("set", [_, _, ..]) => set_event_flags(context, arguments),
         _ => CONFIG.other(subcommand, arguments.len()),
     }
@@ -54,6 +59,7 @@ fn get_config(context: &CommandContext<'_>, patterns: &[Bytes]) -> CommandResult
         ("slowlog-log-slower-than", slow_micros.to_string()),
         ("slowlog-max-len", kvstore_service::SLOW_LOG_ENTRIES_MAX.to_string()),
         ("timeout", "0".into()),
+        ("tracking-table-max-keys", context.node.tracker.table.lock().keys_max.to_string()),
         ("save", String::new()),
         ("appendonly", "yes".into()),
         ("appendfsync", "always".into()),

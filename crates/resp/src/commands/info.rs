@@ -20,6 +20,7 @@ use crate::{
         metrics::{INPUT_LIMIT_DISCONNECTS, OUTPUT_LIMIT_DISCONNECTS, RECEIVED_BYTES, SENT_BYTES},
         redis_version::RedisVersion,
         state::RespNode,
+        tracking::table::TrackingCounts,
     },
     protocol::reply::Reply,
 };
@@ -114,13 +115,16 @@ fn server_section(node: &RespNode, now: Timestamp) -> String {
 }
 
 fn stats_section(node: &RespNode) -> String {
+    let TrackingCounts { keys, readers, prefixes, .. } = node.tracker.table.lock().counts();
+
     format!(
         "total_connections_received:{}\ntotal_commands_processed:{}\nrejected_connections:{}\n\
          evicted_keys:0\nkeyspace_hits:{}\nkeyspace_misses:{}\npubsub_channels:{}\n\
          pubsub_patterns:{}\npubsubshard_channels:{}\ntotal_error_replies:{}\n\
          expired_keys:{}\ntotal_net_input_bytes:{}\ntotal_net_output_bytes:{}\n\
          expired_subkeys:{}\nevicted_scripts:{}\nclient_query_buffer_limit_disconnections:{}\n\
-         client_output_buffer_limit_disconnections:{}\n",
+         client_output_buffer_limit_disconnections:{}\ntracking_total_keys:{keys}\n\
+         tracking_total_items:{readers}\ntracking_total_prefixes:{prefixes}\n",
         node.stats.connections.load(Ordering::Relaxed),
         node.metrics.total(),
         node.stats.rejected_connections.load(Ordering::Relaxed),
@@ -148,11 +152,12 @@ fn clients_section(node: &RespNode) -> String {
 
     format!(
         "connected_clients:{connected}\nblocked_clients:{}\nmaxclients:{}\npubsub_clients:{}\n\
-         watching_clients:{watching}\ntotal_watched_keys:{}\n",
+         watching_clients:{watching}\ntotal_watched_keys:{}\ntracking_clients:{}\n",
         node.waiters.blocked_clients(),
         node.settings.connections_max,
         node.channels.subscriber_ids().len(),
         node.watches.watched_keys(),
+        node.tracker.table.lock().counts().clients,
     )
 }
 

@@ -16,7 +16,7 @@ fn constant_fields(section: &str) -> &'static str {
         }
         "Clients" => {
             "cluster_connections:0 client_recent_max_input_buffer:0 \
-             client_recent_max_output_buffer:0 tracking_clients:0 clients_in_timeout_table:0 \
+             client_recent_max_output_buffer:0 clients_in_timeout_table:0 \
              total_blocking_keys:0 total_blocking_keys_on_nokey:0"
         }
         "Memory" => {
@@ -57,8 +57,8 @@ fn constant_fields(section: &str) -> &'static str {
              current_eviction_exceeded_time:0 latest_fork_usec:0 total_forks:0 \
              migrate_cached_sockets:0 slave_expires_tracked_keys:0 active_defrag_hits:0 \
              active_defrag_misses:0 active_defrag_key_hits:0 active_defrag_key_misses:0 \
-             total_active_defrag_time:0 current_active_defrag_time:0 tracking_total_keys:0 \
-             tracking_total_items:0 tracking_total_prefixes:0 unexpected_error_replies:0 \
+             total_active_defrag_time:0 current_active_defrag_time:0 \
+             unexpected_error_replies:0 \
              dump_payload_sanitizations:0 total_reads_processed:0 total_writes_processed:0 \
              io_threaded_reads_processed:0 io_threaded_writes_processed:0 reply_buffer_shrinks:0 \
              reply_buffer_expands:0 eventloop_cycles:0 eventloop_duration_sum:0 \

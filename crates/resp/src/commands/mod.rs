@@ -87,6 +87,7 @@ mod string_puts;
 mod string_ranges;
 mod strings;
 mod timeouts;
+mod tracking;
 mod values;
 
 use std::sync::LazyLock;
@@ -398,7 +399,7 @@ const SPECS: &[CommandSpec] = commands! {
     "hello"        -1 Session  None     Nothing [NoAuth Secret Handshake] client::hello;
     "auth"         -2 Session  None     Nothing [NoAuth Secret] client::auth;
     "select"        2 Plain    None     Nothing [Selects Unmetered] client::select;
-    "client"       -2 Session  None     Nothing [] client::client, subcommands: &client::CLIENT;
+    "client"       -2 Session  None     Nothing [KeepsCaching] client::client, subcommands: &client::CLIENT;
     "readonly"      1 Session  None     Nothing [] client::readonly;
     "readwrite"     1 Session  None     Nothing [] client::readwrite;
     "quit"         -1 Mode     None     Nothing [NoAuth] not_in_transaction, action: Action::Quit;

@@ -145,7 +145,7 @@ impl RespConnection<'_> {
 
     /// Returns the request as a blocking call. A command in a `MULTI` block never blocks.
     #[inline]
-    fn blocking_call(&self, request: &RespRequest<'_>) -> Option<BlockingCall> {
+    pub(super) fn blocking_call(&self, request: &RespRequest<'_>) -> Option<BlockingCall> {
         if self.queue.is_some() { None } else { BlockingCall::parse(request) }
     }
 }

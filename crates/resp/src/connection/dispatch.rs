@@ -45,16 +45,18 @@ impl RespConnection<'_> {
         requests: &[RespRequest<'_>],
     ) -> io::Result<()> {
         let has_only_gets = run.gets == run.len;
-        if has_only_gets && self.client.reply_mode == ReplyMode::On {
+        if has_only_gets && self.client.reply_mode == ReplyMode::On && !self.client.tracks_reads() {
             self.show_to_monitors(requests, self.client.database);
             return self.get_all(session, caller, requests).await;
         }
 
         // `MONITOR` disables this shortcut. Commands are shown before they run, so `plan` would
         // show them a second time if the shortcut fell back to the executor.
+        // `NOLOOP` disables it too, because only a transaction reports its revision.
         let has_only_puts = run.puts == run.len;
         if has_only_puts
             && !self.node.monitors.is_active()
+            && !self.client.skips_own_writes()
             && let PutOutcome::Finished(result) = self.put_all(session, requests).await
         {
             self.pipeline.has_new_writes |= may_be_applied(&result);

@@ -88,8 +88,8 @@ impl RespConnection<'_> {
         }
     }
 
-    /// Sends a subscriber's messages and delayed replies, and a monitor's lines. A *barrier* delays
-    /// replies until the messages that were published before them have been sent.
+    /// Sends a subscriber's messages and delayed replies, a monitor's lines, and invalidations.
+    /// A *barrier* delays replies until the messages that were published before them have been sent.
     async fn send_pushes(&mut self, executed: &[RespRequest<'_>]) -> io::Result<()> {
         let mut has_unsubscribed = false;
         if self.subscriptions.is_some() {
@@ -109,6 +109,9 @@ impl RespConnection<'_> {
         }
         if self.monitor.is_some() {
             Box::pin(self.send_monitor_lines()).await?;
+        }
+        if self.client.activity.outbox.has_messages() {
+            Box::pin(self.send_invalidations()).await?;
         }
         Ok(())
     }

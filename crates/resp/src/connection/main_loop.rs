@@ -54,6 +54,8 @@ impl RespConnection<'_> {
                 self.track_incomplete_command(progress);
             }
 
+            self.stop_tracking();
+
             // `release` tracks the closing of a connection whose node is stopping or cannot serve.
             if self.release.is_rejecting {
                 self.report_unavailable();

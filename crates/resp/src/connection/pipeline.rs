@@ -31,11 +31,18 @@ impl RespConnection<'_> {
             let started = Instant::now();
             let database = self.client.database;
             self.client.activity.start_command(first.name(), started);
-            let run = self.execute_run(first, requests).await?;
+            let run = if self.registration.is_some() {
+                Box::pin(self.execute_tracked_run(first, requests)).await?
+            } else {
+                self.execute_run(first, requests).await?
+            };
 
             let (executed, remaining) =
                 requests.split_at_checked(run.len).unwrap_or((requests, &[]));
             self.record_run(&run, executed, started, database);
+            if self.registration.is_some() || self.client.tracking.is_some() {
+                Box::pin(self.update_tracking(executed)).await?;
+            }
 
             self.is_closing |= self.client.closes_after_reply;
             requests = remaining;

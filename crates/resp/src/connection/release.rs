@@ -62,6 +62,12 @@ impl RespConnection<'_> {
     ) -> Poll<io::Result<()>> {
         self.socket.send_backlog(cx)?;
 
+        // The code that fills the outbox wakes the connection's task directly.
+        if self.client.activity.outbox.has_messages() {
+            let _ = self.socket.poll_receive(cx);
+            return Poll::Ready(Ok(()));
+        }
+
         if !self.must_close(closer) {
             let received = self.socket.poll_receive(cx);
             // A connection that only stayed open for its pipeline closes once that pipeline has

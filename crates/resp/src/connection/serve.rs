@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use kvstore_net::{
-    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit, DropReason,
+    AllowedRequests, ClientStream, CloseReason, ConnectionCloser, ConnectionPermit,
     ListenerOptions, ListenerProtocol, RequestTracker, accept, close_when_silent,
 };
 use kvstore_service::{CallerCache, RejectionReason};
@@ -82,6 +82,7 @@ impl RespServer {
             watched: None,
             subscriptions: None,
             monitor: None,
+            registration: None,
             incomplete_since: None,
             is_closing: false,
             pipeline: PipelineTracker::default(),
@@ -166,7 +167,7 @@ fn unless_killed(
 ) -> impl Future<Output = io::Result<()>> + Unpin {
     poll_fn(move |cx| {
         if activity.is_killed() {
-            tracker.state.report_drop(DropReason::Killed);
+            tracker.state.report_drop(activity.kill_reason());
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         serving.as_mut().poll(cx)

@@ -16,6 +16,7 @@ use crate::{
         mailbox::Mailbox,
         monitors::MonitorReceiver,
         state::RespNode,
+        tracking::tracker::Registration,
         watch_counts::CountedWatches,
     },
     protocol::reply::RespVersion,
@@ -95,6 +96,8 @@ pub(crate) struct RespConnection<'a> {
     pub(crate) watched: Option<Box<WatchedKeys>>,
     pub(crate) subscriptions: Option<Box<Subscriptions>>,
     pub(crate) monitor: Option<Box<MonitorReceiver>>,
+    /// The connection's place in the tracking table, while it tracks keys.
+    pub(crate) registration: Option<Box<Registration>>,
     /// The time since which the connection has been waiting for the rest of a partially received
     /// command.
     pub(crate) incomplete_since: Option<Instant>,
@@ -138,6 +141,7 @@ impl RespConnection<'_> {
 impl Drop for RespConnection<'_> {
     fn drop(&mut self) {
         self.unsubscribe_all();
+        self.stop_tracking();
         self.node.clients.lock().remove(&self.client.id);
     }
 }

@@ -29,6 +29,7 @@ use crate::{
         mailbox::{Mailbox, MessageRoute},
         memory_shares::subscriptions_full,
         notifications::is_notification_topic,
+        tracking::options::INVALIDATION_CHANNEL,
     },
     protocol::reply::Reply,
 };
@@ -106,7 +107,8 @@ impl RespConnection<'_> {
         for name in names {
             self.node.unsupported.log_if_missing_event(name);
             match kind {
-                // The permission for a notification depends on its key.
+                // The permission for a notification or an invalidation depends on its key.
+                SubscriptionKind::Channel if name == INVALIDATION_CHANNEL => {}
                 SubscriptionKind::Channel if is_notification_topic(name) => {
                     drop(parse_channel(name)?)
                 }

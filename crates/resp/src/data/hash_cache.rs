@@ -26,6 +26,10 @@ impl HashCache {
         self.0.is_empty()
     }
 
+    pub(crate) fn has_unwritten_changes(&self, key: &Key) -> bool {
+        self.0.get(key).is_some_and(|open| open.hash.is_changed)
+    }
+
     /// Takes a hash out of the cache, or parses it. A missing key is an empty hash. The caller must
     /// pass the result to [`Self::put_back`].
     pub(crate) fn open(

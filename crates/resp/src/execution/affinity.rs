@@ -18,7 +18,8 @@ impl RespNode {
     pub(super) fn affinity(&self, operations: &[Operation], client: &ClientSettings) -> Affinity {
         let expects_large_reads = client.has_large_reads
             && operations.iter().flat_map(Operation::calls).any(|call| !call.spec.writes());
-        let mut affinity = if operations.iter().any(Operation::may_write) && !expects_large_reads {
+        let prefers_this_node = expects_large_reads || is_tracked_locally(operations, client);
+        let mut affinity = if operations.iter().any(Operation::may_write) && !prefers_this_node {
             Affinity::Leader
         } else {
             Affinity::LocalFirst
@@ -56,4 +57,15 @@ impl RespNode {
             _ => Affinity::Leader,
         }
     }
+}
+
+/// Returns whether the client's tracking needs facts that only a transaction on this node reports.
+fn is_tracked_locally(operations: &[Operation], client: &ClientSettings) -> bool {
+    if client.skips_own_writes() {
+        return true;
+    }
+
+    let mut specs = operations.iter().flat_map(Operation::calls).map(|call| call.spec);
+    client.tracks_reads()
+        && specs.any(|spec| spec.is_cacheable() || spec.kind == CommandKind::Script)
 }

@@ -39,6 +39,7 @@ pub(super) struct SuccessfulAttempt {
     /// The client's settings after the operations.
     pub(super) client: Arc<ClientSettings>,
     pub(super) counted: CountedReceivers,
+    pub(super) has_flushed: bool,
 }
 
 /// The outcome of an attempt whose changes are undone.
@@ -75,7 +76,12 @@ impl TransactionPlan {
             deadline: &deadline,
         };
         let outcome = self.run(&mut context, end)?;
-        Ok(SuccessfulAttempt { outcome, client, counted: state.counted })
+        Ok(SuccessfulAttempt {
+            outcome,
+            client,
+            counted: state.counted,
+            has_flushed: state.has_flushed,
+        })
     }
 
     /// Runs the operations and prepares the view for its commit.
@@ -109,6 +115,11 @@ impl TransactionPlan {
         context.state.hashes.evict_all(context.view)?;
         if !context.state.has_added {
             context.view.mark_as_removal();
+        }
+        if let Some(tracking) = &context.client.tracking
+            && tracking.options.skips_own_writes
+        {
+            context.view.report_revision_to(&tracking.options.own_commits);
         }
 
         let results = CommandResults { results, meter: std::mem::take(&mut context.state.meter) };

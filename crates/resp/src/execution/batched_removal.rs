@@ -39,7 +39,12 @@ impl Executor<'_> {
 
         call.spec.check_flush(&self.client)?;
         let settings = self.node.settings;
-        self.while_connected(is_disconnected, flush(session, caller, &client, settings, call)).await
+        let flushing = flush(session, caller, &client, settings, call);
+        let reply = self.while_connected(is_disconnected, flushing).await?;
+
+        // The change feed reports each deleted key too, but clients expect this message.
+        self.node.tracker.table.lock().invalidate_everything();
+        Ok(reply)
     }
 
     /// Repeats a command such as `LTRIM` until it has removed its whole range of elements.

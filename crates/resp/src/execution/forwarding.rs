@@ -103,7 +103,10 @@ impl Executor<'_> {
             NotApplied(Obstacle::NeedsOrigin | Obstacle::ScriptMissing) => {
                 return StepResult::TryNextStep;
             }
-            Committed(committed) => self.apply_selects(&plan.operations, committed.results.len()),
+            Committed(committed) => {
+                self.invalidate_forwarded_reads(&plan.operations);
+                self.apply_selects(&plan.operations, committed.results.len());
+            }
             _ => {}
         }
         StepResult::Finished(outcome)

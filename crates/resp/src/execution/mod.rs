@@ -9,6 +9,7 @@ pub(crate) mod disconnect;
 mod error_codec;
 pub(crate) mod executor;
 mod fallback;
+mod forwarded_reads;
 mod forwarded_requests;
 pub(crate) mod forwarding;
 pub(crate) mod forwarding_codec;

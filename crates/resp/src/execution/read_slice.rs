@@ -116,7 +116,8 @@ impl ReadSlice<'_> {
             // refers to values that the view has reserved, and its handler accounts for any copies.
             Operation::Command(call @ CommandCall { spec, arguments })
                 if matches!(spec.kind, CommandKind::Get | CommandKind::Read)
-                    && !uses_paged_collection(context, call) =>
+                    && !uses_paged_collection(context, call)
+                    && !context.client.tracks_reads() =>
             {
                 (spec.handler)(context, arguments)
             }

@@ -50,7 +50,15 @@ impl RespNode {
         match last_attempt {
             // Until `_counted` is dropped, the subscribers that `PUBLISH` counted as receivers
             // cannot finish unsubscribing. The transaction's messages are in the log by now.
-            Ok(SuccessfulAttempt { outcome, client: new_client, counted: _counted }) => {
+            Ok(SuccessfulAttempt {
+                outcome,
+                client: new_client,
+                counted: _counted,
+                has_flushed,
+            }) => {
+                if has_flushed {
+                    self.tracker.table.lock().invalidate_everything();
+                }
                 *client = new_client;
                 outcome
             }

@@ -19,6 +19,17 @@ use crate::{
 impl CommandContext<'_> {
     /// Runs a command atomically.
     pub(crate) fn call(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
+        let result = self.call_handler(spec, arguments);
+
+        // A client can also cache an error such as `WRONGTYPE`.
+        if self.client.tracking.is_some() && matches!(result, Ok(_) | Err(CommandError::Text(_))) {
+            self.track_reads(spec, arguments)?;
+        }
+        result
+    }
+
+    #[inline(always)]
+    fn call_handler(&mut self, spec: &CommandSpec, arguments: &[Bytes]) -> CommandResult {
         // The flush commands have the flag `NodeLocal`, so they always reach `check_flush`.
         if spec.has(CommandFlag::NodeLocal) || spec.has(CommandFlag::Publishes) {
             self.claim_node(spec)?;

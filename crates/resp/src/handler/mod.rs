@@ -12,3 +12,4 @@ pub(crate) mod run_state;
 mod spec;
 pub(crate) mod subcommands;
 pub(crate) mod table;
+mod tracked_reads;

@@ -97,6 +97,8 @@ pub(crate) enum CommandFlag {
     Publishes,
     /// Depends on the state or the settings of the client's node.
     NodeLocal,
+    /// Does not use up the effect of `CLIENT CACHING`.
+    KeepsCaching,
     /// Reports on the server, and must work during an overload.
     Status,
 }

@@ -35,6 +35,12 @@ impl CommandSpec {
         self.writes() || self.kind == CommandKind::Script
     }
 
+    /// Returns whether the command only reads keys, so that a client may cache its reply.
+    pub(crate) fn is_cacheable(&self) -> bool {
+        use CommandKind::{Blocking, Get, Read};
+        matches!(self.kind, Get | Read | Blocking) && !self.writes()
+    }
+
     /// Returns whether the command may be slow or use keys that are not known in advance. This is
     /// unrelated to `CommandKind::Blocking`, the kind of commands such as `BLPOP`.
     pub(crate) const fn may_block(&self) -> bool {

@@ -6,14 +6,18 @@ use kvstore_types::Consistency;
 
 use crate::{
     data::databases::DatabaseNumber,
-    node::{client_activity::ClientActivity, subscriber_counts::SubscriptionKind},
+    node::{
+        client_activity::ClientActivity,
+        subscriber_counts::SubscriptionKind,
+        tracking::{settings::TrackingSettings, table::TrackerId},
+    },
     protocol::reply::RespVersion,
 };
 
 /// The fields of `CLIENT LIST` that kvstore does not track. Clients parse each line as a fixed
 /// record.
 const CONSTANT_FIELDS: &str = "fd=0 qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 \
-    obl=0 oll=0 omem=0 tot-mem=0 events=r redir=-1";
+    obl=0 oll=0 omem=0 tot-mem=0 events=r";
 
 /// A connection's settings. They are copied on write, because `CLIENT LIST` shares them and a
 /// transaction may be retried.
@@ -31,6 +35,8 @@ pub(crate) struct ClientSettings {
     pub(crate) reply_mode: ReplyMode,
     /// Set by `CLIENT NO-EVICT`. The connection is not evicted while it is idle.
     pub(crate) no_evict: bool,
+    /// Set by `CLIENT TRACKING ON`.
+    pub(crate) tracking: Option<Box<TrackingSettings>>,
     /// A follower normally forwards a transaction that writes to the leader, which puts its replies
     /// in the Raft log. This hint is set if the reads in the client's last such transaction had
     /// replies too large for that. The follower then first tries to run the next one itself.
@@ -82,6 +88,7 @@ impl ClientSettings {
             consistency: Consistency::default(),
             reply_mode: ReplyMode::On,
             no_evict: false,
+            tracking: None,
             has_large_reads: false,
             may_flush_db0: true,
             token: None,
@@ -104,12 +111,41 @@ impl ClientSettings {
         false
     }
 
+    /// Returns whether the client may cache the reply to its next command.
+    #[inline]
+    pub(crate) fn tracks_reads(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|tracking| tracking.tracks_reads())
+    }
+
+    /// Returns the ID under which the tracking table records the reads of the next command.
+    pub(crate) fn id_for_tracked_reads(&self) -> Option<TrackerId> {
+        if self.tracks_reads() { self.tracking.as_ref()?.id } else { None }
+    }
+
+    #[inline]
+    pub(crate) fn skips_own_writes(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|tracking| tracking.options.skips_own_writes)
+    }
+
+    /// Returns the reply to `CLIENT GETREDIR`, which is -1 without tracking and 0 without a redirect.
+    pub(crate) fn redirect_id(&self) -> i64 {
+        let Some(tracking) = &self.tracking else { return -1 };
+        tracking.options.redirect.as_ref().map_or(0, |redirect| redirect.id.cast_signed())
+    }
+
+    pub(crate) fn has_broken_redirect(&self) -> bool {
+        self.tracking.is_some() && self.activity.outbox.is_redirect_broken()
+    }
+
     fn flags(&self) -> String {
         let flags = [
             ('O', self.activity.is_monitor()),
             ('P', self.activity.is_subscriber()),
             ('x', self.activity.queued_commands().is_some()),
             ('b', self.activity.is_blocked()),
+            ('t', self.tracking.is_some()),
+            ('R', self.has_broken_redirect()),
+            ('B', self.tracking.as_ref().is_some_and(|all| all.options.prefixes().is_some())),
             ('r', self.consistency == Consistency::Stale),
             ('e', self.no_evict),
         ];
@@ -129,7 +165,7 @@ impl ClientSettings {
         format!(
             "id={id} addr={} name={name} age={} idle={} flags={} db={} cmd={command} user={} \
              resp={} lib-name={library} lib-ver={library_version} sub={} psub={} ssub={} \
-             laddr={listener} multi={queued} watch={} {CONSTANT_FIELDS}\n",
+             laddr={listener} multi={queued} watch={} {CONSTANT_FIELDS} redir={}\n",
             self.address(),
             self.age_seconds(),
             active_at.elapsed().as_secs(),
@@ -141,6 +177,7 @@ impl ClientSettings {
             self.activity.subscriptions(SubscriptionKind::Pattern),
             self.activity.subscriptions(SubscriptionKind::ShardChannel),
             self.activity.watched_keys(),
+            self.redirect_id(),
         )
     }
 

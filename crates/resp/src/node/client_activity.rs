@@ -8,9 +8,10 @@ use std::{
     time::Instant,
 };
 
+use kvstore_net::DropReason;
 use parking_lot::Mutex;
 
-use crate::node::subscriber_counts::SubscriptionKind;
+use crate::node::{subscriber_counts::SubscriptionKind, tracking::outbox::Outbox};
 
 #[derive(Debug, Default)]
 pub(crate) struct ClientActivity {
@@ -20,6 +21,7 @@ pub(crate) struct ClientActivity {
     multi_length: AtomicU32,
     watched_keys: AtomicU16,
     state: Mutex<ActivityState>,
+    pub(crate) outbox: Outbox,
 }
 
 #[derive(Debug, Default)]
@@ -28,6 +30,8 @@ struct ActivityState {
     last_command: Option<(&'static str, Instant)>,
     is_blocked: bool,
     unblocked: Option<Interruption>,
+    /// Why the server ends the connection, unless the reason is `CLIENT KILL`.
+    kill_reason: Option<DropReason>,
     /// The number of subscriptions, indexed by their kind.
     subscriptions: [u16; 3],
 }
@@ -118,6 +122,16 @@ impl ClientActivity {
 
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn kill_reason(&self) -> DropReason {
+        self.state.lock().kill_reason.unwrap_or(DropReason::Killed)
+    }
+
+    /// Ends the connection at once, as `CLIENT KILL` does.
+    pub(crate) fn disconnect(&self, reason: DropReason) {
+        self.state.lock().kill_reason.get_or_insert(reason);
+        self.interrupt(Interruption::Kill);
     }
 
     /// Returns whether the interruption has an effect.

@@ -14,6 +14,10 @@ pub(crate) struct MemoryShares {
     pub(crate) messages: Budget,
     /// Open `MULTI` blocks, watched keys, and blocked commands with the input behind them.
     pub(crate) waiting_commands: Budget,
+    /// The keys in the clients' own caches.
+    pub(crate) tracked_keys: Budget,
+    /// The invalidations that have not been sent yet.
+    pub(crate) invalidations: Budget,
 }
 
 impl MemoryShares {
@@ -26,6 +30,8 @@ impl MemoryShares {
             remote_subscriptions: requests.separate_share(limit / 4 * 3),
             messages: requests.separate_share(limit / 4 * 3),
             waiting_commands: requests.separate_share(limit / 4 * 3),
+            tracked_keys: requests.separate_share(limit / 2),
+            invalidations: requests.separate_share(limit / 8),
         }
     }
 }

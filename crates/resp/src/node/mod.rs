@@ -21,6 +21,7 @@ pub(crate) mod scan_cursors;
 pub(crate) mod script_cache;
 pub(crate) mod state;
 pub(crate) mod subscriber_counts;
+pub(crate) mod tracking;
 pub(crate) mod unique_time;
 pub(crate) mod unsupported;
 pub(crate) mod wait_queues;

@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use crate::node::{
     channels::Channels, client::ClientSettings, keyspace::Keyspace, memory_shares::MemoryShares,
     metrics::CommandMetrics, monitors::Monitors, outage::OutageMonitor, scan_cursors::ScanCursors,
-    script_cache::ScriptCache, unique_time::UniqueTime, unsupported::UnsupportedCommands,
-    wait_queues::WaitQueues, watch_counts::WatchCounts,
+    script_cache::ScriptCache, tracking::tracker::Tracker, unique_time::UniqueTime,
+    unsupported::UnsupportedCommands, wait_queues::WaitQueues, watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -95,6 +95,8 @@ pub(crate) struct RespNode {
     /// The counts of watched keys, for `INFO` and `CLIENT LIST`.
     pub(crate) watches: Arc<WatchCounts>,
     pub(crate) scripts: Mutex<ScriptCache>,
+    /// The keys in the clients' own caches.
+    pub(crate) tracker: Arc<Tracker>,
 }
 
 impl RespNode {
@@ -112,6 +114,7 @@ impl RespNode {
         Self {
             transactions: TransactionManager::new(service.clone()),
             channels: Arc::new(Channels::new(shares.messages.clone(), service.is_replicated())),
+            tracker: Arc::new(Tracker::new(service.clone(), &shares)),
             outage: OutageMonitor::default(),
             is_stopping: AtomicBool::new(false),
             first_client_id,

@@ -34,6 +34,10 @@ impl FieldDeadline {
         self.0
     }
 
+    pub(super) const fn as_timestamp(self) -> Timestamp {
+        Timestamp::from_micros(self.0.cast_signed() * 1_000)
+    }
+
     /// Returns whether a field with this deadline has expired.
     #[must_use]
     pub fn has_passed(self, now: Timestamp) -> bool {

@@ -15,6 +15,8 @@
 
 use std::ops::Range;
 
+use kvstore_types::Timestamp;
+
 use super::{
     collection::Collection,
     element::Element,
@@ -44,6 +46,23 @@ impl Collection {
             self.confirm_expiry(view, last_expired.sort_key())?;
         }
         Ok(expired)
+    }
+
+    /// Returns when the next of the existing fields expires.
+    pub fn next_field_expiry(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<Option<Timestamp>, ViewError> {
+        if !self.uses_field_ttls() {
+            return Ok(None);
+        }
+
+        let rank = self.rank_of(view, FieldDeadline::at(view.now()).end_sort_key())?;
+        if rank >= self.len() {
+            return Ok(None);
+        }
+        let deadline = FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key());
+        Ok(deadline.map(FieldDeadline::as_timestamp))
     }
 
     /// Like [`Self::expired_ranks`], for a caller that writes the hash if any field has expired.

@@ -80,6 +80,7 @@ mod bundling;
 #[cfg(test)]
 mod busy_key_tests;
 mod commit;
+mod commit_revisions;
 mod concurrent_reads;
 mod declared_reads;
 mod direct_writes;
@@ -113,6 +114,7 @@ mod view;
 mod view_error;
 
 pub use self::{
+    commit_revisions::CommitRevisions,
     manager::TransactionManager,
     reads::{InlineRead, ReadObstacle},
     slot::TransactionValue,

@@ -20,4 +20,5 @@ mod saved_cursors;
 mod script_library;
 mod scripts;
 mod shared_entries;
+mod tracking;
 mod transactions;

@@ -80,8 +80,11 @@ impl RespClient {
     }
 
     pub(crate) fn connect_to_port(port: u16) -> Self {
-        let stream =
-            TcpStream::connect(("127.0.0.1", port)).expect("the server should be listening");
+        let stream = TcpStream::connect(("127.0.0.1", port));
+        Self::from_socket(stream.expect("the server should be listening"))
+    }
+
+    pub(crate) fn from_socket(stream: TcpStream) -> Self {
         stream
             .set_read_timeout(Some(DEADLINE))
             .and(stream.set_write_timeout(Some(DEADLINE)))

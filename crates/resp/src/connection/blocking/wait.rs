@@ -4,6 +4,7 @@
 use std::{
     future::{pending, poll_fn},
     io,
+    pin::pin,
     sync::atomic::Ordering,
     task::Poll,
 };
@@ -19,7 +20,9 @@ use crate::{
     error::CommandError,
     limits::BLOCKED_RETRY_INTERVAL,
     node::{
+        client::ClientSettings,
         client_activity::Interruption,
+        state::RespNode,
         wait_queues::{QueuedClient, WakeTurn},
     },
 };
@@ -81,38 +84,52 @@ impl RespConnection<'_> {
             };
             NextStep::TryAgain(AttemptTicket { turn, permit: queued.permit_attempt().await })
         };
-
-        // These two futures register no waker, because the code that changes their state wakes the
-        // connection's task directly.
-        let released = poll_fn(|_| {
-            if self.node.outage.releases(&self.client) {
-                Poll::Ready(WaitEnd::Released)
-            } else if self.node.is_stopping.load(Ordering::Relaxed) {
-                Poll::Ready(WaitEnd::Stopping)
-            } else {
-                Poll::Pending
-            }
-        });
-        let unblocked = poll_fn(|_| match self.client.activity.unblocked() {
-            Some(Interruption::UnblockWithTimeout) => Poll::Ready(WaitEnd::TimedOut),
-            Some(_) => Poll::Ready(WaitEnd::Unblocked),
-            None => Poll::Pending,
-        });
+        let mut timeout = pin!(timeout);
+        let mut change = pin!(change);
 
         let revocation = caller.revocation();
-        let next = tokio::select! {
-            biased;
-            error = self.socket.disconnected(&self.node.shares.waiting_commands) => return Err(error),
-            () = revocation.cancelled() => NextStep::End(WaitEnd::Revoked),
-            end = released => NextStep::End(end),
-            end = unblocked => NextStep::End(end),
-            () = timeout => NextStep::End(WaitEnd::TimedOut),
-            next = change => next,
+        let next = loop {
+            // These two futures register no waker, because the code that changes their state wakes
+            // the connection's task directly.
+            let interrupted = poll_fn(|_| poll_interruption(self.node, &self.client));
+            let invalidated = poll_fn(|_| {
+                if self.client.activity.outbox.has_messages() {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            });
+
+            let budget = &self.node.shares.waiting_commands;
+            tokio::select! {
+                biased;
+                error = self.socket.disconnected(budget) => return Err(error),
+                () = revocation.cancelled() => break NextStep::End(WaitEnd::Revoked),
+                end = interrupted => break NextStep::End(end),
+                () = &mut timeout => break NextStep::End(WaitEnd::TimedOut),
+                next = &mut change => break next,
+                () = invalidated => Box::pin(self.send_invalidations_while_blocked()).await?,
+            }
         };
 
         if self.socket.stream.is_closed_by_peer() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         Ok(next)
+    }
+}
+
+fn poll_interruption(node: &RespNode, client: &ClientSettings) -> Poll<WaitEnd> {
+    if node.outage.releases(client) {
+        return Poll::Ready(WaitEnd::Released);
+    }
+    if node.is_stopping.load(Ordering::Relaxed) {
+        return Poll::Ready(WaitEnd::Stopping);
+    }
+
+    match client.activity.unblocked() {
+        Some(Interruption::UnblockWithTimeout) => Poll::Ready(WaitEnd::TimedOut),
+        Some(_) => Poll::Ready(WaitEnd::Unblocked),
+        None => Poll::Pending,
     }
 }

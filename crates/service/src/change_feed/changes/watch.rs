@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kvstore_storage::{RejectionReason, StoreError};
-use kvstore_types::{ChangesCursor, KeyRange, KnownKeys, Projection, Revision};
+use kvstore_types::{ChangesCursor, Consistency, Key, KeyRange, KnownKeys, Projection, Revision};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
@@ -112,6 +112,26 @@ impl Service {
     /// Fails if the store has no change feed.
     pub async fn last_record(&self) -> Result<u64, ServiceError> {
         Ok(self.store.changes_end().await?.record)
+    }
+
+    /// Like [`Self::last_record`], but includes every write that any node has acknowledged.
+    ///
+    /// # Errors
+    /// Fails if the store has no change feed, or if this node cannot reach its leader or database.
+    pub async fn last_committed_record(&self) -> Result<u64, ServiceError> {
+        if self.is_replicated() {
+            // A linearizable read of any key makes this node apply the leader's log.
+            self.store
+                .read(&Key::of_access_document(), Projection::Header, Consistency::Linearizable)
+                .await?;
+        }
+        self.last_record().await
+    }
+
+    /// Returns whether this node reads its data and its change feed without a network request.
+    #[must_use]
+    pub fn has_local_data(&self) -> bool {
+        self.store.capabilities().store_wide_order
     }
 
     /// See [`crate::Store::latest_revision`].

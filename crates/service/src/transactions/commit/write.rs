@@ -82,11 +82,17 @@ impl TransactionBundle {
         Arc::new(batch.with_receipts(receipts).with_request_count(self.jobs.len()))
     }
 
-    /// Logs the bulk deletes, and keeps the pages of collections for the next bundle.
+    /// Tells the jobs of their commit, and keeps the pages of collections for the next bundle.
     fn record_commit(&mut self, batch: &Arc<WriteBatch>, applied: &Applied, pages: CheckedPages) {
         for audit in self.jobs.iter().flat_map(|job| &job.usage.audits) {
             audit.log_commit(batch, applied);
         }
+        if let [job] = &*self.jobs
+            && let Some(revisions) = &job.usage.revision_receiver
+        {
+            revisions.push(applied.revision);
+        }
+
         if let Some(handover) = &mut self.handover {
             handover.pages = CommittedPages::new(pages, batch, applied).map(Arc::new);
         }

@@ -3,7 +3,7 @@
 use kvstore_types::{ForwardId, Receipt};
 
 use super::TransactionView;
-use crate::DeletionAudit;
+use crate::{CommitRevisions, DeletionAudit};
 
 impl TransactionView {
     /// Returns a number that increases whenever the transaction writes.
@@ -25,6 +25,11 @@ impl TransactionView {
             Some(id) if self.usage.writes > 0 => Some((id, receipt())),
             _ => None,
         };
+    }
+
+    /// Adds the commit's revision to a list, unless other transactions share that revision.
+    pub fn report_revision_to(&mut self, revisions: &CommitRevisions) {
+        self.usage.revision_receiver = Some(revisions.clone());
     }
 
     /// Logs a bulk delete after the commit, because only then is its revision known.

@@ -4,7 +4,7 @@
 use kvstore_types::{ForwardId, Key, Receipt};
 use smallvec::SmallVec;
 
-use crate::DeletionAudit;
+use crate::{CommitRevisions, DeletionAudit};
 
 /// The keys that one job has used, not counting messages and parts.
 #[derive(Default)]
@@ -20,6 +20,8 @@ pub(in crate::transactions) struct KeyUsage {
     pub(in crate::transactions) receipt: Option<(ForwardId, Receipt)>,
     /// The bulk deletes to log if the job commits.
     pub(in crate::transactions) audits: Vec<DeletionAudit>,
+    /// Receives the revision if the job commits alone.
+    pub(in crate::transactions) revision_receiver: Option<CommitRevisions>,
     /// Whether the job may have seen the pending writes of an earlier job in its bundle.
     pub(super) may_see_others: bool,
 }

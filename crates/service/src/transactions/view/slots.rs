@@ -7,7 +7,7 @@
 
 use kvstore_storage::ReservedRead;
 use kvstore_types::{
-    Entry, Key,
+    Entry, Key, Revision,
     limits::{BATCH_ITEMS_MAX, TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
 
@@ -113,6 +113,18 @@ impl TransactionView {
         self.usage.writes += 1;
         self.undo_log.replace(&mut self.slots, index, change);
         Ok(())
+    }
+
+    /// Returns whether this transaction, or one that shares its commit, has written a key.
+    #[must_use]
+    pub fn has_pending_write(&self, key: &Key) -> bool {
+        self.find_slot(key).is_some_and(|slot| !slot.change.is_unchanged())
+    }
+
+    /// Returns the revision of the entry that has been read for a key, if there is one.
+    #[must_use]
+    pub fn stored_revision(&self, key: &Key) -> Option<Revision> {
+        Some(self.find_slot(key)?.entry()?.header.revision)
     }
 
     /// Returns the value that the commit will store under a key, if any.

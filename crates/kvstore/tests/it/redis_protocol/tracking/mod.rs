@@ -1,0 +1,9 @@
+//! Tests client-side caching (`CLIENT TRACKING`).
+
+mod access;
+mod caching_client;
+mod causes;
+mod failures;
+mod limits;
+mod modes;
+mod ordering;
