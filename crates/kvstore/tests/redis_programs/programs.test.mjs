@@ -48,6 +48,19 @@ for (const RESP of [2, 3]) {
   });
 }
 
+test("node-redis with a client-side cache", { timeout: 120_000 }, async (t) => {
+  const writer = await nodeRedis(t, 3);
+  const client = await nodeRedis(t, 3, { RESP: 3, clientSideCache: {} });
+  await writer.set("cached", "old");
+  assert.deepEqual([await client.get("cached"), await client.get("cached")], ["old", "old"]);
+  assert.equal(client.clientSideCache.stats().hitCount, 1);
+
+  const invalidated = once(client.clientSideCache, "invalidate");
+  await writer.set("cached", "new");
+  await invalidated;
+  assert.equal(await client.get("cached"), "new");
+});
+
 test("sessions and a rate limit of an Express application", async (t) => {
   const client = await nodeRedis(t, 1);
   const app = express();

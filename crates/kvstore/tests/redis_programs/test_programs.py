@@ -3,6 +3,7 @@
 import asyncio
 import os
 import threading
+import time
 import unittest
 
 import aiocache
@@ -14,6 +15,7 @@ import flask
 import flask_session
 import limits
 import redis
+import redis.cache
 from celery.contrib.testing.worker import start_worker
 from django.conf import settings
 from django.core.cache import caches
@@ -52,6 +54,17 @@ class Programs(unittest.TestCase):
             self.assertEqual(client.config_get("databases"), {"databases": "16"})
             self.assertEqual(client.info()["loading"], 0)
             self.assertEqual(client.command()["mset"]["step_count"], 2)
+
+    def test_redis_py_client_side_cache(self):
+        writer = redis.Redis.from_url(url(3))
+        client = redis.Redis.from_url(url(3), protocol=3, cache_config=redis.cache.CacheConfig())
+
+        deadline = time.monotonic() + TIMEOUT
+        for value in (b"old", b"new"):
+            writer.set("cached", value)
+            while client.get("cached") != value:
+                self.assertLess(time.monotonic(), deadline, "the cached value stays stale")
+            self.assertEqual(client.get_cache().size, 1)
 
     def test_redis_py_lock_and_watch(self):
         client = redis.Redis.from_url(url(4))
