@@ -117,6 +117,17 @@ pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
 /// A `BITFIELD` that extends a string by more than this runs on a blocking thread.
 pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
+/// The maximum product of the two lengths in `LCS`, each plus 1. Redis has the same limit by default.
+pub(crate) const LCS_PREFIX_PAIRS_MAX: usize = 1 << 27;
+/// An `LCS` that needs a larger table runs on a blocking thread, and reserves the table's memory.
+pub(crate) const INLINE_LCS_BYTES_MAX: usize = 8 << 10;
+
+/// A geo search splits a cell on the border of its area if the cell has more members than this.
+pub(crate) const GEO_BORDER_MEMBERS_MAX: u64 = 64;
+/// A geo search moves to a blocking thread once it has examined this many members. From then on, it
+/// checks its deadline at this interval.
+pub(crate) const INLINE_GEO_MEMBERS_MAX: usize = 2_048;
+
 /// The reply for a range of up to this many small elements is built before its memory is reserved.
 pub(crate) const ENCODED_ELEMENTS_MAX: u64 = 256;
 /// A hash of up to this size may be searched as JSON text. A larger hash gets an index of its

@@ -88,6 +88,7 @@ impl JsonReplies {
             Reply::Status(bytes)
             | Reply::Error(bytes)
             | Reply::Bulk(bytes)
+            | Reply::Decimal(bytes)
             | Reply::BigNumber(bytes)
             | Reply::Verbatim(_, bytes) => self.write_string(&bytes),
             Reply::Strings(_, encoded) => self.write_value(decode_strings(&encoded)),

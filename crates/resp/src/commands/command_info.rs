@@ -82,7 +82,8 @@ fn command_info(spec: &CommandSpec) -> Reply {
     use KeyPositions::{Counted, CountedFirst, FirstAndCounted, GroupStreams, Streams};
 
     let has_movable_keys =
-        matches!(spec.keys, Counted | CountedFirst | Streams | GroupStreams | FirstAndCounted);
+        matches!(spec.keys, Counted | CountedFirst | Streams | GroupStreams | FirstAndCounted)
+            || spec.keys == KeyPositions::GeoRadius;
     let is_noscript =
         matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode);
     let flags = [
@@ -100,6 +101,7 @@ fn command_info(spec: &CommandSpec) -> Reply {
         KeyPositions::AllButFirst => [2, -1, 1],
         KeyPositions::AllButLast => [1, -2, 1],
         KeyPositions::First | FirstAndCounted => [1, 1, 1],
+        KeyPositions::GeoRadius => [1, 1, 1],
         KeyPositions::Second => [2, 2, 1],
         KeyPositions::FirstTwo => [1, 2, 1],
         KeyPositions::All => [1, -1, 1],

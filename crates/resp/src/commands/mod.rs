@@ -37,6 +37,7 @@ mod field_expire_options;
 mod field_options;
 mod field_ttls;
 mod flush;
+mod geo;
 mod groups;
 mod hash_access;
 mod hash_editor;
@@ -50,6 +51,7 @@ mod info_constants;
 mod info_process;
 mod key_pages;
 mod keys;
+mod lcs;
 mod list_pops;
 mod list_search;
 mod lists;
@@ -97,6 +99,7 @@ use kvstore_service::{MemberUse, ReadRequirement};
 use kvstore_types::CollectionKind::{List, Set, SortedSet, Stream};
 
 use self::{
+    geo::search_options::SearchCommand,
     lists::{
         IfMissing,
         ListEnd::{Left, Right},
@@ -167,6 +170,7 @@ const SPECS: &[CommandSpec] = commands! {
     "getrange"      4 Read     First    Bytes   [] string_ranges::getrange;
     "substr"        4 Read     First    Bytes   [] string_ranges::getrange;
     "setrange"      4 Write    First    Value   [] string_ranges::setrange, steps: string_ranges::setrange_steps;
+    "lcs"          -3 Read     FirstTwo Value   [] lcs::lcs;
     "incr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, 1, arguments),
         patch: |arguments, _| counters::patch(1, arguments);
     "decr"          2 Write    First    Value   [] |context, arguments| counters::increment(context, -1, arguments),
@@ -352,6 +356,23 @@ const SPECS: &[CommandSpec] = commands! {
     "zdiff"            -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zdiff", (Diff, Members), arguments);
     "zdiffstore"       -4 Write    FirstAndCounted Value [] |context, arguments| combine(context, "zdiffstore", (Diff, Store), arguments);
     "zintercard"       -3 Read     CountedFirst Value [] |context, arguments| combine(context, "zintercard", (Inter, Card), arguments);
+
+    "geoadd"               -5 Write First     Value [] geo::members::geoadd, member: (3, MemberUse::Edit);
+    "geopos"               -2 Read  First     Value [] geo::members::geopos, member: (1, MemberUse::Lookup);
+    "geohash"              -2 Read  First     Value [] geo::members::geohash, member: (1, MemberUse::Lookup);
+    "geodist"              -4 Read  First     Value [] geo::members::geodist, member: (1, MemberUse::Lookup);
+    "geosearch"            -7 Read  First     Value [] |context, arguments| geo::search::search(context, SearchCommand::Search, arguments),
+        steps: geo::search::steps;
+    "geosearchstore"       -8 Write FirstTwo  Value [] |context, arguments| geo::search::search(context, SearchCommand::SearchStore, arguments),
+        steps: geo::search::steps;
+    "georadius"            -6 Write GeoRadius Value [] |context, arguments| geo::search::search(context, SearchCommand::Radius, arguments),
+        steps: geo::search::steps;
+    "georadius_ro"         -6 Read  First     Value [] |context, arguments| geo::search::search(context, SearchCommand::RadiusReadOnly, arguments),
+        steps: geo::search::steps;
+    "georadiusbymember"    -5 Write GeoRadius Value [] |context, arguments| geo::search::search(context, SearchCommand::RadiusByMember, arguments),
+        steps: geo::search::steps;
+    "georadiusbymember_ro" -5 Read  First     Value [] |context, arguments| geo::search::search(context, SearchCommand::RadiusByMemberReadOnly, arguments),
+        steps: geo::search::steps;
 
     "xadd"             -5 Write    First        Value [] streams::xadd;
     "xtrim"            -4 Write    First        Value [RemovesRange OnlyRemoves] streams::xtrim;

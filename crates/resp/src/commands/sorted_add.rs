@@ -34,19 +34,30 @@ fn add_members(
         pairs.iter().map(|[score, member]| Some((parse_score(score)?, member))).collect();
     let scores = scores.ok_or(NOT_FLOAT)?;
 
+    add_scores(context, name, &options, &scores)
+}
+
+/// Gives each member its score, and returns the reply of `ZADD`.
+#[inline]
+pub(super) fn add_scores(
+    context: &mut CommandContext<'_>,
+    name: &[u8],
+    options: &AddOptions,
+    scores: &[(f64, &Bytes)],
+) -> CommandResult {
     update(context, name, SortedSet, |context, set| {
         let mut counted = 0_u64;
         let mut outcome = AddOutcome::Skipped;
 
         for (index, &(score, member)) in scores.iter().enumerate() {
             // At intervals, this reads ahead for the members that follow `index`.
-            set.prefetch(context.view, (&scores, index), |(score, member)| {
+            set.prefetch(context.view, (scores, index), |(score, member)| {
                 (member, MemberUse::MoveTo(score_key(*score)))
             })?;
             context.check_deadline()?;
 
-            outcome = add_member(context, set, &options, score, member)?;
-            if outcome.is_counted(&options) {
+            outcome = add_member(context, set, options, score, member)?;
+            if outcome.is_counted(options) {
                 counted += 1;
             }
         }
@@ -109,17 +120,17 @@ fn add_member(
 
 /// The options of `ZADD`, named as in Redis.
 #[derive(Default)]
-struct AddOptions {
+pub(super) struct AddOptions {
     /// Only add new members.
-    nx: bool,
+    pub(super) nx: bool,
     /// Only update existing members.
-    xx: bool,
+    pub(super) xx: bool,
     /// Only update a member if its score increases.
     gt: bool,
     /// Only update a member if its score decreases.
     lt: bool,
     /// Count changed members in the reply, in addition to new ones.
-    ch: bool,
+    pub(super) ch: bool,
     /// Add to the current score, and reply with the result.
     incr: bool,
 }

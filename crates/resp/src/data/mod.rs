@@ -1,6 +1,7 @@
 //! Maps Redis databases, names, patterns and hashes to stored entries.
 
 pub(crate) mod databases;
+pub(crate) mod geo;
 pub(crate) mod glob;
 pub(crate) mod hash;
 pub(crate) mod hash_cache;
@@ -12,3 +13,4 @@ mod hyperloglog_estimate;
 pub(crate) mod listing;
 pub(crate) mod open_hash;
 mod plain_hash;
+pub(crate) mod subsequence;

@@ -23,7 +23,7 @@ impl CommandSpec {
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
         match self.keys {
             KeyPositions::None | KeyPositions::First | KeyPositions::Second => 1,
-            KeyPositions::FirstTwo => 2,
+            KeyPositions::FirstTwo | KeyPositions::GeoRadius => 2,
             KeyPositions::Pairs => arguments / 2,
             _ => arguments,
         }
@@ -54,6 +54,10 @@ impl KeyArguments {
             KeyPositions::First => Self { first: 0, count: 1, step: 1 },
             KeyPositions::Second => Self { first: 1, count: 1, step: 1 },
             KeyPositions::FirstTwo => Self { first: 0, count: 2, step: 1 },
+            KeyPositions::GeoRadius => match position_of_geo_destination(arguments) {
+                Some(index) => Self { first: 0, count: index + 1, step: index },
+                None => Self { first: 0, count: 1, step: 1 },
+            },
             KeyPositions::All => Self { first: 0, count: ALL, step: 1 },
             KeyPositions::AllButFirst => Self { first: 1, count: ALL, step: 1 },
             KeyPositions::AllButLast => {
@@ -73,6 +77,23 @@ impl KeyArguments {
             }
         }
     }
+}
+
+/// Returns the index of the key that `GEORADIUS` or `GEORADIUSBYMEMBER` writes.
+fn position_of_geo_destination(arguments: &[Bytes]) -> Option<usize> {
+    /// The options of `GEORADIUSBYMEMBER` start here, and `GEORADIUS` has its unit here.
+    const FIRST_OPTION: usize = 4;
+
+    let mut destination = None;
+    let mut words = arguments.iter().enumerate().skip(FIRST_OPTION);
+    while let Some((_, word)) = words.next() {
+        let is_store =
+            word.eq_ignore_ascii_case(b"store") || word.eq_ignore_ascii_case(b"storedist");
+        if is_store && let Some((index, _)) = words.next() {
+            destination = Some(index);
+        }
+    }
+    destination
 }
 
 /// Returns the number of keys that an argument declares, or 0 if it is missing or invalid.

@@ -46,6 +46,8 @@ pub(crate) enum KeyPositions {
     /// The argument after a subcommand.
     Second,
     FirstTwo,
+    /// A source, and the destination after the last `STORE` or `STOREDIST` if there is one.
+    GeoRadius,
     All,
     /// Alternating keys and values.
     Pairs,

@@ -21,9 +21,19 @@ impl CommandTable {
         let index = match name {
             b"GET" | b"get" => 0,
             b"SET" | b"set" => 1,
-            _ => *self.indexes.get(&pack(name)?)?,
+            _ => match pack(name) {
+                Some(packed) => *self.indexes.get(&packed)?,
+                None => self.index_of_long_name(name)?,
+            },
         };
         Some((index, self.specs.get(index)?))
+    }
+
+    /// Searches the whole table. Few names are too long to be packed, and a larger number would slow
+    /// down the lookup of all others.
+    #[cold]
+    fn index_of_long_name(&self, name: &[u8]) -> Option<usize> {
+        self.specs.iter().position(|spec| name.eq_ignore_ascii_case(spec.name.as_bytes()))
     }
 }
 

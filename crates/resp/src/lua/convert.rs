@@ -16,9 +16,10 @@ pub(super) fn to_lua(lua: &Lua, quota: ScriptQuota, reply: Reply) -> mlua::Resul
         Reply::Double(number) => to_lua(lua, quota, Reply::bulk(format_double(number))),
         Reply::Strings(_, encoded) => to_lua(lua, quota, decode_strings(&encoded)),
         Reply::PairMap(elements) => to_lua(lua, quota, Reply::Array(nest_pairs(elements))),
-        Reply::Bulk(bytes) | Reply::BigNumber(bytes) | Reply::Verbatim(_, bytes) => {
-            quota.create_string(lua, &bytes).map(Value::String)
-        }
+        Reply::Bulk(bytes)
+        | Reply::Decimal(bytes)
+        | Reply::BigNumber(bytes)
+        | Reply::Verbatim(_, bytes) => quota.create_string(lua, &bytes).map(Value::String),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
         Reply::Array(elements)
         | Reply::Set(elements)

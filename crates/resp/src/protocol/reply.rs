@@ -21,6 +21,8 @@ pub(crate) enum Reply {
     Error(Bytes),
     Integer(i64),
     Double(f64),
+    /// A floating-point number with a format of its own.
+    Decimal(Bytes),
     Bulk(Bytes),
     /// An integer of any size, as decimal digits.
     BigNumber(Bytes),
@@ -97,6 +99,7 @@ impl Reply {
                 Self::Status(bytes)
                 | Self::Error(bytes)
                 | Self::Bulk(bytes)
+                | Self::Decimal(bytes)
                 | Self::BigNumber(bytes)
                 | Self::Strings(_, bytes)
                 | Self::Verbatim(_, bytes) => bytes.len(),
@@ -144,6 +147,7 @@ impl Reply {
             Self::Double(number) if is_resp3 => {
                 write_line(out, b',', format_double(number).as_bytes())
             }
+            Self::Decimal(digits) if is_resp3 => write_line(out, b',', &digits),
             Self::Null | Self::NullArray if is_resp3 => write_line(out, b'_', b""),
             Self::BigNumber(digits) if is_resp3 => write_line(out, b'(', &digits),
             Self::Verbatim(format, bytes) if is_resp3 => {
@@ -168,7 +172,10 @@ impl Reply {
             }
             Self::Null => write_line(out, b'$', b"-1"),
             Self::NullArray => write_line(out, b'*', b"-1"),
-            Self::Bulk(bytes) | Self::BigNumber(bytes) | Self::Verbatim(_, bytes) => {
+            Self::Bulk(bytes)
+            | Self::Decimal(bytes)
+            | Self::BigNumber(bytes)
+            | Self::Verbatim(_, bytes) => {
                 write_length(out, b'$', bytes.len());
                 ReplyBody::Bytes(bytes)
             }

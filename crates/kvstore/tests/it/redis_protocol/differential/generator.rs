@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use super::{
     collection_templates::{self, ADDITIONS, EDITS, READS, REMOVALS, member},
     family_templates::{self, GROUPS, SMALL_FAMILIES},
-    field_templates,
+    field_templates, geo_templates,
 };
 use crate::support::resp_client::{CommandArgs, split_command};
 
@@ -55,6 +55,8 @@ pub(crate) enum CommandMix {
     CheckedCollections,
     /// Mostly the commands of `family_templates.rs`.
     Families,
+    /// The geo commands and `LCS`.
+    Geo,
     /// Commands on hashes of several sizes whose fields have TTLs. They need Redis 8.
     FieldTtls,
 }
@@ -137,6 +139,7 @@ impl CommandGenerator {
             CommandMix::Everything | CommandMix::Families => 24,
             CommandMix::LargeCollections => 600,
             CommandMix::CheckedCollections => 80,
+            CommandMix::Geo => 400,
             CommandMix::FieldTtls => self.field_pool,
         }
     }
@@ -168,6 +171,9 @@ impl CommandGenerator {
     fn command(&mut self) -> CommandArgs {
         if self.mix == CommandMix::FieldTtls {
             return self.field_command();
+        }
+        if self.mix == CommandMix::Geo {
+            return self.fill_one_of(geo_templates::GEO_COMMANDS);
         }
         if self.mix == CommandMix::Everything && self.random.random_ratio(3, 4) {
             return self.fill_one_of(TEMPLATES);
@@ -301,6 +307,7 @@ impl CommandGenerator {
 
     fn expand_for_collections(&mut self, word: &str) -> CommandArgs {
         let choices = collection_templates::choices(word);
+        let choices = choices.or_else(|| geo_templates::choices(word));
         let choices = choices.or_else(|| family_templates::choices(word));
         if let Some((usual, rare)) = choices.or_else(|| field_templates::choices(word)) {
             let choices = if self.random.random_ratio(1, 12) { rare } else { usual };
@@ -313,6 +320,12 @@ impl CommandGenerator {
             "%counted_pairs" => return self.counted_fields("%m %field_value"),
             "%all_fields" => return self.fill(&format!("FIELDS {members} %members")),
             "%m" => member(self.random.random_range(0..members)),
+            "%longitude" => self.random.random_range(-1.0..1.5).to_string().into(),
+            "%latitude" => self.random.random_range(50.5..52.0).to_string().into(),
+            "%letters" => {
+                let length = self.random.random_range(0..100);
+                (0..length).map(|_| self.pick(b"ab\0\xff")).collect()
+            }
             "%near" => self.random.random_range(-6..=6).to_string().into(),
             "%far" => (self.random.random_range(0..2 * members as i64) - members as i64)
                 .to_string()

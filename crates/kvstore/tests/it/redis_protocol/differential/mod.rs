@@ -5,6 +5,7 @@ mod collection_templates;
 mod family_templates;
 mod field_templates;
 pub(crate) mod generator;
+mod geo_templates;
 mod redis_8;
 
 use std::collections::BTreeMap;
