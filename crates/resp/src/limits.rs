@@ -117,9 +117,9 @@ pub(crate) const BIT_OFFSET_MAX: usize = u32::MAX as usize;
 /// A `BITFIELD` that extends a string by more than this runs on a blocking thread.
 pub(crate) const INLINE_PADDING_BYTES_MAX: usize = 64 << 10;
 
-/// The maximum product of the two lengths in `LCS`, each plus 1. Redis has the same limit by default.
+/// The maximum product of the two lengths in `LCS`, each plus 1. This is the default in Redis too.
 pub(crate) const LCS_PREFIX_PAIRS_MAX: usize = 1 << 27;
-/// An `LCS` that needs a larger table runs on a blocking thread, and reserves the table's memory.
+/// An `LCS` that processes more bytes runs on a blocking thread, and reserves its table's memory.
 pub(crate) const INLINE_LCS_BYTES_MAX: usize = 8 << 10;
 
 /// A geo search splits a cell on the border of its area if the cell has more members than this.

@@ -62,14 +62,18 @@ fn find_runs(
         return Err(CommandError::over_limit("LCS size", text.to_owned()));
     }
 
+    // The time depends on the table's size, and on a walk back through the strings.
     let bytes = table_bytes(first.len(), second.len());
-    if bytes <= INLINE_LCS_BYTES_MAX {
+    if bytes + second.len() <= INLINE_LCS_BYTES_MAX {
         return Ok(common_runs(first, second));
     }
 
     context.view.require_thread()?;
     let _reservation = context.view.reserve(bytes)?;
-    Ok(common_runs(first, second))
+    let runs = common_runs(first, second);
+
+    context.check_deadline()?;
+    Ok(runs)
 }
 
 /// Returns the first and last index of a run in each string.

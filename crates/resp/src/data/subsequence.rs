@@ -15,8 +15,7 @@ pub(crate) struct CommonRun {
     pub(crate) length: usize,
 }
 
-/// Returns the memory that [`common_runs`] needs for strings of these lengths. Its time is
-/// proportional to this number too.
+/// Returns the memory that [`common_runs`] needs for strings of these lengths.
 pub(crate) const fn table_bytes(first: usize, second: usize) -> usize {
     let words = first.saturating_mul(second.div_ceil(STRIP_COLUMNS));
     words.saturating_mul(size_of::<u64>()).saturating_add(first)

@@ -29,7 +29,7 @@ impl CommandTable {
         Some((index, self.specs.get(index)?))
     }
 
-    /// Searches the whole table. Few names are too long to be packed, and a larger number would slow
+    /// Searches the whole table. Few names are too long to be packed, and a wider key would slow
     /// down the lookup of all others.
     #[cold]
     fn index_of_long_name(&self, name: &[u8]) -> Option<usize> {

@@ -1,7 +1,7 @@
 //! The templates for the geo commands and `LCS`. `generator.rs` explains their syntax.
 //!
 //! All positions are random, because Redis does not define the order of members at the same
-//! distance. They are far from the poles and the date line, where Redis can miss members.
+//! distance. They are far from the poles and the date line, where an unsorted result can differ.
 
 pub(super) const GEO_COMMANDS: &str = "GEOADD %geo &%place|GEOADD %geo &%place|\
     GEOADD %geo ?%geo_when ?%geo_when %place ?%place|ZREM %geo %m|ZMSCORE %geo &%m|ZCARD %geo|\
