@@ -139,6 +139,11 @@ pub(crate) const DEFERRED_FIELDS_MAX: usize = 10_000;
 /// The number of elements that one scan of a paged collection examines, unless `COUNT` asks for
 /// more.
 pub(crate) const SCAN_ELEMENTS_MIN: usize = 100;
+/// A `SORT` moves to a blocking thread if its elements times its `GET` patterns exceed this number.
+pub(crate) const INLINE_SORT_VALUES_MAX: u64 = 1_000;
+/// The number of keys that a pattern of `SORT` reads at once. If all of them are paged hashes, their
+/// pages still fit into a transaction's cache.
+pub(crate) const SORT_LOOKUP_KEYS: usize = 256;
 /// The number of entries that `XADD` and `XTRIM` remove at most with `~` and without `LIMIT`.
 pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 /// The number of elements in each batch of a removal that is too large for one transaction.
@@ -209,6 +214,8 @@ pub(crate) const MONITOR_LINE_BYTES_MAX: usize = 64 << 10;
 pub(crate) const LOGGED_COMMANDS_MAX: usize = 100;
 /// A longer word is not logged as the name of an unsupported command.
 pub(crate) const COMMAND_NAME_BYTES_MAX: usize = 24;
+/// A longer word is not logged as the name of an unsupported option or setting.
+pub(crate) const OPTION_NAME_BYTES_MAX: usize = 48;
 /// An error that fails an HTTP request is truncated to this size. A script can return a longer one.
 pub(crate) const FAILURE_BYTES_MAX: usize = 16 << 10;
 

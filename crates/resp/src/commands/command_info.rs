@@ -83,7 +83,8 @@ fn command_info(spec: &CommandSpec) -> Reply {
 
     let has_movable_keys =
         matches!(spec.keys, Counted | CountedFirst | Streams | GroupStreams | FirstAndCounted)
-            || spec.keys == KeyPositions::GeoRadius;
+            || spec.keys == KeyPositions::GeoRadius
+            || spec.options.reads_undeclared.is_some();
     let is_noscript =
         matches!(spec.kind, CommandKind::Session | CommandKind::Script | CommandKind::Mode);
     let flags = [
@@ -100,7 +101,7 @@ fn command_info(spec: &CommandSpec) -> Reply {
         KeyPositions::None | Counted | CountedFirst | GroupStreams | Streams => [0, 0, 0],
         KeyPositions::AllButFirst => [2, -1, 1],
         KeyPositions::AllButLast => [1, -2, 1],
-        KeyPositions::First | FirstAndCounted => [1, 1, 1],
+        KeyPositions::First | KeyPositions::FirstAndSortStore | FirstAndCounted => [1, 1, 1],
         KeyPositions::GeoRadius => [1, 1, 1],
         KeyPositions::Second => [2, 2, 1],
         KeyPositions::FirstTwo => [1, 2, 1],

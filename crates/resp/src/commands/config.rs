@@ -85,6 +85,7 @@ fn set_event_flags(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let [_, value] = pairs.last().ok_or(SYNTAX)?;
     let unknown = pairs.iter().find(|[name, _]| keyword(name) != "notify-keyspace-events");
     if let Some([name, _]) = unknown {
+        context.node.unsupported.log_option("CONFIG SET", name);
         let name = display_bytes(name);
         let text = format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'");
         return Err(text.into());

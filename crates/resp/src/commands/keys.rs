@@ -11,7 +11,6 @@ use crate::{
     handler::{
         arguments::{keyword, split},
         command::{CommandContext, CommandResult},
-        subcommands::Subcommands,
     },
     protocol::reply::Reply,
 };
@@ -190,27 +189,4 @@ pub(super) fn copy(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
 
     let outcome = copy_value(context.view, &from, &to, if_exists)?;
     Ok((outcome == TransferOutcome::Transferred).into())
-}
-
-pub(super) const OBJECT: Subcommands =
-    Subcommands { command: "object", arities: &[("encoding", 3)] };
-
-/// Reports the encoding that Redis uses for large values of the key's type.
-pub(super) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
-    let ([subcommand], arguments) = split(arguments)?;
-    let ("encoding", [name]) = (keyword(subcommand).as_str(), arguments) else {
-        return OBJECT.other(subcommand, arguments.len());
-    };
-
-    let Some(value) = context.view.get(&context.key(name)?, Projection::Full)? else {
-        return Ok(Reply::Null);
-    };
-
-    Ok(Reply::bulk(match type_name(&value) {
-        "string" => "raw",
-        "list" => "quicklist",
-        "zset" => "skiplist",
-        "stream" => "stream",
-        _ => "hashtable",
-    }))
 }

@@ -9,6 +9,8 @@
 //! - The data to read is `Nothing`, the `Header` (existence, media type and expiry), the value's
 //!   `Bytes` without parsing them, or a `Value` that the command may parse.
 //! - `needs` and `only_removes` replace the data to read and a flag, depending on the arguments.
+//! - `only_reads` lets a call of a write command run as a read, and `reads_undeclared` marks a call
+//!   that reads further keys.
 //! - `puts` and `patch` express a write in a form that does not require reading the key first.
 //! - `steps` estimates extra work, and `is_slow` marks a read that can take as long as a listing.
 //! - `member` is the index of the first argument that is usually a member of the collection, and
@@ -58,6 +60,7 @@ mod lists;
 mod matching_names;
 mod memory_usage;
 mod multi_pop;
+mod object;
 mod other_clients;
 mod publish;
 mod random_sample;
@@ -73,6 +76,7 @@ mod set_algebra;
 mod set_options;
 mod sets;
 mod slow_log;
+mod sort;
 mod sorted_add;
 mod sorted_algebra;
 mod sorted_bounds;
@@ -196,11 +200,14 @@ const SPECS: &[CommandSpec] = commands! {
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
     "type"          2 Read     First    Bytes   [IgnoresValue] keys::type_of;
-    "object"       -2 Read     Second   Bytes   [IgnoresValue] keys::object, subcommands: &keys::OBJECT;
+    "object"       -2 Read     Second   Bytes   [IgnoresValue] object::object, subcommands: &object::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;
     "move"          3 CrossDb  First    Value   [] keys::move_key;
+    "sort"         -2 Write    FirstAndSortStore Value [] sort::sort,
+        reads_undeclared: sort::has_key_patterns, only_reads: sort::only_reads;
+    "sort_ro"      -2 Read     First    Value   [] sort::sort_ro, reads_undeclared: sort::has_key_patterns;
     "randomkey"     1 Listing  None     Nothing [] scan::randomkey;
     "keys"          2 Listing  None     Nothing [] scan::keys;
     "scan"         -2 Listing  None     Nothing [NodeLocal] scan::scan;

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     error::CommandError,
     handler::{
-        arguments::split,
+        arguments::{keyword, split},
         command::{CommandContext, CommandResult},
     },
     protocol::reply::Reply,
@@ -32,7 +32,18 @@ pub(super) fn value(
 
 pub(super) fn set(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name, bytes], options) = split(arguments)?;
-    store(context, "set", name, bytes, &SetOptions::parse("set", options)?)
+    let parsed = SetOptions::parse("set", options);
+    let options = parsed.inspect_err(|_| log_newer_option(context, options))?;
+    store(context, "set", name, bytes, &options)
+}
+
+/// Logs a condition that `SET` has in Redis 8 or Valkey. Other unknown words may be values.
+#[cold]
+fn log_newer_option(context: &CommandContext<'_>, options: &[Bytes]) {
+    let is_newer = |word: &&Bytes| matches!(&*keyword(word), "ifeq" | "ifne" | "ifdeq" | "ifdne");
+    if let Some(option) = options.iter().find(is_newer) {
+        context.node.unsupported.log_option("SET", option);
+    }
 }
 
 /// Stores a value according to the options, and returns the reply of `SET`.

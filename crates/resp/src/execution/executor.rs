@@ -95,7 +95,7 @@ impl<'a> Executor<'a> {
 
     pub(super) fn needs_transaction(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::Command(call) => call.spec.may_write(),
+            Operation::Command(call) => call.may_write(),
             Operation::Exec(calls, watched) => !self.can_run_block_as_read(calls, watched.len()),
         }
     }
@@ -103,7 +103,7 @@ impl<'a> Executor<'a> {
     /// A `MULTI` block that only reads is atomic without locks if one snapshot can serve all its
     /// keys.
     fn can_run_block_as_read(&self, calls: &[CommandCall], watched_keys: usize) -> bool {
-        if calls.iter().any(|call| call.spec.may_write() || !call.spec.can_share_run()) {
+        if calls.iter().any(|call| call.may_write() || !call.spec.can_share_run()) {
             return false;
         }
 

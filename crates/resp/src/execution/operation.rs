@@ -62,7 +62,7 @@ impl Operation {
     }
 
     pub(crate) fn may_write(&self) -> bool {
-        self.calls().iter().any(|call| call.spec.may_write())
+        self.calls().iter().any(CommandCall::may_write)
     }
 }
 

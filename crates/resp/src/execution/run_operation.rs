@@ -97,6 +97,7 @@ fn run_call(
 
     let memory_before = context.state.meter.bytes();
     let writes_before = context.state.writes;
+    context.state.is_in_script = call.spec.kind == CommandKind::Script;
     let result = context.call(call.spec, &call.arguments);
 
     let is_out_of_memory =

@@ -55,7 +55,7 @@ impl TransactionPlan {
         for operation in self.operations.iter() {
             for call in operation.calls() {
                 steps += call.steps();
-                may_block |= call.spec.may_block();
+                may_block |= call.may_block();
             }
         }
 

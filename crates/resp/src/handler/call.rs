@@ -37,6 +37,17 @@ impl CommandCall {
         1 + self.arguments.len() / 4 + bytes / STEP_BYTES + extra
     }
 
+    /// Like [`CommandSpec::may_write`], but excludes a call whose arguments show that it only reads.
+    pub(crate) fn may_write(&self) -> bool {
+        let only_reads = self.spec.options.only_reads;
+        self.spec.may_write() && !only_reads.is_some_and(|only_reads| only_reads(&self.arguments))
+    }
+
+    /// Returns whether the call may be slow or use keys that are not known in advance.
+    pub(crate) fn may_block(&self) -> bool {
+        self.spec.may_block() || self.spec.reads_undeclared_keys(&self.arguments)
+    }
+
     /// Returns whether the call needs several commits if it runs outside a transaction.
     pub(crate) fn deletes_in_batches(&self) -> bool {
         let is_large_delete =

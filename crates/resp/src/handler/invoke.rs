@@ -95,6 +95,7 @@ impl CommandContext<'_> {
         match spec.kind {
             CommandKind::Script => hashes.write_all(self.view),
             CommandKind::CrossDb | CommandKind::Flush => hashes.evict_all(self.view),
+            _ if spec.reads_undeclared_keys(arguments) => hashes.evict_all(self.view),
             _ => spec
                 .key_names(arguments)
                 .filter_map(|name| database.key(name).ok())

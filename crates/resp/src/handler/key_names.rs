@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::{
-    handler::{command::CommandSpec, properties::KeyPositions},
+    handler::{arguments::keyword, command::CommandSpec, properties::KeyPositions},
     protocol::numbers::integer,
 };
 
@@ -23,7 +23,7 @@ impl CommandSpec {
     pub(crate) const fn keys_max(&self, arguments: usize) -> usize {
         match self.keys {
             KeyPositions::None | KeyPositions::First | KeyPositions::Second => 1,
-            KeyPositions::FirstTwo | KeyPositions::GeoRadius => 2,
+            KeyPositions::FirstTwo | KeyPositions::GeoRadius | KeyPositions::FirstAndSortStore => 2,
             KeyPositions::Pairs => arguments / 2,
             _ => arguments,
         }
@@ -53,6 +53,11 @@ impl KeyArguments {
             KeyPositions::None => Self { first: 0, count: 0, step: 1 },
             KeyPositions::First => Self { first: 0, count: 1, step: 1 },
             KeyPositions::Second => Self { first: 1, count: 1, step: 1 },
+            KeyPositions::FirstAndSortStore => match position_of_sort_destination(arguments) {
+                // One step leads from the source to the destination.
+                Some(position) => Self { first: 0, count: position + 1, step: position },
+                None => Self { first: 0, count: 1, step: 1 },
+            },
             KeyPositions::FirstTwo => Self { first: 0, count: 2, step: 1 },
             KeyPositions::GeoRadius => match position_of_geo_destination(arguments) {
                 Some(index) => Self { first: 0, count: index + 1, step: index },
@@ -92,6 +97,27 @@ fn position_of_geo_destination(arguments: &[Bytes]) -> Option<usize> {
         if is_store && let Some((index, _)) = words.next() {
             destination = Some(index);
         }
+    }
+    destination
+}
+
+/// Returns the index of the key after the last `STORE` option of `SORT`.
+fn position_of_sort_destination(arguments: &[Bytes]) -> Option<usize> {
+    let mut destination = None;
+
+    // The values of options are skipped, because a pattern or a key can be named "store".
+    let mut index = 1;
+    while let Some([option, _, ..]) = arguments.get(index..) {
+        let value_count = match keyword(option).as_str() {
+            "store" => {
+                destination = Some(index + 1);
+                1
+            }
+            "by" | "get" => 1,
+            "limit" => 2,
+            _ => 0,
+        };
+        index += 1 + value_count;
     }
     destination
 }

@@ -45,6 +45,8 @@ pub(crate) enum KeyPositions {
     First,
     /// The argument after a subcommand.
     Second,
+    /// The first argument, and the destination of the last `STORE` among the options of `SORT`.
+    FirstAndSortStore,
     FirstTwo,
     /// A source, and the destination after the last `STORE` or `STOREDIST` if there is one.
     GeoRadius,
@@ -146,6 +148,10 @@ pub(crate) struct CommandOptions {
     pub(crate) is_slow: Option<FromArguments<bool>>,
     /// Replaces the flag `OnlyRemoves`.
     pub(crate) only_removes: Option<FromArguments<bool>>,
+    /// Whether a call of a write command writes nothing, so that it needs no locks.
+    pub(crate) only_reads: Option<FromArguments<bool>>,
+    /// Whether a call reads keys that are not among its arguments, like `SORT` with a pattern.
+    pub(crate) reads_undeclared: Option<FromArguments<bool>>,
     /// Returns `None` if the call does not block, or has an error that its handler will report.
     pub(crate) waits: Option<FromArguments<Option<BlockingWait>>>,
     /// Produces the puts of a call that is valid, does not depend on stored data and replies `OK`.
@@ -169,6 +175,8 @@ impl CommandOptions {
         steps: None,
         is_slow: None,
         only_removes: None,
+        only_reads: None,
+        reads_undeclared: None,
         waits: None,
         puts: None,
         patch: None,

@@ -22,6 +22,8 @@ pub(crate) struct RunState {
     pub(crate) needs_origin: bool,
     /// Whether the running operation is a script or a `MULTI` block.
     pub(crate) is_compound: bool,
+    /// Whether the running command is a script, or was called by one.
+    pub(crate) is_in_script: bool,
     /// The result of `TIME`, once the running script or `MULTI` block has asked for it.
     pub(crate) time_micros: Option<i64>,
     /// The number of commands that have written, including those that scripts called.

@@ -1,6 +1,7 @@
 //! Classifies a command by its row in the command table. The connection and the executor use these
 //! properties to decide how to run it.
 
+use bytes::Bytes;
 use kvstore_service::{Permission, ServiceError};
 
 use crate::{
@@ -33,6 +34,12 @@ impl CommandSpec {
     /// Like `writes`, but includes scripts, whose commands are not known in advance.
     pub(crate) fn may_write(&self) -> bool {
         self.writes() || self.kind == CommandKind::Script
+    }
+
+    /// Returns whether a call reads keys beyond those of `key_names`. This excludes scripts, whose
+    /// commands are not known in advance.
+    pub(crate) fn reads_undeclared_keys(&self, arguments: &[Bytes]) -> bool {
+        self.options.reads_undeclared.is_some_and(|reads_undeclared| reads_undeclared(arguments))
     }
 
     /// Returns whether the command only reads keys, so that a client may cache its reply.

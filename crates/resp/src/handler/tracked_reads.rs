@@ -31,7 +31,12 @@ impl CommandContext<'_> {
             self.check_deadline()?;
             let Ok(key) = self.client.database.key(name) else { continue };
             if self.view.caller().may_read(&key) {
-                let validity = self.validity_of_read(spec, &key)?;
+                // A client does not know that its entry depends on the keys of a `SORT_RO` pattern.
+                let validity = if spec.reads_undeclared_keys(arguments) {
+                    Validity::Unknown
+                } else {
+                    self.validity_of_read(spec, &key)?
+                };
                 let revision = self.view.stored_revision(&key);
                 self.node.tracker.table.lock().track(id, KeyRead { key, name, revision, validity });
             }

@@ -1,12 +1,12 @@
-//! Logs each unsupported command and keyspace event once, because many applications hide the
-//! problem from their users.
+//! Logs each unsupported command, option and keyspace event once, because many applications hide
+//! the problem from their users.
 
 use std::collections::HashSet;
 
 use kvstore_types::glob;
 use parking_lot::Mutex;
 
-use crate::limits::{COMMAND_NAME_BYTES_MAX, LOGGED_COMMANDS_MAX};
+use crate::limits::{COMMAND_NAME_BYTES_MAX, LOGGED_COMMANDS_MAX, OPTION_NAME_BYTES_MAX};
 
 #[derive(Default)]
 pub(crate) struct UnsupportedCommands(Mutex<HashSet<String>>);
@@ -15,7 +15,7 @@ impl UnsupportedCommands {
     /// Logs a name, which may be followed by a subcommand. Words that do not look like names are
     /// ignored, because they may be values or passwords.
     pub(crate) fn log(&self, words: &[&[u8]]) {
-        if !words.iter().all(|word| looks_like_name(word)) {
+        if !words.iter().all(|word| looks_like_name(word, COMMAND_NAME_BYTES_MAX)) {
             return;
         }
 
@@ -25,11 +25,14 @@ impl UnsupportedCommands {
             return;
         }
 
-        if self.claim_log_entry(&command) {
-            tracing::warn!(
-                command,
-                "a client sent an unsupported Redis command; check whether the application needs it"
-            );
+        self.log_once(&command);
+    }
+
+    /// Logs an option or a setting that a supported command lacks, such as `SET IFEQ`.
+    pub(crate) fn log_option(&self, command: &str, option: &[u8]) {
+        if looks_like_name(option, OPTION_NAME_BYTES_MAX) {
+            let option = String::from_utf8_lossy(option).to_ascii_uppercase();
+            self.log_once(&format!("{command} {option}"));
         }
     }
 
@@ -59,6 +62,15 @@ impl UnsupportedCommands {
         }
     }
 
+    fn log_once(&self, command: &str) {
+        if self.claim_log_entry(command) {
+            tracing::warn!(
+                command,
+                "a client sent an unsupported Redis command; check whether the application needs it"
+            );
+        }
+    }
+
     /// Records a name as logged. Returns `false` if it already was, or if the limit has been
     /// reached.
     fn claim_log_entry(&self, name: &str) -> bool {
@@ -75,7 +87,7 @@ impl UnsupportedCommands {
     }
 }
 
-fn looks_like_name(word: &[u8]) -> bool {
-    (1..=COMMAND_NAME_BYTES_MAX).contains(&word.len())
+fn looks_like_name(word: &[u8], bytes_max: usize) -> bool {
+    (1..=bytes_max).contains(&word.len())
         && word.iter().all(|byte| byte.is_ascii_alphabetic() || b"._-".contains(byte))
 }

@@ -41,6 +41,7 @@ mod expired_fields;
 mod field_deadline;
 mod field_expiry;
 mod field_positions;
+mod field_prefetch;
 mod field_ttl;
 mod field_ttl_listing;
 #[cfg(test)]

@@ -29,7 +29,7 @@ impl TransactionBundle {
         &mut self,
         changes: PendingCommit,
     ) -> Result<AttemptOutcome, ServiceError> {
-        let PendingCommit { batch, torn, has_read_parts, may_be_stale, pages, .. } = changes;
+        let PendingCommit { batch, torn, has_read_on_demand, may_be_stale, pages, .. } = changes;
         let batch = batch.map_err(|error| RejectionReason::MemoryFull.caused_by(error))?;
         let is_read_only = batch.as_ref().is_none_or(only_checks);
 
@@ -56,8 +56,8 @@ impl TransactionBundle {
             Verdict::SomeJobsFailed => Ok(AttemptOutcome::Invalidated),
             Verdict::KeysChanged(keys) => {
                 self.count_conflicts(&keys);
-                // The pages (parts) of a busy collection could change during every attempt.
-                if is_read_only && has_read_parts {
+                // A busy collection, or one of many keys, could change during every attempt.
+                if is_read_only && has_read_on_demand {
                     self.source = ReadSource::Snapshot;
                 }
                 Ok(AttemptOutcome::Conflict)

@@ -29,6 +29,7 @@ mod slot_table;
 mod slots;
 mod store_reads;
 mod time_check;
+mod undeclared_reads;
 mod validation;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -90,6 +91,8 @@ pub struct TransactionView {
     pub(super) snapshot_slot_count: usize,
     /// The keys that changed between reading their header and reading their value.
     pub(super) torn: Vec<Key>,
+    /// Whether `load_undeclared` has added keys since the view was last validated.
+    has_undeclared_reads: bool,
     /// Set if the view is on a blocking thread, where it can wait for the store.
     pub(super) runtime: Option<Handle>,
     pub(super) now: Timestamp,
@@ -138,6 +141,7 @@ impl TransactionView {
             runtime: None,
             interruption: None,
             torn: Vec::new(),
+            has_undeclared_reads: false,
             snapshot_slot_count: 0,
             job: 0,
             usage: KeyUsage::default(),

@@ -115,7 +115,7 @@ fn oversized_keys_and_values_are_rejected_per_command() {
         "-ERR string exceeds maximum allowed size",
     );
     assert_starts_with(&wire.query("SCAN first"), "-ERR invalid cursor");
-    assert_starts_with(&wire.query("SORT list"), "-ERR unknown command 'SORT'");
+    assert_starts_with(&wire.query("DUMP list"), "-ERR unknown command 'DUMP'");
 
     let names = |count: usize| (0..count).map(|number| format!("many:{number}").into_bytes());
     let mset = [b"MSET".to_vec()]

@@ -21,5 +21,6 @@ mod saved_cursors;
 mod script_library;
 mod scripts;
 mod shared_entries;
+mod sort;
 mod tracking;
 mod transactions;

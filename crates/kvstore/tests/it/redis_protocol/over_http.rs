@@ -212,13 +212,30 @@ fn command_is_not_repeated_after_a_lost_response() {
 fn unsupported_commands_are_logged_once_and_within_a_bound() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
-    wire.query("GEOADD hidden; geoadd hidden; CLIENT TRACKING on; hidden123; GET");
-    RestClient(&server, None).check("/pipeline", "GeoAdd a; JSON.GET a", "200");
+    wire.query("MIGRATE hidden; migrate hidden; CLIENT PAUSE 1; hidden123; GET");
+    RestClient(&server, None).check("/pipeline", "Migrate a; JSON.GET a", "200");
     for (length, letter) in (1..=5).flat_map(|length| ('a'..='z').map(move |c| (length, c))) {
         wire.query(&letter.to_string().repeat(length));
     }
     let log = server.stop();
-    let parts = ["GEOADD", "CLIENT TRACKING", "JSON.GET", "unsupported Redis command"];
+    let parts = ["MIGRATE", "CLIENT PAUSE", "JSON.GET", "unsupported Redis command"];
     assert_eq!(parts.map(|part| log.matches(part).count()), [1, 1, 1, 100], "{log}");
+    assert!(!log.to_lowercase().contains("hidden"), "{log}");
+}
+
+#[test]
+fn unsupported_options_are_logged_without_their_values() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    wire.query("SET k v IFEQ hidden; SET k v ifeq hidden; SET k v hidden; SET ifne ifne");
+    wire.query("MULTI; SET k v GET IFDEQ hidden; EXEC");
+    wire.query(
+        "CONFIG SET hash-max-listpack-entries hidden; CONFIG SET notify-keyspace-events KEA",
+    );
+
+    let log = server.stop();
+    let parts =
+        ["SET IFEQ", "SET IFDEQ", "CONFIG SET HASH-MAX-LISTPACK-ENTRIES", "unsupported Redis"];
+    assert_eq!(parts.map(|part| log.matches(part).count()), [1, 1, 1, 3], "{log}");
     assert!(!log.to_lowercase().contains("hidden"), "{log}");
 }

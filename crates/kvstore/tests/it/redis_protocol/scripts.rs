@@ -14,7 +14,7 @@ fn failed_script_is_rolled_back_regardless_of_the_cause() {
     let mut wire = RespClient::connect(&server);
     for (ending, error) in [
         ("error('stop')", "-ERR user_script:1: stop"),
-        ("redis.call('SORT', 'l')", "-ERR Unknown Redis command called from script"),
+        ("redis.call('DUMP', 'l')", "-ERR Unknown Redis command called from script"),
         ("redis.call('HGET', 'k', 'f')", "-WRONGTYPE"),
         ("local s = 'x' while true do s = s .. s end", "-ERR the script exceeded its memory limit"),
         ("return pcall(string.rep, 'x', 2^29)", "-ERR the script exceeded its memory limit"),

@@ -415,9 +415,9 @@ fn dry_run_names_the_unsupported_commands_that_redis_has_served() {
     for notes in [notes(), notes()] {
         assert!(!notes.contains("support"), "{notes}");
     }
-    source.wire.query("SORT b; SORT b; CLIENT TRACKING off; CONFIG SET notify-keyspace-events KEA");
+    source.wire.query("DUMP b; DUMP b; CLIENT UNPAUSE; CONFIG SET notify-keyspace-events KEA");
     let found = notes();
-    for part in ["CLIENT TRACKING (1 call), ", "SORT (2 calls);", "notify-keyspace-events"] {
+    for part in ["CLIENT UNPAUSE (1 call), ", "DUMP (2 calls);", "notify-keyspace-events"] {
         assert!(found.contains(part), "{found}");
     }
     source.wire.query("ACL SETUSER default -info");

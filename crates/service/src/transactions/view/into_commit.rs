@@ -49,7 +49,7 @@ impl TransactionView {
         PendingCommit {
             batch,
             torn,
-            has_read_parts: self.parts.needs_validation,
+            has_read_on_demand: self.parts.needs_validation || self.has_undeclared_reads,
             may_be_stale: self.may_be_stale,
             needs_own_commit: self.needs_own_commit,
             pages: if keeps_pages { self.parts.pages } else { CheckedPages::default() },

@@ -33,13 +33,18 @@ impl TransactionView {
         self.needs_own_commit = true;
 
         let limit = self.resources.budget.limit() / 2;
-        let slot_bytes = self.slots.len() * ITEM_OVERHEAD_BYTES;
-        let needed_bytes = self.bytes_read() + self.written_bytes + slot_bytes + bytes;
+        let needed_bytes = self.memory_bytes() + bytes;
         if needed_bytes as u64 > limit {
             Err(StoreError::TooLarge { limit }.into())
         } else {
             Err(RejectionReason::MemoryFull.into())
         }
+    }
+
+    /// Returns the approximate memory that the view's entries and pending writes use.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes_read() + self.written_bytes + self.slots.len() * ITEM_OVERHEAD_BYTES
     }
 
     /// Checks that a value or an element of a collection does not exceed `max_value_bytes`.

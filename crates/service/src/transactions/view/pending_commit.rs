@@ -11,8 +11,8 @@ pub(in crate::transactions) struct PendingCommit {
     pub(in crate::transactions) batch: Result<Option<WriteBatch>, BatchError>,
     /// The keys that changed while the jobs ran.
     pub(in crate::transactions) torn: HashSet<Key>,
-    /// Whether the jobs have read the hidden entries of a large collection.
-    pub(in crate::transactions) has_read_parts: bool,
+    /// Whether the jobs have read the hidden entries of a large collection, or many undeclared keys.
+    pub(in crate::transactions) has_read_on_demand: bool,
     /// Whether the reads were not linearizable, so that only a write can validate them.
     pub(in crate::transactions) may_be_stale: bool,
     /// Whether a job must not share this commit with other jobs.

@@ -42,6 +42,12 @@ impl TransactionView {
         if has_seen_change {
             return Ok(false);
         }
+        if self.has_undeclared_reads {
+            // The heads are among the keys.
+            self.has_undeclared_reads = false;
+            self.parts.needs_validation = false;
+            return Box::pin(self.are_all_keys_unchanged()).await;
+        }
         if !self.parts.needs_validation {
             return Ok(true);
         }

@@ -16,6 +16,7 @@ use super::{
     collection_templates::{self, ADDITIONS, EDITS, READS, REMOVALS, member},
     family_templates::{self, GROUPS, SMALL_FAMILIES},
     field_templates, geo_templates,
+    sort_templates::{self, SORTS},
 };
 use crate::support::resp_client::{CommandArgs, split_command};
 
@@ -57,6 +58,8 @@ pub(crate) enum CommandMix {
     Families,
     /// The geo commands and `LCS`.
     Geo,
+    /// The commands of `sort_templates.rs`.
+    Sorts,
     /// Commands on hashes of several sizes whose fields have TTLs. They need Redis 8.
     FieldTtls,
 }
@@ -137,6 +140,7 @@ impl CommandGenerator {
     const fn members(&self) -> usize {
         match self.mix {
             CommandMix::Everything | CommandMix::Families => 24,
+            CommandMix::Sorts => 16,
             CommandMix::LargeCollections => 600,
             CommandMix::CheckedCollections => 80,
             CommandMix::Geo => 400,
@@ -174,6 +178,9 @@ impl CommandGenerator {
         }
         if self.mix == CommandMix::Geo {
             return self.fill_one_of(geo_templates::GEO_COMMANDS);
+        }
+        if self.mix == CommandMix::Sorts {
+            return self.fill_one_of(SORTS);
         }
         if self.mix == CommandMix::Everything && self.random.random_ratio(3, 4) {
             return self.fill_one_of(TEMPLATES);
@@ -308,6 +315,7 @@ impl CommandGenerator {
     fn expand_for_collections(&mut self, word: &str) -> CommandArgs {
         let choices = collection_templates::choices(word);
         let choices = choices.or_else(|| geo_templates::choices(word));
+        let choices = choices.or_else(|| sort_templates::choices(word));
         let choices = choices.or_else(|| family_templates::choices(word));
         if let Some((usual, rare)) = choices.or_else(|| field_templates::choices(word)) {
             let choices = if self.random.random_ratio(1, 12) { rare } else { usual };

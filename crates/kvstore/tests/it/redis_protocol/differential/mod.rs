@@ -6,7 +6,9 @@ mod family_templates;
 mod field_templates;
 pub(crate) mod generator;
 mod geo_templates;
+mod missing_commands;
 mod redis_8;
+mod sort_templates;
 
 use std::collections::BTreeMap;
 
@@ -342,6 +344,8 @@ const FIXED_PIPELINES: &[&str] = &[
      ,; ZADD z 1 [ 2 , 3 ],[ 4 1; ZMSCORE z 1 2 , ],[; HSET h a , : b; HSET h a long; HMGET h , \
      : a b; HSET h : \"; HGETALL h",
     "WAIT 0 0; WAIT x 0; WAIT 0 -1; SET a 1; PFADD a x; PFCOUNT a; PFADD p a b c; GET p",
+    "RPUSH l a; OBJECT REFCOUNT l; OBJECT FREQ l; OBJECT REFCOUNT absent; OBJECT FREQ absent; \
+     OBJECT IDLETIME absent; OBJECT IDLETIME; OBJECT REFCOUNT l l",
     "MULTI; SET r 1; RANDOMKEY; FLUSHDB; RANDOMKEY; DBSIZE; EXEC",
     "HELLO 4; HELLO x; HELLO 3 SETNAME; HELLO 3 AUTH nobody x; AUTH x; AUTH default x; AUTH a b \
      c; CLUSTER NODES",

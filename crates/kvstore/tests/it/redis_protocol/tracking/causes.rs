@@ -4,7 +4,7 @@ use super::caching_client::{CachingClient, EVERYTHING};
 use crate::support::{
     backend::{Backend, TestDatabase, test_each_backend},
     collections::{KINDS, PAGED_LENGTH, add, element, http, succeed},
-    resp_client::{LISTEN, RespClient, SMALL_PAGES, assert_starts_with, encode, script},
+    resp_client::{LISTEN, RespClient, SMALL_PAGES, assert_starts_with, encode, script, start},
     running::{eventually, expect_exit},
 };
 
@@ -163,6 +163,22 @@ fn read_of_uncommitted_state_is_invalidated(backend: Backend) {
             assert!(invalidated.contains(&"k".into()), "{options}: {commands}");
         }
     }
+}
+
+#[test]
+fn sorts_and_searches_are_tracked() {
+    let (server, _dir) = start(&[]);
+    let mut writer = RespClient::connect(&server);
+    let mut client = CachingClient::connect(&server, "");
+    succeed(&mut writer, "RPUSH list 2 1; GEOADD places 13 38 a");
+
+    client.query("SORT_RO list BY weight_*");
+    assert_eq!(client.take_invalidated(&mut writer), ["list"], "the weights are not tracked");
+
+    client.query("SORT_RO list; GEOPOS places a; EXISTS sorted near");
+    assert_eq!(client.take_invalidated(&mut writer), [""; 0]);
+    client.query("SORT list STORE sorted; GEORADIUS places 13 38 1 km STORE near; PING");
+    assert_eq!(client.invalidated, ["sorted", "near"]);
 }
 
 #[test]
