@@ -183,6 +183,20 @@ pub(crate) const SCRIPT_HEAPS_BYTES: [usize; 3] = [2 << 20, 16 << 20, 64 << 20];
 /// The number of times that a script runs directly on a blocking thread after it has failed to
 /// finish on an async worker.
 pub(crate) const SCRIPT_RUNS_ON_THREAD: u8 = 32;
+/// The maximum size of a function library's source code.
+pub(crate) const LIBRARY_BYTES_MAX: usize = 512 << 10;
+/// The maximum size of the entry that stores all libraries. Each change writes all of it.
+pub(crate) const LIBRARIES_BYTES_MAX: usize = 4 << 20;
+/// The maximum size of the name of a library or a function.
+pub(crate) const FUNCTION_NAME_BYTES_MAX: usize = 1 << 10;
+/// The heap with which `FUNCTION LOAD` runs a library's top level.
+pub(crate) const LIBRARY_HEAP_BYTES: usize = 8 << 20;
+/// The maximum number of evaluated libraries that an interpreter keeps, for all tokens together.
+pub(crate) const LIBRARY_INSTANCES_MAX: usize = 128;
+/// The maximum size by which those evaluated libraries enlarge the interpreter's heap.
+pub(crate) const LIBRARY_INSTANCES_BYTES_MAX: usize = 8 << 20;
+/// An async worker may spend this long on evaluating a library, because it keeps the result.
+pub(crate) const INLINE_EVALUATION_MAX: Duration = Duration::from_millis(5);
 /// The maximum nesting depth of a table that a script returns, encodes or decodes. This is the
 /// default of `cjson` in Redis.
 pub(crate) const TABLE_DEPTH_MAX: usize = 1_000;

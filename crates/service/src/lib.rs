@@ -67,6 +67,9 @@ pub use monitoring::limit_log::{log_limit_once, log_setting_once};
 pub use monitoring::nodes::{NodeProbeState, OtherNodes};
 pub use monitoring::slow_log::{SlowLog, SlowLogEntry, SlowRequest};
 pub use redis::commands::{RedisBatch, RedisBatchMode, RedisCommandRunner, RedisFailure};
+pub use redis::function_libraries::{
+    FunctionLibraries, FunctionLibrary, LibrariesDigest, LibraryFunction,
+};
 pub use redis::long_names::LongName;
 pub use service::{Service, ServiceLimits};
 pub use transactions::{

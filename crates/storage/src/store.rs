@@ -225,8 +225,9 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Checks that no node of an earlier version can use the store, so that the fields of hashes
-    /// may get TTLs. This does not wait, and it never fails again once it has succeeded. The default
-    /// suits a store that only one process can open, so a wrapper must forward this call.
+    /// may get TTLs and function libraries may be stored. This does not wait, and it never fails
+    /// again once it has succeeded. The default suits a store that only one process can open, so a
+    /// wrapper must forward this call.
     ///
     /// # Errors
     /// Returns [`StoreError::NotSupported`] with the steps that enable field TTLs. A node that

@@ -14,12 +14,14 @@ mod frontend;
 mod import;
 mod json;
 mod large_line;
+mod library_line;
 mod limits;
 mod named_key;
 mod paged_hash;
 mod resume_file;
 mod retry;
 mod small_hash;
+mod stored_libraries;
 mod table;
 mod text_encoding;
 
@@ -35,4 +37,5 @@ pub use import::{
 pub use json::explain_syntax_error;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use named_key::NamedKey;
+pub use stored_libraries::{ServerLibrary, read_libraries, store_library};
 pub use table::{CsvDialect, number::DecimalSeparator};

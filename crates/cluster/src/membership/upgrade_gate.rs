@@ -23,8 +23,8 @@ use crate::{
 };
 
 const NO_FIELD_TTLS: StoreError = StoreError::NotSupported(
-    "field TTLs are unavailable until every cluster member has been upgraded; finish the upgrade, \
-     and start or remove the members that are down",
+    "field TTLs and functions are unavailable until every cluster member has been upgraded; finish \
+     the upgrade, and start or remove the members that are down",
 );
 
 /// How a member counts if its version is unknown because no connection to it is open.

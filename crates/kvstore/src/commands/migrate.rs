@@ -39,7 +39,7 @@ pub(super) struct MigrateCommand {
     ///
     /// Upgrade every node first. An earlier version cannot read a hash with field TTLs, and no
     /// longer starts after this step, which cannot be undone. Running nodes notice the change
-    /// within seconds. A new database has field TTLs without this flag.
+    /// within seconds. This also enables Redis functions. A new database has both without this flag.
     #[arg(long, conflicts_with = "distribute")]
     enable_field_ttls: bool,
 }

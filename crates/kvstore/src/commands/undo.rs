@@ -8,6 +8,8 @@ mod copy;
 mod expired_fields;
 mod field_ttls;
 mod key_copy;
+mod libraries;
+mod mode;
 mod report;
 mod selection;
 mod source;
@@ -22,14 +24,12 @@ use kvstore_client::{Client, PageQuery};
 use kvstore_embedded::{EmbeddedConfig, open_embedded};
 use kvstore_service::{ResourceDemand, Service, ServiceLimits};
 use kvstore_storage::{Position, SystemClock};
-use kvstore_transfer::{ProgressTotal, ProgressUnit};
+use kvstore_transfer::{ProgressTotal, ProgressUnit, read_libraries};
 use kvstore_types::{Consistency, limits::REDIS_DATABASES};
 
 use self::{
-    copy::PrefixCopy,
-    report::{UndoMode, UndoReport},
-    selection::UndoSelection,
-    source::UndoSource,
+    copy::PrefixCopy, libraries::copy_libraries, mode::UndoMode, report::UndoReport,
+    selection::UndoSelection, source::UndoSource,
 };
 use super::{key_args::KeySyntaxArgs, temporary_dir::TemporaryDir};
 use crate::{
@@ -61,7 +61,7 @@ pub(super) struct UndoCommand {
     from: PathBuf,
 
     /// Prefix of the keys to copy, or '' for all keys
-    #[arg(long, short, value_name = "PREFIX", required_unless_present_any = ["database", "deleted_at"])]
+    #[arg(long, short, value_name = "PREFIX", required_unless_present_any = ["database", "deleted_at", "functions"])]
     prefix: Option<String>,
 
     /// Copy only keys of this Redis database
@@ -78,6 +78,13 @@ pub(super) struct UndoCommand {
     #[arg(long, value_name = "REVISIONS", value_delimiter = ',', conflicts_with = "at")]
     deleted_at: Vec<u64>,
 
+    /// Copy the libraries of Redis functions
+    ///
+    /// Keys are then copied only if --prefix or --database selects them. The token needs the admin
+    /// permission, or the read and write permissions for all keys.
+    #[arg(long, conflicts_with = "deleted_at")]
+    functions: bool,
+
     /// Time (such as 2026-12-21T12:00:00Z) or revision of the archive to copy
     ///
     /// The server logs the revision before each bulk delete as `undo_at`.
@@ -92,7 +99,7 @@ pub(super) struct UndoCommand {
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Replace keys that exist with their earlier values, and make the server log that
+    /// Replace keys and libraries that exist with their earlier values, and make the server log that
     #[arg(long)]
     overwrite: bool,
 
@@ -126,7 +133,11 @@ impl UndoCommand {
         let mut selection = UndoSelection::new(&prefix, into.as_deref(), self.database)?;
 
         // Report a wrong URL or token before the download.
-        check_read_access(&client, &selection.into).await?;
+        if self.copies_keys() {
+            check_read_access(&client, &selection.into).await?;
+        } else {
+            read_libraries(&client).await.map_err(explain)?;
+        }
 
         let temporary = TemporaryDir::create("kvstore-undo-", self.temp_dir.as_deref())?;
         let restored = self.source().restore(temporary.path()).await?;
@@ -175,7 +186,23 @@ impl UndoCommand {
             .map_err(|_| anyhow!("the restored store cannot be read"))?;
         let source = service.enter(&caller, ResourceDemand::Control)?;
 
-        let copy = PrefixCopy { source: &source, target, selection, mode: self.mode() };
+        let mut report = UndoReport::default();
+        if self.copies_keys() {
+            let copy = PrefixCopy { source: &source, target, selection, mode: self.mode() };
+            report = self.copy_keys(copy).await?;
+        }
+        if self.functions {
+            report.libraries = Some(copy_libraries(&source, target, self.mode()).await?);
+        }
+        Ok(report)
+    }
+
+    /// Returns `false` if only the libraries are requested.
+    const fn copies_keys(&self) -> bool {
+        !self.functions || self.prefix.is_some() || self.database.is_some()
+    }
+
+    async fn copy_keys(&self, copy: PrefixCopy<'_>) -> anyhow::Result<UndoReport> {
         if self.overwrite && !self.dry_run {
             self.warn_about_overwrites(copy).await?;
         }
@@ -213,8 +240,13 @@ impl UndoCommand {
     }
 
     fn print_report(&self, source: Position, report: &UndoReport) -> anyhow::Result<Exit> {
-        if report.copied + report.kept + report.failed == 0 {
-            return Err(self.no_keys_error(source).into());
+        if report.is_empty() {
+            let error = if self.copies_keys() {
+                self.no_keys_error(source)
+            } else {
+                no_libraries_error(source)
+            };
+            return Err(error.into());
         }
 
         if self.output_args.is_json() {
@@ -227,6 +259,10 @@ impl UndoCommand {
             report.failed == 0,
             "{} could not be copied; remove the cause, and copy each with --prefix KEY",
             counted(report.failed, "key", "keys")
+        );
+        ensure!(
+            report.libraries.as_ref().is_none_or(|libraries| libraries.failed.is_empty()),
+            "some function libraries could not be copied; remove the cause, and run the command again"
         );
         Ok(Exit::Ok)
     }
@@ -249,6 +285,15 @@ impl UndoCommand {
         );
         FatalError::new(Exit::NotFoundOrUnhealthy, message)
     }
+}
+
+fn no_libraries_error(source: Position) -> FatalError {
+    let message = format!(
+        "revision {} of {} has no function libraries; choose another point in time",
+        source.revision,
+        format_time(source.stamp),
+    );
+    FatalError::new(Exit::NotFoundOrUnhealthy, message)
 }
 
 /// Requests one key with the prefix, which fails if the URL or the token is wrong.

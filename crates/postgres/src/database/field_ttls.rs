@@ -9,8 +9,8 @@ use kvstore_storage::{RejectionReason, StoreError, StoreState};
 use super::{background::PeriodicJob, pool::retried, rows, shared::PostgresState};
 
 const NO_FIELD_TTLS: StoreError = StoreError::NotSupported(
-    "field TTLs are not enabled in this database; upgrade every node, and then run `kvstore \
-     migrate --storage postgres --enable-field-ttls`",
+    "field TTLs and functions are not enabled in this database; upgrade every node, and then run \
+     `kvstore migrate --storage postgres --enable-field-ttls`",
 );
 
 pub(super) struct FieldTtlMonitor(pub(super) Arc<PostgresState>);

@@ -39,6 +39,7 @@ mod field_expire_options;
 mod field_options;
 mod field_ttls;
 mod flush;
+mod functions;
 mod geo;
 mod groups;
 mod hash_access;
@@ -411,6 +412,9 @@ const SPECS: &[CommandSpec] = commands! {
     "eval_ro"      -3 Script   Counted  Value   [] scripts::eval_ro;
     "evalsha_ro"   -3 Script   Counted  Value   [] scripts::evalsha_ro, with_source: "eval_ro";
     "script"       -2 Script   None     Nothing [NodeLocal] script_admin::script, subcommands: &script_admin::SCRIPT;
+    "fcall"        -3 Script   Counted  Value   [CallsFunction] functions::fcall;
+    "fcall_ro"     -3 Script   Counted  Value   [CallsFunction] functions::fcall_ro;
+    "function"     -2 Script   None     Nothing [] functions::function, subcommands: &functions::FUNCTION;
 
     "subscribe"    -2 Mode     None     Nothing [] not_in_transaction, action: Action::Subscribe(Channel);
     "unsubscribe"  -1 Mode     None     Nothing [] not_in_transaction, action: Action::Unsubscribe(Channel);

@@ -17,10 +17,10 @@ use crate::{
         command::{CommandContext, CommandResult},
     },
     limits::SCRIPT_RUNS_ON_THREAD,
-    lua::{self, ScriptAccess},
+    lua::{self, ScriptAccess, ScriptEntry, ScriptInvocation},
     node::{
         peer_message::{self, FIND_SCRIPT},
-        script_cache::CompiledScript,
+        script_cache::{CompiledScript, RunHints},
     },
 };
 
@@ -63,24 +63,34 @@ fn run(
 
     let script = lookup(context, script)?;
     let access = if script.is_read_only { ScriptAccess::Read } else { access };
+    let entry = ScriptEntry::Script;
+    let invocation =
+        ScriptInvocation { sha: &script.sha, bytecode: &script.bytecode, entry, keys, values };
+    run_with_hints(context, &invocation, access, &script.hints)
+}
+
+/// Runs a script or a function on the kind of thread that its hints suggest, and updates them.
+pub(super) fn run_with_hints(
+    context: &mut CommandContext<'_>,
+    invocation: &ScriptInvocation<'_>,
+    access: ScriptAccess,
+    hints: &RunHints,
+) -> CommandResult {
     let is_on_thread = context.view.is_on_thread();
     if !is_on_thread {
-        move_to_thread_if_needed(context, &script)?;
+        move_to_thread_if_needed(context, hints)?;
     }
-
-    let invocation =
-        lua::ScriptInvocation { sha: &script.sha, bytecode: &script.bytecode, keys, values };
 
     // Remember whether the script calls a command that depends on this node. A follower runs such a
     // script itself the next time, instead of forwarding it to the leader first.
     context.state.uses_node = false;
-    let result = lua::run(context, &invocation, access);
-    script.uses_node.store(context.state.uses_node, Relaxed);
+    let result = lua::run(context, invocation, access);
+    hints.uses_node.store(context.state.uses_node, Relaxed);
 
     // A `Text` error is a result of the script, while any other error has interrupted the script.
     let is_unfinished = result.as_ref().is_err_and(|error| !matches!(error, CommandError::Text(_)));
     if !is_on_thread && is_unfinished {
-        script.runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
+        hints.runs_on_thread.store(SCRIPT_RUNS_ON_THREAD, Relaxed);
     }
     result
 }
@@ -89,10 +99,9 @@ fn run(
 /// async worker, and counts down the runs for which that applies.
 fn move_to_thread_if_needed(
     context: &mut CommandContext<'_>,
-    script: &CompiledScript,
+    hints: &RunHints,
 ) -> Result<(), CommandError> {
-    let countdown =
-        script.runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1));
+    let countdown = hints.runs_on_thread.fetch_update(Relaxed, Relaxed, |runs| runs.checked_sub(1));
     if countdown.is_ok() {
         context.view.require_thread()?;
     }

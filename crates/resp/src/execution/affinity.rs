@@ -47,13 +47,29 @@ impl RespNode {
 
         match spec.kind {
             CommandKind::Session | CommandKind::Listing => Affinity::Local,
+            CommandKind::Script if spec.has(CommandFlag::CallsFunction) => {
+                self.affinity_of_function(call)
+            }
             CommandKind::Script => match self.script_of(call) {
                 // The script's last run called a command that depends on this node.
-                Some(script) if script.uses_node.load(Ordering::Relaxed) => Affinity::LocalFirst,
+                Some(script) if script.hints.uses_node.load(Ordering::Relaxed) => {
+                    Affinity::LocalFirst
+                }
                 Some(_) => Affinity::Leader,
                 // The command must also add the script to this node's cache.
                 None => Affinity::LocalFirst,
             },
+            _ => Affinity::Leader,
+        }
+    }
+
+    fn affinity_of_function(&self, call: &CommandCall) -> Affinity {
+        let catalog = self.functions.latest();
+        match call.arguments.first().and_then(|name| catalog.function(name)) {
+            Some(function) if function.hints.uses_node.load(Ordering::Relaxed) => {
+                Affinity::LocalFirst
+            }
+            // The leader reads the stored libraries itself, so this node need not know the function.
             _ => Affinity::Leader,
         }
     }

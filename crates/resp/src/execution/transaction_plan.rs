@@ -7,8 +7,9 @@ use kvstore_types::ForwardId;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    data::databases::DatabaseNumber, execution::operation::Operations,
-    handler::run_state::CommandOrigin,
+    data::databases::DatabaseNumber,
+    execution::operation::Operations,
+    handler::{properties::CommandFlag, run_state::CommandOrigin},
 };
 
 /// Everything that a node needs to run a transaction for a client.
@@ -52,10 +53,12 @@ impl TransactionPlan {
     pub(super) fn spec(&self, caller: &Arc<Caller>, database: DatabaseNumber) -> TransactionSpec {
         let mut steps = 0;
         let mut may_block = false;
+        let mut calls_functions = false;
         for operation in self.operations.iter() {
             for call in operation.calls() {
                 steps += call.steps();
                 may_block |= call.may_block();
+                calls_functions |= call.spec.has(CommandFlag::CallsFunction);
             }
         }
 
@@ -64,6 +67,7 @@ impl TransactionPlan {
             keys: self.operations.keys(database, |_| true),
             steps,
             may_block,
+            calls_functions,
             retries: self.retries,
             is_divisible: self.is_divisible(),
             is_pipeline: self.operations.len() > 1,

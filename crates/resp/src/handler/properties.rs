@@ -105,6 +105,8 @@ pub(crate) enum CommandFlag {
     KeepsCaching,
     /// Reports on the server, and must work during an overload.
     Status,
+    /// Calls the function that its first argument names.
+    CallsFunction,
 }
 
 /// The connection's action for a command, instead of or in addition to calling its handler.

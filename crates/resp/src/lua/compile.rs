@@ -9,7 +9,10 @@ use super::interpreter::sha1_hex;
 use crate::{
     error::{CommandError, display_bytes},
     limits::SCRIPT_BYTES_MAX,
-    node::script_cache::CompiledScript,
+    node::{
+        function_cache::CompiledLibrary,
+        script_cache::{CompiledScript, RunHints},
+    },
 };
 
 /// The stack size for Luau's compiler, which recurses once per nesting level of the source, up to
@@ -26,16 +29,22 @@ pub(crate) fn compile(source: &[u8]) -> Result<Arc<CompiledScript>, CommandError
 
     let (shebang, body) = split_shebang(source);
     let is_read_only = has_no_writes_flag(shebang)?;
-    let bytecode = compile_on_large_stack(body)?;
+    let bytecode = compile_on_large_stack(body, "script (new function): user_script")?;
 
     Ok(Arc::new(CompiledScript {
         sha: sha1_hex(source),
         source: Bytes::copy_from_slice(source),
-        uses_node: false.into(),
         bytecode: bytecode.into(),
         is_read_only,
-        runs_on_thread: 0.into(),
+        hints: RunHints::default(),
     }))
+}
+
+/// Compiles a function library whose size and first line have been checked.
+pub(crate) fn compile_library(code: &str) -> Result<CompiledLibrary, CommandError> {
+    let (_, body) = split_shebang(code.as_bytes());
+    let bytecode = compile_on_large_stack(body, "function: user_function")?;
+    Ok(CompiledLibrary { sha: sha1_hex(code.as_bytes()), bytecode: bytecode.into() })
 }
 
 /// Splits a script into its shebang line, which is empty if there is none, and its body.
@@ -76,7 +85,8 @@ fn has_no_writes_flag(shebang: &[u8]) -> Result<bool, CommandError> {
     Ok(is_read_only)
 }
 
-fn compile_on_large_stack(body: &[u8]) -> Result<Vec<u8>, CommandError> {
+/// `subject` names the code in the message for a syntax error.
+fn compile_on_large_stack(body: &[u8], subject: &str) -> Result<Vec<u8>, CommandError> {
     let compiled = std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(COMPILER_STACK_BYTES);
         let handle =
@@ -86,9 +96,7 @@ fn compile_on_large_stack(body: &[u8]) -> Result<Vec<u8>, CommandError> {
 
     let compiled =
         compiled.ok_or(CommandError::Limit("cannot start a thread to compile the script"))?;
-    compiled.map_err(|message| {
-        format!("ERR Error compiling script (new function): user_script:{message}").into()
-    })
+    compiled.map_err(|message| format!("ERR Error compiling {subject}:{message}").into())
 }
 
 fn error_text(error: mlua::Error) -> String {

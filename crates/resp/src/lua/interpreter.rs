@@ -7,14 +7,14 @@
 //! runs.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, OnceCell, RefCell},
     rc::Rc,
     sync::LazyLock,
     time::Instant,
 };
 
 use bytes::Bytes;
-use kvstore_service::Budget;
+use kvstore_service::{Budget, Caller};
 use mlua::{
     Function, IntoLuaMulti, Lua, LuaOptions, LuaString, StdLib, Table, Value, VmState,
     chunk::{ChunkMode, Compiler},
@@ -26,6 +26,8 @@ use super::{
     },
     convert::to_lua,
     export::LuaValueExporter,
+    library_instances::LibraryInstances,
+    library_loader::LibraryLoader,
     loaded_scripts::LoadedScripts,
     quota::{ELEMENT_BYTES, ScriptQuota},
 };
@@ -52,8 +54,20 @@ scoped_tls_hkt::scoped_thread_local!(static mut COMMAND: for<'a> &'a mut Command
 pub(crate) struct ScriptInvocation<'a> {
     pub(crate) sha: &'a str,
     pub(crate) bytecode: &'a [u8],
+    pub(crate) entry: ScriptEntry<'a>,
     pub(crate) keys: &'a [Bytes],
     pub(crate) values: &'a [Bytes],
+}
+
+/// Which part of the code runs.
+#[derive(Clone, Copy)]
+pub(crate) enum ScriptEntry<'a> {
+    Script,
+    /// The code is a library, and one of its functions runs for this caller.
+    Function {
+        name: &'a str,
+        caller: &'a Caller,
+    },
 }
 
 /// The resources that a script can use outside its interpreter.
@@ -63,6 +77,8 @@ pub(super) struct ScriptHost<'a> {
     pub(super) command_bytes_max: usize,
     /// The budget for values that are copied out of the heap.
     pub(super) budget: &'a Budget,
+    /// The budget for the evaluated libraries that the interpreter keeps.
+    pub(super) library_share: &'a Budget,
 }
 
 /// Why an attempt to run a script ended without a reply.
@@ -71,17 +87,23 @@ pub(super) enum ScriptInterruption {
     OutOfMemory,
     /// A pattern match may be too slow for an async worker.
     NeedsThread,
+    /// Evaluating a function's library has left too little time on an async worker. The function has
+    /// not started, so the interpreter can be used again.
+    EvaluatedTooLate,
     Failed(CommandError),
 }
 
 pub(super) struct Interpreter {
     /// The version in the `redis` table, which is read-only.
     pub(super) version: RedisVersion,
-    environment: Table,
-    runner: Function,
+    pub(super) environment: Table,
+    script_runner: Function,
+    pub(super) function_runner: Function,
     loaded: RefCell<LoadedScripts>,
+    pub(super) loader: OnceCell<LibraryLoader>,
+    pub(super) instances: RefCell<LibraryInstances>,
     quota: SharedQuota,
-    lua: Lua,
+    pub(super) lua: Lua,
 }
 
 impl Interpreter {
@@ -98,7 +120,7 @@ impl Interpreter {
         let quota = Rc::new(Cell::new(quota));
 
         // Run the three chunks of `LIBRARY` in order. The last one receives the `struct` library
-        // and the native functions, and returns the environment of all scripts and the runner.
+        // and the native functions, and returns the environment of all scripts and the runners.
         let natives = native_functions(&lua, &quota)?;
         let [interruptible, structs, library] = LIBRARY
             .each_ref()
@@ -106,11 +128,21 @@ impl Interpreter {
         interruptible.call::<()>(require_thread_function(&lua, Rc::clone(&quota))?)?;
         let struct_library = structs.call::<Table>(())?;
         let inputs = (struct_library, version.as_str(), version.as_number(), natives);
-        let (environment, runner) = library.call(inputs)?;
+        let (environment, script_runner, function_runner) = library.call(inputs)?;
 
         let interrupt_quota = Rc::clone(&quota);
         lua.set_interrupt(move |_| interrupt_quota.get().check_time().map(|()| VmState::Continue));
-        Ok(Self { version, environment, runner, loaded: RefCell::default(), quota, lua })
+        Ok(Self {
+            version,
+            environment,
+            script_runner,
+            function_runner,
+            loaded: RefCell::default(),
+            loader: OnceCell::new(),
+            instances: RefCell::default(),
+            quota,
+            lua,
+        })
     }
 
     /// Runs a script. After an error the interpreter must not be used again.
@@ -120,24 +152,50 @@ impl Interpreter {
         quota: ScriptQuota,
         host: ScriptHost<'_>,
     ) -> Result<Reply, ScriptInterruption> {
-        self.quota.set(quota);
+        let script = self.load(invocation).map_err(|_| ScriptInterruption::OutOfMemory)?;
+        self.execute(&script, invocation, quota, host)
+    }
+
+    /// Runs a loaded script, or a library's function.
+    pub(super) fn execute(
+        &self,
+        code: &Function,
+        invocation: &ScriptInvocation<'_>,
+        quota: ScriptQuota,
+        host: ScriptHost<'_>,
+    ) -> Result<Reply, ScriptInterruption> {
+        let quota = self.apply_quota(quota);
         let mut commands = CommandRunner { host, quota, fatal_error: None };
-        let result = self.call(invocation, &mut commands);
+        let result = self.call(code, invocation, &mut commands);
 
         if let Some(error) = commands.fatal_error {
             return Err(ScriptInterruption::Failed(error));
         }
-        if let Ok(answer) = result {
-            return answer.map_err(ScriptInterruption::Failed);
+        match result {
+            Ok(answer) => answer.map_err(ScriptInterruption::Failed),
+            Err(_) => Err(self.cause_of_stop()),
         }
-        if quota.check_time().is_err() {
-            return Err(ScriptInterruption::Failed(TIMED_OUT));
+    }
+
+    /// Makes a quota the current one, and returns it. The kept libraries have their own reservations,
+    /// so their memory is added.
+    pub(super) fn apply_quota(&self, quota: ScriptQuota) -> ScriptQuota {
+        let heap_bytes = quota.heap_bytes + self.instances.borrow().heap_bytes();
+        let quota = ScriptQuota { heap_bytes, ..quota };
+        self.quota.set(quota);
+        quota
+    }
+
+    /// Returns why a runner has failed.
+    pub(super) fn cause_of_stop(&self) -> ScriptInterruption {
+        if self.quota.get().check_time().is_err() {
+            return ScriptInterruption::Failed(TIMED_OUT);
         }
 
         // The only cause that is recorded in the app data is `NeedsThread`. The runner returns the
         // script's own errors as values, so an error with no cause comes from a failed allocation.
         let recorded_cause = self.lua.remove_app_data();
-        Err(recorded_cause.unwrap_or(ScriptInterruption::OutOfMemory))
+        recorded_cause.unwrap_or(ScriptInterruption::OutOfMemory)
     }
 
     /// Returns the script as a function.
@@ -160,6 +218,7 @@ impl Interpreter {
     /// error means that the script was stopped.
     fn call(
         &self,
+        code: &Function,
         invocation: &ScriptInvocation<'_>,
         commands: &mut CommandRunner<'_>,
     ) -> mlua::Result<CommandResult> {
@@ -167,22 +226,25 @@ impl Interpreter {
         let lua = &self.lua;
         let quota = self.quota.get();
 
-        let script = self.load(invocation)?;
+        let (runner, name, source_name) = match invocation.entry {
+            ScriptEntry::Script => (&self.script_runner, invocation.sha, "user_script"),
+            ScriptEntry::Function { name, .. } => (&self.function_runner, name, "user_function"),
+        };
+
         let keys = create_list(lua, quota, invocation.keys)?;
         let values = create_list(lua, quota, invocation.values)?;
-        let inputs = (script, keys, values);
+        let inputs = (code, keys, values);
 
         let command: &mut CommandCallback<'_> =
             &mut |lua, arguments, count| commands.run(lua, arguments, count);
 
-        let returned = COMMAND.set(command, || quota.enforce(lua, || self.runner.call(inputs)))?;
+        let returned = COMMAND.set(command, || quota.enforce(lua, || runner.call(inputs)))?;
         match ScriptEnd::from_runner(returned) {
             ScriptEnd::Returned(value) => Ok(LuaValueExporter::new(quota, budget).reply(&value)),
             ScriptEnd::Raised { text, line } => {
                 let position =
-                    line.map(|line| format!(", on @user_script:{line}.")).unwrap_or_default();
-                let text =
-                    format!("{} script: {}{position}", text.to_string_lossy(), invocation.sha);
+                    line.map(|line| format!(", on @{source_name}:{line}.")).unwrap_or_default();
+                let text = format!("{} script: {name}{position}", text.to_string_lossy());
                 Ok(Err(text.into()))
             }
             ScriptEnd::Stopped => Err(mlua::Error::runtime("the script was stopped")),
@@ -316,9 +378,17 @@ mod tests {
         let call = &mut |arguments: &[Bytes]| {
             Ok(Reply::Array(arguments.iter().cloned().map(Reply::Bulk).collect()))
         };
-        let host = ScriptHost { call, command_bytes_max: usize::MAX, budget: &Budget::default() };
+        let budget = &Budget::default();
+        let host =
+            ScriptHost { call, command_bytes_max: usize::MAX, budget, library_share: budget };
         interpreter.run(
-            &ScriptInvocation { sha: "", bytecode: &bytecode, keys, values: keys },
+            &ScriptInvocation {
+                sha: "",
+                bytecode: &bytecode,
+                entry: ScriptEntry::Script,
+                keys,
+                values: keys,
+            },
             quota,
             host,
         )

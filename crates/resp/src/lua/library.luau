@@ -1,13 +1,13 @@
 -- The environment of scripts: the Redis library on top of a subset of Luau's. Every table is read-only, so a script cannot leave anything
--- behind for the next one. This chunk returns the environment and the function that runs a script.
+-- behind for the next one. This chunk returns the environment, and the functions that run a script and a library's function.
 local struct, REDIS_VERSION, REDIS_VERSION_NUM, command, sha1hex, log, encode, decode, pack_values, unpack_values, null, JSON_DEPTH_MAX = ...
 
 local find, gsub, sub = string.find, string.gsub, string.sub
 -- Every run uses these, and a local is faster than a global.
 local select, type, xpcall = select, type, xpcall
 
--- The state of the running script.
-local keys, arguments, json_settings
+-- The state of the running script. `source_name` is the name of its code in error messages.
+local keys, arguments, json_settings, source_name
 
 -- Errors
 
@@ -19,7 +19,7 @@ end
 local function script_line()
     for level = 2, 20 do
         local source, line = debug.info(level, "sl")
-        if source == "user_script" then
+        if source == source_name then
             return line
         end
     end
@@ -42,7 +42,7 @@ end
 -- Returns the text of an error as Redis words it, with a position in the script instead of one in this file.
 local function reword(text, line)
     if line and sub(text, 1, 6) == "redis:" then
-        text = gsub(text, "^redis:%d+:", "user_script:" .. line .. ":")
+        text = gsub(text, "^redis:%d+:", source_name .. ":" .. line .. ":")
     end
     if sub(text, -34) == "attempt to modify a readonly table" then
         return sub(text, 1, -35) .. "Attempt to modify a readonly table"
@@ -344,9 +344,9 @@ local environment = {
 environment._G = environment
 setmetatable(environment, table.freeze({
     __index = function(_, name)
-        if name == "KEYS" then
+        if name == "KEYS" and keys then
             return keys
-        elseif name == "ARGV" then
+        elseif name == "ARGV" and arguments then
             return arguments
         end
         error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
@@ -363,10 +363,9 @@ local function note_line(fault)
 end
 
 -- Returns true and the result, nil and a fatal error, or false with the text and the line.
-return environment, function(script, ...)
-    keys, arguments = ...
+local function run(code, ...)
     json_settings, failed_line = JSON_DEFAULTS, nil
-    local succeeded, result = xpcall(script, note_line)
+    local succeeded, result = xpcall(code, note_line, ...)
     keys, arguments = nil, nil
     if succeeded then
         return true, result
@@ -378,3 +377,17 @@ return environment, function(script, ...)
     end
     return false, "ERR " .. reword(tostring(result), failed_line), failed_line
 end
+
+local function run_script(script, ...)
+    source_name = "user_script"
+    keys, arguments = ...
+    return run(script)
+end
+
+-- A library's function gets its keys and arguments as parameters instead of as globals.
+local function run_function(callback, ...)
+    source_name = "user_function"
+    return run(callback, ...)
+end
+
+return environment, run_script, run_function

@@ -7,10 +7,15 @@ mod codec_functions;
 mod compile;
 mod convert;
 mod export;
+mod function_calls;
 mod interpreter;
 mod json_decode;
 mod json_encode;
 mod json_lexer;
+mod library_check;
+mod library_header;
+mod library_instances;
+mod library_loader;
 mod loaded_scripts;
 mod msgpack_decode;
 mod msgpack_encode;
@@ -37,8 +42,10 @@ use crate::{
 };
 
 pub(crate) use self::{
-    compile::compile,
-    interpreter::{ScriptInvocation, sha1_hex},
+    compile::{compile, compile_library},
+    interpreter::{ScriptEntry, ScriptInvocation, sha1_hex},
+    library_check::{libraries_too_large, registered_functions},
+    library_header::library_name,
 };
 
 /// Whether a script may write.
@@ -86,6 +93,10 @@ pub(crate) fn run(
             // This interruption occurs only on an async worker, where `require_thread` always
             // fails. The whole transaction then runs again on a blocking thread.
             Err(ScriptInterruption::NeedsThread) => context.view.require_thread()?,
+            Err(ScriptInterruption::EvaluatedTooLate) => {
+                INTERPRETER.set(Some(interpreter));
+                context.view.require_thread()?;
+            }
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
             Ok(reply) => {
@@ -123,8 +134,19 @@ fn run_attempt(
             call_command(context, access, arguments)
         };
         let command_bytes_max = node.service.limits().body_bytes_max;
-        let host = ScriptHost { call, command_bytes_max, budget: &node.reply_budget };
-        interpreter.run(invocation, quota, host)
+        let host = ScriptHost {
+            call,
+            command_bytes_max,
+            budget: &node.reply_budget,
+            library_share: &node.shares.libraries,
+        };
+
+        match invocation.entry {
+            ScriptEntry::Script => interpreter.run(invocation, quota, host),
+            ScriptEntry::Function { name, caller } => {
+                interpreter.run_function(invocation, name, caller, quota, host)
+            }
+        }
     });
 
     context.state.meter.release_to(charged);

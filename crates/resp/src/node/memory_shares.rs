@@ -18,6 +18,8 @@ pub(crate) struct MemoryShares {
     pub(crate) tracked_keys: Budget,
     /// The invalidations that have not been sent yet.
     pub(crate) invalidations: Budget,
+    /// The evaluated function libraries that interpreters keep.
+    pub(crate) libraries: Budget,
 }
 
 impl MemoryShares {
@@ -32,6 +34,7 @@ impl MemoryShares {
             waiting_commands: requests.separate_share(limit / 4 * 3),
             tracked_keys: requests.separate_share(limit / 2),
             invalidations: requests.separate_share(limit / 8),
+            libraries: requests.separate_share(limit / 4),
         }
     }
 }

@@ -6,6 +6,7 @@ pub(crate) mod client_activity;
 mod client_list;
 mod cursor_numbers;
 pub(crate) mod event_flags;
+pub(crate) mod function_cache;
 pub(crate) mod keyspace;
 mod keyspace_events;
 pub(crate) mod lru_cache;

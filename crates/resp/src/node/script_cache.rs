@@ -18,12 +18,18 @@ pub(crate) struct CompiledScript {
     pub(crate) sha: String,
     /// The source code, which a follower sends to a leader that does not know the script.
     pub(crate) source: Bytes,
-    /// Whether its last execution on this node called a command that depends on the node. A
-    /// follower then runs it without asking the leader first.
-    pub(crate) uses_node: AtomicBool,
     pub(crate) bytecode: Bytes,
     /// Whether the script's shebang line has the `no-writes` flag.
     pub(crate) is_read_only: bool,
+    pub(crate) hints: RunHints,
+}
+
+/// What the recent runs of a script or a function suggest about where to run it next.
+#[derive(Debug, Default)]
+pub(crate) struct RunHints {
+    /// Whether its last execution on this node called a command that depends on the node. A
+    /// follower then runs it without asking the leader first.
+    pub(crate) uses_node: AtomicBool,
     /// How many more times it runs directly on a blocking thread, because it recently failed to
     /// finish on an async worker.
     pub(crate) runs_on_thread: AtomicU8,

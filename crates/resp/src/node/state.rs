@@ -14,10 +14,11 @@ use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
 use crate::node::{
-    channels::Channels, client::ClientSettings, keyspace::Keyspace, memory_shares::MemoryShares,
-    metrics::CommandMetrics, monitors::Monitors, outage::OutageMonitor, scan_cursors::ScanCursors,
-    script_cache::ScriptCache, tracking::tracker::Tracker, unique_time::UniqueTime,
-    unsupported::UnsupportedCommands, wait_queues::WaitQueues, watch_counts::WatchCounts,
+    channels::Channels, client::ClientSettings, function_cache::FunctionCache, keyspace::Keyspace,
+    memory_shares::MemoryShares, metrics::CommandMetrics, monitors::Monitors,
+    outage::OutageMonitor, scan_cursors::ScanCursors, script_cache::ScriptCache,
+    tracking::tracker::Tracker, unique_time::UniqueTime, unsupported::UnsupportedCommands,
+    wait_queues::WaitQueues, watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -97,6 +98,7 @@ pub(crate) struct RespNode {
     pub(crate) scripts: Mutex<ScriptCache>,
     /// The keys in the clients' own caches.
     pub(crate) tracker: Arc<Tracker>,
+    pub(crate) functions: FunctionCache,
 }
 
 impl RespNode {
@@ -137,6 +139,7 @@ impl RespNode {
             waiters: Arc::default(),
             watches: Arc::default(),
             scripts: Mutex::default(),
+            functions: FunctionCache::default(),
         }
     }
 

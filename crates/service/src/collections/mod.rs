@@ -130,8 +130,8 @@ pub(crate) use self::{
     head::is_paged_head,
     listed_documents::FieldTtlListing,
     part_keys::{
-        AFTER_PARTS, BEFORE_PARTS, TreeId, is_part, is_staged_head, name_record_key,
-        name_record_keys,
+        AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,
+        is_staged_head, name_record_key, name_record_keys,
     },
     shared_pages::{HeadState, SharedPages, UnsharedPages},
     split_heads::SplitHeads,

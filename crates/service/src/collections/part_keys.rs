@@ -4,6 +4,7 @@
 //! All parts share a reserved prefix that sorts after nearly all other keys. It is followed by:
 //!
 //! - `eTIMEHASH` for the [reminder](super::reminders) of a hash with field TTLs,
+//! - `f` and `fd` for the [function libraries](crate::redis::function_libraries) and their digest,
 //! - `oID` for the owner record of a tree, whose value is the key of its head,
 //! - `tID.N` for a page or an overflow value,
 //! - `tID:HASH` for the index entry of a member, whose value is the member's sort key,
@@ -31,6 +32,10 @@ use self::hex::{is_hex, push_hex};
 pub(crate) static BEFORE_PARTS: LazyLock<Key> = LazyLock::new(|| key(PREFIX));
 /// The smallest key that sorts after all parts. The prefix ends with `:`, and `;` follows `:`.
 pub(crate) static AFTER_PARTS: LazyLock<Key> = LazyLock::new(|| key(&PREFIX.replace(':', ";")));
+
+pub(crate) static LIBRARIES_KEY: LazyLock<Key> = LazyLock::new(|| key(&[PREFIX, "f"].concat()));
+pub(crate) static LIBRARIES_DIGEST_KEY: LazyLock<Key> =
+    LazyLock::new(|| key(&[PREFIX, "fd"].concat()));
 
 /// Returns whether a key is reserved for the parts of collections.
 #[inline]

@@ -1,7 +1,8 @@
-//! What both protocols must know about Redis: long key names, commands over HTTP, and the facts that
-//! `INFO` reports.
+//! What both protocols must know about Redis: long key names, commands over HTTP, function
+//! libraries, and the facts that `INFO` reports.
 
 pub(crate) mod commands;
+pub(crate) mod function_libraries;
 mod info;
 pub(crate) mod long_names;
 mod name_collector;

@@ -15,7 +15,7 @@ use super::{
     spec::ReadRequirement,
     view::{ReadBarrier, TransactionView},
 };
-use crate::{Caller, ServiceError};
+use crate::{Caller, ServiceError, collections::LIBRARIES_DIGEST_KEY};
 
 impl TransactionBundle {
     /// Returns a view that contains the declared keys.
@@ -82,7 +82,7 @@ impl TransactionBundle {
 }
 
 /// Returns the distinct declared keys that must be read, each with a projection that satisfies all
-/// jobs. The keys whose values are needed come first.
+/// jobs. The keys whose values are needed come first, and the digest of the libraries comes last.
 pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
     let count = jobs.iter().map(|job| job.spec.keys.len()).sum();
     let mut reads = Vec::with_capacity(count);
@@ -95,6 +95,10 @@ pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)>
                 reads.push((key, projection));
             }
         }
+    }
+
+    if jobs.iter().any(|job| job.spec.calls_functions) {
+        reads.push((&LIBRARIES_DIGEST_KEY, Projection::Full));
     }
     reads
 }

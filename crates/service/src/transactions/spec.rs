@@ -45,6 +45,9 @@ pub struct TransactionSpec {
     /// Whether the transaction may be slow, list keys, or use undeclared keys. If so, it must fail
     /// once `TransactionView::time_limit` has passed.
     pub may_block: bool,
+    /// Whether the transaction calls Redis functions. The digest of their libraries is then read
+    /// together with the keys, but it is not locked.
+    pub calls_functions: bool,
     /// The maximum number of retries after conflicts on keys that the transaction used.
     pub retries: u32,
     /// Whether the transaction has several unrelated writes, of which a nearly full disk might
@@ -66,6 +69,7 @@ impl TransactionSpec {
             keys: keys.into_iter().map(|key| (key, ReadRequirement::Value)).collect(),
             steps: 1,
             may_block: true,
+            calls_functions: false,
             retries: u32::MAX,
             is_divisible: false,
             is_pipeline: false,

@@ -16,6 +16,7 @@ mod job_notes;
 mod key_expiry;
 mod key_usage;
 mod keys;
+mod libraries;
 mod listing;
 mod memory;
 mod names;
@@ -162,6 +163,12 @@ impl TransactionView {
     /// Returns the caller whose permissions apply.
     #[must_use]
     pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the same caller as [`Self::caller`], for use while the view is borrowed.
+    #[must_use]
+    pub const fn shared_caller(&self) -> &Arc<Caller> {
         &self.caller
     }
 

@@ -1,11 +1,13 @@
 //! `kvstore export`: writes a range of keys as NDJSON, CSV or Redis commands, keeping at most
-//! two pages in memory. An export runs up to three passes:
+//! two pages in memory. An export runs up to four passes:
 //!
 //! 1. With `--columns`, it lists the range to collect the field names for the CSV header.
 //! 2. It lists the range and writes the entries, but *defers* each large collection by saving its
 //!    key in a queue.
 //! 3. It reads and writes the deferred collections. They come last because an import loads them
 //!    with appends, after which the server can no longer restore entries with their metadata.
+//! 4. If the range is the whole store, it writes the libraries of Redis functions, which come last
+//!    for the same reason.
 //!
 //! The progress is saved in a checkpoint, so that an interrupted export can be resumed.
 
@@ -20,6 +22,7 @@ mod destination;
 mod entry_format;
 mod guard_column;
 mod initial_state;
+mod library_pass;
 mod line;
 mod listed_form;
 mod monitor;
@@ -46,6 +49,7 @@ use self::{
     collection_pass::write_collections,
     columns::ExportColumns,
     deferred_keys::DeferredKeys,
+    library_pass::write_libraries,
     monitor::ExportMonitor,
     paging::PageFetcher,
     partial_file::PartialFile,
@@ -125,6 +129,7 @@ impl ExportOptions {
 
         let output_format = self.output_format(checkpoint.lock().columns.clone());
         let has_written_collections = checkpoint.lock().deferred_next > 0;
+        let has_written_libraries = checkpoint.lock().has_written_libraries;
         let mut sink = ExportSink::new(
             fetcher.client.clone(),
             ChunkWriter::new(target, self.compression()),
@@ -134,9 +139,9 @@ impl ExportOptions {
         );
 
         // Ordinary entries must precede the collections. If a resumed export has already written a
-        // collection, do not list the range again, because it may contain new keys.
+        // collection or a library, do not list the range again, because it may contain new keys.
         let mut outcome = PassOutcome::Complete;
-        if !has_written_collections {
+        if !has_written_collections && !has_written_libraries {
             (sink, outcome) = fetcher.for_each_page(sink, ExportSink::write_page).await?;
         }
 
@@ -149,6 +154,9 @@ impl ExportOptions {
         }
         if outcome == PassOutcome::Complete {
             (sink, outcome) = write_collections(fetcher, sink).await?;
+        }
+        if outcome == PassOutcome::Complete && self.is_whole_store() && !has_written_libraries {
+            (sink, outcome) = write_libraries(fetcher, sink).await?;
         }
 
         for warning in sink.warnings() {

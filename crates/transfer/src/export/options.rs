@@ -84,6 +84,11 @@ impl ExportOptions {
         self.file.as_ref().is_none_or(|file| file.as_os_str() == "-")
     }
 
+    pub(super) fn is_whole_store(&self) -> bool {
+        let has_prefix = self.prefix.as_ref().is_some_and(|prefix| !prefix.is_empty());
+        !has_prefix && self.start.is_none() && self.end.is_none()
+    }
+
     pub(super) fn page_query(&self, after: Option<Key>) -> PageQuery {
         PageQuery {
             start: self.start.clone(),

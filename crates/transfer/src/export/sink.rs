@@ -6,7 +6,7 @@
 //! 2. It takes each item from that queue with `next_deferred`. It passes finished lines to
 //!    `write_deferred_lines`. For a key, it passes each page of the collection to
 //!    `write_collection`.
-//! 3. It calls `finish`.
+//! 3. It passes any libraries of Redis functions to `write_libraries`, and calls `finish`.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -189,6 +189,20 @@ impl ExportSink {
             checkpoint.file_bytes += self.current_deferred.file_bytes;
             checkpoint.deferred_next = self.current_deferred.next_offset;
         }
+        drop(checkpoint);
+
+        Ok(self)
+    }
+
+    /// Writes all libraries as one chunk. Each of them counts as an entry.
+    pub(super) fn write_libraries(mut self, lines: &[u8], count: u64) -> anyhow::Result<Self> {
+        let file_bytes = self.writer.write(lines)?;
+
+        let mut checkpoint = self.checkpoint.lock();
+        checkpoint.entries += count;
+        checkpoint.bytes += lines.len() as u64;
+        checkpoint.file_bytes += file_bytes;
+        checkpoint.has_written_libraries = true;
         drop(checkpoint);
 
         Ok(self)

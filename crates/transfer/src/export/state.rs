@@ -66,6 +66,9 @@ pub(super) struct ExportCheckpoint {
     /// Whether unreadable data has been left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_skipped: bool,
+    /// Whether the file has the libraries of Redis functions, which are its last lines.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_written_libraries: bool,
 }
 
 impl ExportCheckpoint {

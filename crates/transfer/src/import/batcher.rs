@@ -25,6 +25,7 @@ use super::{
     pending_batch::PendingBatch,
     record::{PLACEHOLDER_BYTES, ParsedLine, SourceRecord},
     repeated_keys::{RepeatedKeys, hash},
+    send_library::describe_library,
     state::{ImportTotals, InputRange},
 };
 
@@ -110,6 +111,10 @@ impl Batcher {
             ParsedLine::Item { key, json, data_loss } => self.push_item(key, json, data_loss),
             ParsedLine::Expired { key } => self.push_expired(key),
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
+            ParsedLine::Library(code) if self.settings.prefix.0.is_empty() => {
+                return self.push_library(code, record.raw);
+            }
+            ParsedLine::Library(code) => self.leave_out_library(&code)?,
             ParsedLine::Blank => {}
             ParsedLine::Invalid(reason) if self.stops_on_invalid() => {
                 // Store everything before the invalid line, so that the import can resume from it.
@@ -206,6 +211,23 @@ impl Batcher {
         self.flush()
     }
 
+    /// Sends a library as a separate batch. It counts as an entry.
+    fn push_library(&mut self, code: String, raw: &[u8]) -> anyhow::Result<()> {
+        self.flush()?;
+
+        self.pending.set_library(code, self.next_line());
+        self.totals.entries += 1;
+        self.totals.lines += 1;
+        self.advance(raw);
+        self.flush()
+    }
+
+    /// Reports a library in an import that selects or renames keys. A library belongs to no key, and
+    /// replacing it would affect the programs that use the other keys.
+    pub(super) fn leave_out_library(&self, code: &str) -> anyhow::Result<()> {
+        self.note(format!("{} was left out because of --prefix or --match", describe_library(code)))
+    }
+
     /// Records a key, and adds `warning` if the key has occurred before.
     fn check_repetition(&mut self, key: &Key, warning: &'static str) {
         let Some(earlier_keys) = &mut self.earlier_keys else { return };
@@ -228,7 +250,7 @@ impl Batcher {
 
         let mut pending = std::mem::replace(&mut self.pending, PendingBatch::new());
         pending.remove_superseded();
-        let PendingBatch { items, append, lines, keys, hasher, .. } = pending;
+        let PendingBatch { items, append, library, lines, keys, hasher, .. } = pending;
 
         let hashes = keys.keys().map(hash).collect();
         let range = InputRange {
@@ -241,6 +263,7 @@ impl Batcher {
         self.send(ReaderMessage::ImportBatch(Box::new(ImportBatch {
             items,
             append,
+            library,
             unit: self.unit,
             lines,
             keys: hashes,

@@ -29,7 +29,8 @@ impl InFlightBatches {
         let needs_revision = self.has_restore || self.is_restore(batch);
         // Several large values at once could displace each other from the server's memory.
         let is_huge = batch.bytes() > REQUEST_JSON_BYTES_MAX;
-        if needs_revision || is_huge {
+        // Libraries are sent in order, because a later one may replace an earlier one.
+        if needs_revision || is_huge || batch.library.is_some() {
             return self.count == 0;
         }
 

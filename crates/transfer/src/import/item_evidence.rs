@@ -38,6 +38,7 @@ pub(super) struct ItemEvidence {
     has_key: bool,
     has_value: bool,
     has_append: bool,
+    has_library: bool,
 }
 
 impl ItemEvidence {
@@ -62,12 +63,18 @@ impl ItemEvidence {
         self.has_append = true;
     }
 
-    /// Returns whether the object has `key` and either `value` or `append`, or comes from Consul's
-    /// HTTP API. It may still be an invalid item.
+    /// Records a field that holds a library of Redis functions.
+    pub(super) const fn record_library(&mut self) {
+        self.has_library = true;
+    }
+
+    /// Returns whether the object has `key` and either `value` or `append`, is a library, or comes
+    /// from Consul's HTTP API. It may still be an invalid item.
     pub(super) const fn is_complete(&self) -> bool {
         let is_kvstore_item = self.has_key && (self.has_value || self.has_append);
         let is_consul_entry = self.consul_api_fields == CONSUL_API_FIELDS.len();
-        is_kvstore_item || is_consul_entry
+        let is_library = self.has_library && self.fields == 1;
+        is_kvstore_item || is_library || is_consul_entry
     }
 
     /// Returns whether the object could be an item that lacks `key` or `value`. It could also be a

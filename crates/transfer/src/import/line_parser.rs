@@ -1,11 +1,12 @@
 //! Parses one line or JSON item of an import.
 //!
-//! Each line is tried in three forms, in this order:
+//! Each line is tried in four forms, in this order:
 //!
 //! 1. A kvstore item with `key` and `value`. An item that an export marked as a paged hash can
 //!    become an append, so that the server stores its fields in pages again.
 //! 2. An append line, which adds elements to a collection.
-//! 3. An item of another program, which is translated to a kvstore item.
+//! 3. A library of Redis functions.
+//! 4. An item of another program, which is translated to a kvstore item.
 //!
 //! The parse mode is `Lines::Entries` if the import restores metadata. Otherwise, it is
 //! `Lines::Puts` with the current time, which determines whether an entry has expired.
@@ -14,7 +15,7 @@ use std::{fmt::Display, sync::LazyLock};
 
 use kvstore_client::{ImportLine, Lines};
 use kvstore_storage::{Clock, SystemClock};
-use kvstore_types::MediaType;
+use kvstore_types::{MediaType, json_error};
 use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -26,6 +27,10 @@ use super::{
     other_items::{TranslateError, TranslatedItem, translate},
     paged_hash_line::parse_paged_hash,
     record::ParsedLine,
+};
+use crate::{
+    json::RawFields,
+    library_line::{LIBRARY_FIELD, LibraryLine},
 };
 
 /// Parses a line as a kvstore item, or else as an item of another supported program. The JSON of a
@@ -44,6 +49,7 @@ pub(super) fn parse_line<'a>(
     let item = match ImportLine::parse(text, parse_mode) {
         Ok(item) => item,
         Err(_) if is_append_line(text) => return parse_append(text, parse_mode),
+        Err(_) if is_library_line(text) => return parse_library(text),
         Err(error) => return parse_foreign_line(text, &error, parse_mode, json),
     };
     if item.has_expired {
@@ -82,6 +88,21 @@ fn parse_append(text: &[u8], parse_mode: Lines) -> ParsedLine<'static> {
     match parse_append_line(text, now) {
         Ok(request) => ParsedLine::Append(Box::new(request)),
         Err(reason) => ParsedLine::InvalidAppend(reason),
+    }
+}
+
+fn is_library_line(text: &[u8]) -> bool {
+    let fields = str::from_utf8(text).ok().and_then(RawFields::parse);
+    fields.is_some_and(|fields| fields.get(LIBRARY_FIELD).is_some() && fields.get("key").is_none())
+}
+
+fn parse_library(text: &[u8]) -> ParsedLine<'static> {
+    match serde_json::from_slice(text) {
+        Ok(LibraryLine { function_library }) => ParsedLine::Library(function_library),
+        Err(error) => ParsedLine::Invalid(format!(
+            "it is not a valid function library: {}",
+            json_error(&error)
+        )),
     }
 }
 

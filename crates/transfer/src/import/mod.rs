@@ -51,6 +51,7 @@ mod send;
 mod send_append;
 mod send_error;
 mod send_items;
+mod send_library;
 mod skipped_collections;
 mod source;
 mod starting_point;

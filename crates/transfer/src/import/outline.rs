@@ -15,6 +15,7 @@ use super::{
     wrapped_map::MapShape,
 };
 use crate::json::RawFields;
+use crate::library_line::LIBRARY_FIELD;
 
 const ETCD_FIELDS: [&str; 4] = ["header", "kvs", "count", "more"];
 /// Common pagination fields of API responses, in lowercase and without underscores.
@@ -119,6 +120,9 @@ impl ObjectOutline {
 
         if name == "append" && has_any_field(value, &["elements"]) {
             self.item.record_append();
+        }
+        if name == LIBRARY_FIELD && value.starts_with("\"#!") {
+            self.item.record_library();
         }
         if name == "header" && has_any_field(value, &["revision", "cluster_id"]) {
             self.etcd.has_header_or_kvs = true;

@@ -11,6 +11,7 @@ pub(super) struct PendingBatch {
     pub(super) items: EncodedItems,
     /// Set if the batch is one append to a collection instead of a list of items.
     pub(super) append: Option<Box<AppendRequest>>,
+    pub(super) library: Option<String>,
     /// The input line number of each item, or of the append.
     pub(super) lines: Vec<u64>,
     /// The index of each key's item, or `None` if the key's latest line is an append or has
@@ -30,6 +31,7 @@ impl PendingBatch {
         Self {
             items: EncodedItems::default(),
             append: None,
+            library: None,
             lines: Vec::new(),
             keys: HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX),
             superseded: Vec::new(),
@@ -60,6 +62,12 @@ impl PendingBatch {
         self.add_key_without_item(request.key.clone());
         self.lines.push(line);
         self.append = Some(request);
+    }
+
+    /// Makes this batch consist of one library.
+    pub(super) fn set_library(&mut self, code: String, line: u64) {
+        self.lines.push(line);
+        self.library = Some(code);
     }
 
     /// Adds the key of an expired entry or an append, which supersedes any earlier item too.

@@ -40,6 +40,8 @@ pub(super) enum ParsedLine<'a> {
     Append(Box<AppendRequest>),
     /// An invalid line that appends to a collection. The import always stops here.
     InvalidAppend(String),
+    /// The source code of a library of Redis functions.
+    Library(String),
     Blank,
     /// The line is invalid but can be fixed. The import stops here unless `--skip-invalid` is set.
     Invalid(String),

@@ -1,7 +1,7 @@
 //! Decides what a listing does with a hash whose fields have TTLs, and reads the page accordingly.
 
 use kvstore_service::ReadRangeResult;
-use kvstore_types::{Consistency, RangeQuery};
+use kvstore_types::{Consistency, KeyRange, Projection, RangeQuery};
 
 use crate::{
     problem::{ApiProblem, ProblemKind},
@@ -55,6 +55,9 @@ pub(super) async fn read_page(
 
     let (read, first_hash_with_ttls) =
         api.session.read_range_with_field_ttls(scan, consistency).await?;
+    if field_ttls == FieldTtlHandling::Reject {
+        check_no_libraries_are_lost(api, scan, consistency).await?;
+    }
     if field_ttls == FieldTtlHandling::Reject
         && let Some(key) = first_hash_with_ttls
     {
@@ -71,4 +74,26 @@ pub(super) async fn read_page(
     }
 
     Ok(read)
+}
+
+/// Fails an export of the whole store by a version that predates field TTLs, because that version
+/// predates functions too.
+async fn check_no_libraries_are_lost(
+    api: &RequestContext<'_>,
+    scan: &RangeQuery,
+    consistency: Consistency,
+) -> Result<(), ApiProblem> {
+    let lists_all_values = scan.range == KeyRange::default()
+        && scan.filter.is_none()
+        && scan.projection == Projection::Full;
+    if !lists_all_values || !api.session.has_function_libraries(consistency).await? {
+        return Ok(());
+    }
+
+    Err(ApiProblem::new(
+        ProblemKind::LibrariesOmitted,
+        "The store has libraries of Redis functions, which this export would lose. Retrying will \
+         not help, so export with a newer version of kvstore. In your own program, add \
+         field_ttls=true or field_ttls=false to the listing.",
+    ))
 }

@@ -8,7 +8,8 @@ use kvstore_transfer::{IMPORT_BATCH_BYTES_MAX, ItemsRequest, send_items};
 use super::{
     collections::new_idempotency_key,
     key_copy::{KeyCopy, concerns_some_keys},
-    report::{UndoMode, UndoReport},
+    mode::UndoMode,
+    report::UndoReport,
 };
 use crate::client_args::hints::explain;
 

@@ -11,11 +11,8 @@ use kvstore_transfer::{IMPORT_BATCH_ITEMS_MAX, NamedKey, ProgressAmount};
 use kvstore_types::{Consistency, Entry, Key, KeyRange, Projection, RangeQuery, Timestamp, escape};
 
 use super::{
-    expired_fields::without_expired_fields,
-    key_copy::KeyCopy,
-    report::{UndoMode, UndoReport},
-    selection::UndoSelection,
-    writer::PageWriter,
+    expired_fields::without_expired_fields, key_copy::KeyCopy, mode::UndoMode, report::UndoReport,
+    selection::UndoSelection, writer::PageWriter,
 };
 use crate::{client_args::hints::explain, terminal::progress::TerminalProgress};
 

@@ -10,6 +10,7 @@ use kvstore_storage::Position;
 use kvstore_types::{CollectionKind, Entry, Key};
 use serde_json::json;
 
+use super::{libraries::LibraryReport, mode::UndoMode};
 use crate::{
     limits::{UNDO_KEPT_KEYS_MAX, UNDO_KEPT_KEYS_SHOWN_MAX},
     terminal::output::{self, counted, warn},
@@ -27,16 +28,17 @@ pub(super) struct UndoReport {
     /// use again is kept as it is, so all of its earlier jobs are still missing.
     kept_keys: VecDeque<Key>,
     kept_collections: usize,
-}
-
-/// How an undo treats the server.
-#[derive(Clone, Copy)]
-pub(super) struct UndoMode {
-    pub(super) overwrites: bool,
-    pub(super) is_dry_run: bool,
+    /// Set if the undo copies the libraries of Redis functions.
+    pub(super) libraries: Option<LibraryReport>,
 }
 
 impl UndoReport {
+    /// Returns whether the source had nothing to copy.
+    pub(super) fn is_empty(&self) -> bool {
+        let has_keys = self.copied + self.kept + self.failed > 0;
+        !has_keys && self.libraries.as_ref().is_none_or(LibraryReport::is_empty)
+    }
+
     /// Records that `entry` was not copied because `key` exists.
     pub(super) fn keep(&mut self, key: &Key, entry: &Entry) {
         self.kept += 1;
@@ -56,7 +58,7 @@ impl UndoReport {
     }
 
     pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {
-        output::print_json_line(&json!({
+        let mut report = json!({
             "revision": source.revision.0,
             "time": format_time(source.stamp),
             "dry_run": mode.is_dry_run,
@@ -65,7 +67,12 @@ impl UndoReport {
             "overwritten": self.overwritten,
             "failed": self.failed,
             "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
-        }))
+        });
+
+        if let (Some(libraries), Some(fields)) = (&self.libraries, report.as_object_mut()) {
+            fields.insert("libraries".into(), json!(libraries));
+        }
+        output::print_json_line(&report)
     }
 
     pub(super) fn print_text(&self, source: Position, mode: UndoMode) -> io::Result<()> {
@@ -82,6 +89,9 @@ impl UndoReport {
 
         if self.kept > 0 {
             self.warn_about_kept_keys()?;
+        }
+        if let Some(libraries) = &self.libraries {
+            libraries.print_text(mode)?;
         }
         Ok(())
     }

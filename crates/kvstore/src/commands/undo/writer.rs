@@ -17,7 +17,8 @@ use super::{
     expired_fields::uses_field_ttls,
     field_ttls::HashCopy,
     key_copy::KeyCopy,
-    report::{UndoMode, UndoReport},
+    mode::UndoMode,
+    report::UndoReport,
 };
 
 /// The number of hashes with field TTLs that are copied at once. Each one needs its own requests.

@@ -5,5 +5,6 @@ pub(crate) mod create;
 mod failing_jobs;
 mod field_ttls;
 mod full_disk;
+mod function_libraries;
 mod restore;
 mod scheduled;

@@ -41,7 +41,7 @@ const FIELD_TTLS: GatedFeature = GatedFeature {
     write: "HSETEX gated PXAT 7258118400000 FIELDS 1 f v",
     read: "HPEXPIRETIME gated FIELDS 1 f",
     stored: "[:7258118400000]",
-    refusal: "-ERR not supported: field TTLs are unavailable until every cluster member",
+    refusal: "-ERR not supported: field TTLs and functions are unavailable until every",
 };
 
 impl GatedFeature {

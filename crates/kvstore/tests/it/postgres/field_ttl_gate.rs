@@ -24,6 +24,13 @@ pub(super) fn expire_field(node: &ServerProcess) -> String {
 pub(super) fn assert_refuses_field_ttls(node: &ServerProcess) {
     let reply = expire_field(node);
     assert!(reply.starts_with("-ERR") && reply.contains(ENABLE), "{reply}");
+
+    for command in ["FUNCTION LOAD code", "FUNCTION LIST", "FCALL f 0", "FCALL_RO f 0"] {
+        let reply = RespClient::connect(node).query(command);
+        assert!(reply.starts_with("-ERR") && reply.contains(ENABLE), "{command}: {reply}");
+    }
+    // An export knows that such a store has no libraries.
+    expect_exit(&node.client(&["export"], b""), 0);
 }
 
 /// Creates the tables of the last version without field TTLs.

@@ -5,6 +5,7 @@ pub(crate) mod chromium;
 pub(crate) mod cluster_nodes;
 pub(crate) mod collections;
 pub(crate) mod expiring_hashes;
+pub(crate) mod libraries;
 pub(crate) mod noise;
 pub(crate) mod resp_client;
 pub(crate) mod running;

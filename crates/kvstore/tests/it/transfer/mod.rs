@@ -5,6 +5,7 @@ mod csv_files;
 mod django;
 mod export;
 mod field_ttl_exports;
+mod function_libraries;
 mod import;
 mod import_ambiguity;
 mod import_errors;

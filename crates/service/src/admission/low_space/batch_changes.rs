@@ -8,7 +8,7 @@ use kvstore_storage::{Store, StoreError};
 use kvstore_types::{Consistency, Timestamp, WriteBatch};
 
 use super::key_change::{Comparison, KeyChange};
-use crate::collections::{is_part, is_staged_head};
+use crate::collections::{LIBRARIES_KEY, is_part, is_staged_head};
 
 pub(super) enum BatchComparison {
     Changes(BatchChanges),
@@ -34,9 +34,10 @@ impl BatchChanges {
         let mut consistency = Consistency::Linearizable;
         for item in batch.items() {
             // The head of a collection accounts for its parts. A staged collection, which a client
-            // is still building, has a hidden head that looks like a part.
+            // is still building, has a hidden head that looks like a part. The function libraries
+            // have no head.
             let key = item.key.as_str();
-            if is_part(key) && !is_staged_head(key) {
+            if is_part(key) && !is_staged_head(key) && item.key != *LIBRARIES_KEY {
                 continue;
             }
 

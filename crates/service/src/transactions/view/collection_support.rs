@@ -29,7 +29,8 @@ impl TransactionView {
         self.resources.store.supports_collections()
     }
 
-    /// Checks that fields may get TTLs. They may not while any node may run an older version.
+    /// Checks that field TTLs and functions are enabled. They are not while any node may run an
+    /// older version.
     ///
     /// # Errors
     /// Fails with a message that says how to enable them.

@@ -11,10 +11,8 @@ use kvstore_types::{CollectionKind, Key, MediaType, escape, redis_names};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use self::{
-    collections::{ExportedElement, write_collection},
-    encoding::write_command,
-};
+use self::collections::{ExportedElement, write_collection};
+pub(super) use self::encoding::write_command;
 use super::line::{ExportLine, INVALID_ENTRY, LineContent};
 use crate::{
     append_line::{AppendField, AppendLine},

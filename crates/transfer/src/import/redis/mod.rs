@@ -15,6 +15,7 @@ mod item_json;
 mod json_dumps;
 mod key_copy;
 mod keys;
+mod libraries;
 mod missing_keys;
 mod open_collection;
 mod page;

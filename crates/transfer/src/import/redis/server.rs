@@ -1,5 +1,6 @@
 //! Connects to a running Redis server, lists its keys with `SCAN` and copies them. An import only
 //! sends commands that read, so a user with the ACL categories `@read` and `@connection` is enough.
+//! Only the function libraries need more, namely `FUNCTION LIST`.
 //!
 //! `RedisConnection::run` returns two nested results. The outer error is a failed connection. The
 //! inner error is the message with which Redis rejected the command, which is often tolerated.
@@ -22,6 +23,7 @@ use super::{
     expiry_mode::ExpiryMode,
     field_deadlines::FieldDeadlines,
     key_copy::KeyCopy,
+    libraries::read_libraries,
     missing_keys::report_missing_keys,
     selection::KeySelection,
     server_info::{ServerInfo, check_server_is_usable},
@@ -98,6 +100,7 @@ impl RedisSource {
         let moved_database = self.connection.database.unwrap_or(0);
         let selection = &KeySelection { moved_database, ..selection.clone() };
         let mut writer = RedisWriter::new(batcher, selection);
+        read_libraries(&mut self.connection, &self.info, &mut writer)?;
         let result = self.databases.numbers.clone().into_iter().try_for_each(|database| {
             self.read_database(database, selection.pattern.as_deref(), &mut writer)
         });

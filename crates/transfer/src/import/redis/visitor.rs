@@ -56,6 +56,11 @@ pub(super) trait RedisVisitor {
     /// example "has the type ReJSON-RL, which kvstore does not support".
     fn unsupported(&mut self, key: &RedisKey, reason: &str) -> anyhow::Result<()>;
 
+    /// Adds the source code of a function library.
+    fn library(&mut self, _code: &[u8]) -> anyhow::Result<()> {
+        Ok(())
+    }
+
     /// Reports, before the first key, that the whole source may be outdated.
     fn incomplete(&mut self, _reason: &str) -> anyhow::Result<()> {
         Ok(())

@@ -22,6 +22,7 @@ use crate::{
         batcher::Batcher,
         key_display::display_key,
         record::{ParsedLine, SourceRecord},
+        send_library::describe_library,
     },
 };
 
@@ -192,6 +193,19 @@ impl RedisVisitor for RedisWriter<'_> {
             return Ok(());
         }
         self.push(ParsedLine::Unsupported(describe(key, reason)))
+    }
+
+    fn library(&mut self, code: &[u8]) -> anyhow::Result<()> {
+        let text = String::from_utf8_lossy(code);
+        if self.selection.is_set() {
+            return self.batcher.leave_out_library(&text);
+        }
+
+        if str::from_utf8(code).is_err() {
+            let reason = format!("{} is not valid UTF-8", describe_library(&text));
+            return self.push(ParsedLine::Unsupported(reason));
+        }
+        self.push(ParsedLine::Library(text.into_owned()))
     }
 
     fn incomplete(&mut self, reason: &str) -> anyhow::Result<()> {

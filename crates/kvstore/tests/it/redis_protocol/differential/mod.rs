@@ -4,6 +4,7 @@
 mod collection_templates;
 mod family_templates;
 mod field_templates;
+mod functions;
 pub(crate) mod generator;
 mod geo_templates;
 mod missing_commands;

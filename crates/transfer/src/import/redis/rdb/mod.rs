@@ -93,7 +93,7 @@ pub(super) fn read_rdb(input: &mut dyn BufRead, visitor: &mut dyn RedisVisitor) 
             FREQUENCY => reader.skip(1)?,
             IDLE => reader.skip_numbers(1)?,
             MODULE_AUX => drop(unsupported::skip_module_value(reader)?),
-            FUNCTION => reader.skip_string()?,
+            FUNCTION => visitor.library(&reader.string()?)?,
             // A cluster slot, its number of keys, and its number of keys with a TTL.
             SLOT_INFO => reader.skip_numbers(3)?,
             KEY_METADATA if dialect == RdbDialect::Redis => unsupported::skip_key_metadata(reader)?,

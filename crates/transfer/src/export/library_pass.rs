@@ -1,0 +1,96 @@
+//! The last pass of an export of the whole store, which writes the libraries of Redis functions.
+
+use anyhow::Context;
+use kvstore_client::ClientError;
+use tokio::task::spawn_blocking;
+
+use super::{
+    entry_format::ExportEntryFormat,
+    monitor::RequestOutcome,
+    paging::{PageFetcher, PassOutcome, WRITER_FAILED},
+    redis_commands::write_command,
+    sink::ExportSink,
+};
+use crate::{
+    library_line::LibraryLine,
+    stored_libraries::{ServerLibrary, read_libraries},
+};
+
+const NOT_IN_CSV: &str = "the store has libraries of Redis functions, which CSV cannot hold; use \
+    --format ndjson to keep them";
+
+pub(super) async fn write_libraries(
+    fetcher: &mut PageFetcher<'_>,
+    sink: ExportSink,
+) -> anyhow::Result<(ExportSink, PassOutcome)> {
+    let RequestOutcome::Finished(libraries) = fetch(fetcher).await? else {
+        return Ok((sink, PassOutcome::Interrupted));
+    };
+    if libraries.is_empty() {
+        return Ok((sink, PassOutcome::Complete));
+    }
+
+    let count = libraries.len() as u64;
+    let lines = match &*sink.format() {
+        ExportEntryFormat::Csv(_) => {
+            fetcher.monitor.warn(NOT_IN_CSV);
+            return Ok((sink, PassOutcome::Complete));
+        }
+        ExportEntryFormat::Resp(_) => as_commands(&libraries),
+        _ => as_ndjson(libraries)?,
+    };
+
+    let writing = spawn_blocking(move || sink.write_libraries(&lines, count));
+    Ok((writing.await.context(WRITER_FAILED)??, PassOutcome::Complete))
+}
+
+/// Returns the libraries, or none after reporting why they are left out.
+async fn fetch(
+    fetcher: &mut PageFetcher<'_>,
+) -> anyhow::Result<RequestOutcome<Vec<ServerLibrary>>> {
+    let PageFetcher { client, outage, monitor, salvage, .. } = fetcher;
+    monitor.watch_signals()?;
+
+    let request = async { Ok(outage.retry(|| read_libraries(client)).await) };
+    let error = match monitor.run(request).await? {
+        RequestOutcome::Interrupted => return Ok(RequestOutcome::Interrupted),
+        RequestOutcome::Finished(Ok(libraries)) => return Ok(RequestOutcome::Finished(libraries)),
+        RequestOutcome::Finished(Err(error)) => error,
+    };
+
+    match salvage {
+        _ if is_blocked(&error) => monitor.warn(&format!(
+            "any libraries of Redis functions are left out, because POST /kv-store/v1/redis/ is \
+             not allowed: {error}"
+        )),
+        // A Redis command reports corrupt data with the same status as any other permanent error.
+        Some(salvage) if !error.is_retryable() => salvage.report("the function libraries"),
+        _ => return Err(error.into()),
+    }
+    Ok(RequestOutcome::Finished(Vec::new()))
+}
+
+/// Returns whether a proxy has refused the request. A proxy that allows only GET has never stopped
+/// an export, and the server accepts every token that could list the keys.
+const fn is_blocked(error: &ClientError) -> bool {
+    const FORBIDDEN: u16 = 403;
+    const METHOD_NOT_ALLOWED: u16 = 405;
+    matches!(error.status(), Some(FORBIDDEN | METHOD_NOT_ALLOWED))
+}
+
+fn as_commands(libraries: &[ServerLibrary]) -> Vec<u8> {
+    let mut commands = Vec::new();
+    for library in libraries {
+        write_command(&[b"FUNCTION", b"LOAD", b"REPLACE", library.code.as_bytes()], &mut commands);
+    }
+    commands
+}
+
+fn as_ndjson(libraries: Vec<ServerLibrary>) -> serde_json::Result<Vec<u8>> {
+    let mut lines = Vec::new();
+    for library in libraries {
+        serde_json::to_writer(&mut lines, &LibraryLine { function_library: library.code })?;
+        lines.push(b'\n');
+    }
+    Ok(lines)
+}

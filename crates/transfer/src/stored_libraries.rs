@@ -1,0 +1,57 @@
+//! Reads and stores a server's libraries of Redis functions, through its Redis commands over HTTP.
+
+use kvstore_client::{Client, ClientError};
+use serde_json::Value;
+
+/// The beginnings of the errors of a server that predates functions, and of one that has not enabled
+/// them yet. Such a server has no libraries.
+const NO_FUNCTIONS: [&str; 2] = ["ERR unknown command", "ERR not supported"];
+/// The status from a server that predates Redis commands over HTTP.
+const NOT_FOUND: u16 = 404;
+
+/// A library on a server.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ServerLibrary {
+    pub name: String,
+    pub code: String,
+}
+
+/// Returns all libraries of a server.
+///
+/// # Errors
+/// Fails if the request fails, unless that shows that the server cannot have libraries.
+pub async fn read_libraries(client: &Client) -> Result<Vec<ServerLibrary>, ClientError> {
+    let reply = match client.redis(&["FUNCTION", "LIST", "WITHCODE"]).await {
+        Ok(reply) => reply,
+        Err(error) if lacks_functions(&error) => return Ok(Vec::new()),
+        Err(error) => return Err(error),
+    };
+
+    let libraries = reply.as_array().and_then(|items| items.iter().map(parse_library).collect());
+    libraries.ok_or_else(|| ClientError::BadAnswer("the list of libraries is invalid".into()))
+}
+
+/// Adds a library, or replaces the one with the same name. Repeating this request is harmless.
+///
+/// # Errors
+/// Fails if the request fails or the server rejects the library.
+pub async fn store_library(client: &Client, code: &str) -> Result<(), ClientError> {
+    client.redis(&["FUNCTION", "LOAD", "REPLACE", code]).await.map(drop)
+}
+
+fn lacks_functions(error: &ClientError) -> bool {
+    let ClientError::Refused { problem } = error else { return false };
+    problem.status == NOT_FOUND || NO_FUNCTIONS.iter().any(|text| problem.detail.starts_with(text))
+}
+
+/// Parses an array in which the names and the values of a library's fields alternate.
+fn parse_library(fields: &Value) -> Option<ServerLibrary> {
+    let (pairs, _) = fields.as_array()?.as_chunks();
+    let text_of = |wanted: &str| {
+        let [_, value] = pairs.iter().find(|[name, _]| name == wanted)?;
+        value.as_str().map(str::to_owned)
+    };
+
+    Some(ServerLibrary { name: text_of("library_name")?, code: text_of("library_code")? })
+}
