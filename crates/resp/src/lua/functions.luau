@@ -133,7 +133,10 @@ for _, name in { "log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING",
 end
 strict(loading_redis)
 
-local loading_globals = strict({ redis = loading_redis, server = loading_redis })
+local loading_globals = { redis = loading_redis, server = loading_redis }
+-- Luau evaluates the argument of `getmetatable(_G)` first. With `_G`, the error names the function, as in Redis.
+loading_globals._G = loading_globals
+strict(loading_globals)
 
 -- The globals of a running function
 

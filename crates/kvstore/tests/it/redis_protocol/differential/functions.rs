@@ -59,6 +59,7 @@ const INVALID_BODIES: &[&str] = &[
     "global = 1",
     "local format = string.format",
     "redis.call('PING')",
+    "local meta = getmetatable(_G)",
     "redis.register_function()",
     "redis.register_function('f')",
     "redis.register_function('f', 'g')",
