@@ -8,6 +8,8 @@ use serde_json::Value;
 const NO_FUNCTIONS: [&str; 2] = ["ERR unknown command", "ERR not supported"];
 /// The status from a server that predates Redis commands over HTTP.
 const NOT_FOUND: u16 = 404;
+/// The status from a server that was started without Redis commands.
+const NOT_IMPLEMENTED: u16 = 501;
 
 /// A library on a server.
 #[derive(Debug)]
@@ -41,8 +43,12 @@ pub async fn store_library(client: &Client, code: &str) -> Result<(), ClientErro
 }
 
 fn lacks_functions(error: &ClientError) -> bool {
+    if matches!(error.status(), Some(NOT_FOUND | NOT_IMPLEMENTED)) {
+        return true;
+    }
+
     let ClientError::Refused { problem } = error else { return false };
-    problem.status == NOT_FOUND || NO_FUNCTIONS.iter().any(|text| problem.detail.starts_with(text))
+    NO_FUNCTIONS.iter().any(|text| problem.detail.starts_with(text))
 }
 
 /// Parses an array in which the names and the values of a library's fields alternate.

@@ -3,26 +3,20 @@
 
 use std::time::Instant;
 
-use kvstore_service::Caller;
+use kvstore_service::{Budget, Caller};
 use mlua::{Function, Table};
 
 use super::{
     interpreter::{Interpreter, ScriptHost, ScriptInterruption, ScriptInvocation},
     library_instances::LibraryInstance,
-    library_loader::{LibraryLoader, Registrations},
+    library_loader::{Evaluation, LibraryLoader},
     quota::ScriptQuota,
 };
 use crate::{limits::INLINE_EVALUATION_MAX, protocol::reply::Reply};
 
-/// A library whose top level has run.
-pub(super) struct EvaluatedLibrary {
-    chunk: Function,
-    pub(super) registrations: Registrations,
-}
-
 impl Interpreter {
-    /// Runs a function. After an error other than `EvaluatedTooLate`, the interpreter must not be
-    /// used again.
+    /// Runs a function. After an error other than `FunctionFailed`, the interpreter must not be used
+    /// again.
     pub(super) fn run_function(
         &self,
         invocation: &ScriptInvocation<'_>,
@@ -34,36 +28,45 @@ impl Interpreter {
         let kept = self.instances.borrow().callbacks(invocation.sha, caller).cloned();
         let callbacks = match kept {
             Some(callbacks) => callbacks,
-            None => self.create_instance(invocation, caller, quota, &host)?,
+            None => self.create_instance(invocation, caller, quota, host.library_share)?,
         };
 
         let callback: Function = callbacks.raw_get(name).map_err(|_| {
             let text = format!("ERR the library no longer registers the function {name}");
             ScriptInterruption::Failed(text.into())
         })?;
-        self.execute(&callback, invocation, quota, host)
+
+        match self.execute(&callback, invocation, quota, host) {
+            // The function may have stopped halfway through a change of the library's variables.
+            // It cannot change anything else in the interpreter.
+            Err(ScriptInterruption::Failed(error)) => {
+                self.instances.borrow_mut().reset(invocation.sha, caller);
+                Err(ScriptInterruption::FunctionFailed(error))
+            }
+            result => result,
+        }
+    }
+
+    /// Returns a library's top level as a function.
+    pub(super) fn load_library(&self, bytecode: &[u8]) -> Result<Function, ScriptInterruption> {
+        let chunk = self.loader().and_then(|loader| loader.load(&self.lua, bytecode));
+        chunk.map_err(|_| self.cause_of_stop())
     }
 
     /// Runs a library's top level.
     pub(super) fn evaluate_library(
         &self,
-        sha: &str,
-        bytecode: &[u8],
+        chunk: &Function,
+        evaluation: Evaluation,
         quota: ScriptQuota,
-    ) -> Result<EvaluatedLibrary, ScriptInterruption> {
+    ) -> Result<Table, ScriptInterruption> {
         let quota = self.apply_quota(quota);
-        let stopped = |_| self.cause_of_stop();
+        let loader = self.loader().map_err(|_| self.cause_of_stop())?;
 
-        let loader = self.loader().map_err(stopped)?;
-        let shared_chunk = self.instances.borrow().chunk(sha);
-        let chunk = match shared_chunk {
-            Some(chunk) => chunk,
-            None => loader.load(&self.lua, bytecode).map_err(stopped)?,
-        };
-
-        let result = loader.evaluate(&self.lua, &self.function_runner, &chunk, quota);
-        let registrations = result.map_err(stopped)?.map_err(ScriptInterruption::Failed)?;
-        Ok(EvaluatedLibrary { chunk, registrations })
+        match loader.evaluate(&self.lua, &self.function_runner, chunk, evaluation, quota) {
+            Ok(result) => result.map_err(ScriptInterruption::Failed),
+            Err(_) => Err(self.cause_of_stop()),
+        }
     }
 
     /// Evaluates a library for a token, keeps the instance if possible, and returns its functions.
@@ -72,29 +75,25 @@ impl Interpreter {
         invocation: &ScriptInvocation<'_>,
         caller: &Caller,
         quota: ScriptQuota,
-        host: &ScriptHost<'_>,
+        share: &Budget,
     ) -> Result<Table, ScriptInterruption> {
-        let started = Instant::now();
-        let memory_before = self.lua.used_memory();
-
         // A large library needs more time than a script has on an async worker. Without the extra
         // time, that worker would never get an instance.
-        let deadline = quota.deadline.max(started + INLINE_EVALUATION_MAX);
-        let extended = ScriptQuota { deadline, ..quota };
-        let EvaluatedLibrary { chunk, registrations } =
-            self.evaluate_library(invocation.sha, invocation.bytecode, extended)?;
+        let deadline = quota.deadline.max(Instant::now() + INLINE_EVALUATION_MAX);
+        let quota = ScriptQuota { deadline, ..quota };
+        self.apply_quota(quota);
+        let memory_before = self.lua.used_memory();
 
-        let callbacks = registrations.callbacks().map_err(|_| self.cause_of_stop())?;
+        let shared_chunk = self.instances.borrow().chunk(invocation.sha);
+        let chunk = match shared_chunk {
+            Some(chunk) => chunk,
+            None => self.load_library(invocation.bytecode)?,
+        };
+        let callbacks = self.evaluate_library(&chunk, Evaluation::Callbacks, quota)?;
+
         let bytes = self.lua.used_memory().saturating_sub(memory_before);
         let instance = LibraryInstance { chunk, callbacks: callbacks.clone(), bytes };
-        let is_kept =
-            self.instances.borrow_mut().keep(invocation.sha, caller, instance, host.library_share);
-
-        // If the call ran out of time now, the interpreter would be dropped with its new instance.
-        let has_used_most_time = Instant::now() + started.elapsed() > quota.deadline;
-        if is_kept && has_used_most_time && !quota.is_on_thread {
-            return Err(ScriptInterruption::EvaluatedTooLate);
-        }
+        self.instances.borrow_mut().keep(invocation.sha, caller, instance, share);
         Ok(callbacks)
     }
 

@@ -1,5 +1,5 @@
 -- The environment of function libraries. While a library's top level runs, it can only register functions. Afterwards, its functions see
--- the globals of a script. This chunk returns that environment and the function that evaluates a library.
+-- the globals of a script. This chunk returns that environment and the two functions that evaluate a library.
 local script_globals, NAME_BYTES_MAX = ...
 
 local lower = string.lower
@@ -88,10 +88,7 @@ local function read_positional_arguments(name, callback)
     return { name = name, callback = callback }
 end
 
-local function register_function(...)
-    if not registered then
-        raise("redis.register_function can only be called on FUNCTION LOAD command")
-    end
+local function register_new(...)
     local count = select("#", ...)
     if count ~= 1 and count ~= 2 then
         raise("wrong number of arguments to redis.register_function")
@@ -111,8 +108,27 @@ local function register_function(...)
     end
 
     registered.names[lower(name)] = true
-    registered.callbacks[name] = definition.callback
     table.insert(registered.definitions, definition)
+end
+
+-- FUNCTION LOAD has checked these arguments. Checking them again would take most of the time of an evaluation.
+local function register_stored(first, callback)
+    if callback then
+        registered.callbacks[tostring(first)] = callback
+    elseif first.function_name and first.callback then
+        registered.callbacks[tostring(first.function_name)] = first.callback
+    else
+        -- The names of the arguments are not in lowercase.
+        local definition = read_named_arguments(first)
+        registered.callbacks[definition.name] = definition.callback
+    end
+end
+
+local function register_function(...)
+    if not registered then
+        raise("redis.register_function can only be called on FUNCTION LOAD command")
+    end
+    registered.register(...)
 end
 
 -- The globals of a library's top level
@@ -159,11 +175,8 @@ strict(calling_globals)
 local lookup = { __index = calling_globals }
 local environment = table.freeze(setmetatable({}, lookup))
 
--- Runs a library's top level. Returns a table with the `definitions` in their order and the `callbacks` by name. After an error the host
--- drops the interpreter, so the state needs no repair.
-local function evaluate(library)
-    local result = { names = {}, callbacks = {}, definitions = {} }
-
+-- Runs a library's top level, which fills `result`. After an error the host drops the interpreter, so the state needs no repair.
+local function evaluate(library, result)
     registered = result
     lookup.__index = loading_globals
     library()
@@ -173,4 +186,14 @@ local function evaluate(library)
     return result
 end
 
-return environment, evaluate
+-- Checks a new library, and returns the definitions of its functions.
+local function definitions_of(library)
+    return evaluate(library, { register = register_new, names = {}, definitions = {} }).definitions
+end
+
+-- Returns the functions of a stored library, keyed by their names.
+local function callbacks_of(library)
+    return evaluate(library, { register = register_stored, callbacks = {} }).callbacks
+end
+
+return environment, definitions_of, callbacks_of

@@ -87,10 +87,10 @@ pub(super) enum ScriptInterruption {
     OutOfMemory,
     /// A pattern match may be too slow for an async worker.
     NeedsThread,
-    /// Evaluating a function's library has left too little time on an async worker. The function has
-    /// not started, so the interpreter can be used again.
-    EvaluatedTooLate,
+
     Failed(CommandError),
+    /// Like `Failed`, but the interpreter can be used again.
+    FunctionFailed(CommandError),
 }
 
 pub(super) struct Interpreter {

@@ -4,9 +4,12 @@
 use std::time::Instant;
 
 use kvstore_service::LibraryFunction;
+use kvstore_types::escape;
+use mlua::{LuaString, Table};
 
 use super::{
     interpreter::{Interpreter, ScriptInterruption},
+    library_loader::Evaluation,
     quota::ScriptQuota,
 };
 use crate::{
@@ -42,19 +45,22 @@ pub(crate) fn registered_functions(
     let own_deadline = Instant::now() + context.view.time_limits().transaction / TIME_DIVISOR;
     let deadline = own_deadline.min(context.deadline.at);
     let quota = ScriptQuota { deadline, heap_bytes, is_on_thread: true };
+    interpreter.apply_quota(quota);
 
-    let evaluated = match interpreter.evaluate_library(&library.sha, &library.bytecode, quota) {
-        Ok(evaluated) => evaluated,
+    let chunk = interpreter.load_library(&library.bytecode);
+    let result = chunk
+        .and_then(|chunk| interpreter.evaluate_library(&chunk, Evaluation::Definitions, quota));
+    let definitions = match result {
+        Ok(definitions) => definitions,
         Err(ScriptInterruption::Failed(error)) => {
             let is_too_slow = error.is_timeout() && deadline == own_deadline;
             return Err(if is_too_slow { TOO_SLOW } else { error });
         }
-        // The other interruptions occur only on an async worker.
+        // The other interruptions need an async worker or a running function.
         Err(_) => return Err(TOO_MUCH_MEMORY),
     };
 
-    let functions = evaluated.registrations.describe(LIBRARIES_BYTES_MAX);
-    functions.map_err(|error| format!("ERR {error}"))?.ok_or_else(libraries_too_large)
+    read_definitions(&definitions)
 }
 
 pub(crate) fn libraries_too_large() -> CommandError {
@@ -63,4 +69,33 @@ pub(crate) fn libraries_too_large() -> CommandError {
          ones with FUNCTION DELETE"
     );
     CommandError::over_limit("size of all libraries", message)
+}
+
+fn read_definitions(definitions: &Table) -> Result<Vec<LibraryFunction>, CommandError> {
+    let mut functions = Vec::new();
+    let mut description_bytes = 0;
+
+    for definition in definitions.sequence_values::<Table>() {
+        let function = definition.and_then(|definition| read_definition(&definition));
+        let function = function.map_err(|error| format!("ERR {error}"))?;
+
+        // Many functions can share one long string, so the size of the heap does not limit them.
+        description_bytes += function.description.as_ref().map_or(0, String::len);
+        if description_bytes > LIBRARIES_BYTES_MAX {
+            return Err(libraries_too_large());
+        }
+        functions.push(function);
+    }
+    Ok(functions)
+}
+
+fn read_definition(definition: &Table) -> mlua::Result<LibraryFunction> {
+    let description: Option<LuaString> = definition.raw_get("description")?;
+    let flags: Option<Vec<String>> = definition.raw_get("flags")?;
+
+    let mut function = LibraryFunction::default();
+    function.name = definition.raw_get("name")?;
+    function.description = description.map(|text| escape::to_text(&text.as_bytes()).into_owned());
+    function.flags = flags.unwrap_or_default();
+    Ok(function)
 }

@@ -17,7 +17,6 @@ const INSTANCE_BYTES_MIN: usize = 4 << 10;
 
 #[derive(Default)]
 pub(super) struct LibraryInstances {
-    /// The oldest instance comes first.
     instances: Vec<KeptInstance>,
     /// The total size of their reservations.
     heap_bytes: usize,
@@ -38,8 +37,18 @@ struct KeptInstance {
     token_name: String,
     /// A new token can reuse the name of a revoked one, but must not see data beyond its grants.
     grants: Vec<PermissionGrant>,
-    instance: LibraryInstance,
+    chunk: Function,
+    /// `None` after a reset. The chunk stays, because loading it takes much longer than running it.
+    callbacks: Option<Table>,
     _reservation: Reservation,
+}
+
+impl KeptInstance {
+    fn belongs_to(&self, library_sha: &str, caller: &Caller) -> bool {
+        self.library_sha == library_sha
+            && self.token_name == caller.name()
+            && self.grants == caller.grants()
+    }
 }
 
 impl LibraryInstances {
@@ -50,21 +59,24 @@ impl LibraryInstances {
 
     /// Returns the functions of the caller's instance of a library.
     pub(super) fn callbacks(&self, library_sha: &str, caller: &Caller) -> Option<&Table> {
-        let kept = self.instances.iter().find(|kept| {
-            kept.library_sha == library_sha
-                && kept.token_name == caller.name()
-                && kept.grants == caller.grants()
-        })?;
-        Some(&kept.instance.callbacks)
+        let kept = self.instances.iter().find(|kept| kept.belongs_to(library_sha, caller))?;
+        kept.callbacks.as_ref()
+    }
+
+    /// Discards the variables of the caller's instance, so that its next call evaluates the library.
+    pub(super) fn reset(&mut self, library_sha: &str, caller: &Caller) {
+        if let Some(kept) = self.find_mut(library_sha, caller) {
+            kept.callbacks = None;
+        }
     }
 
     /// Returns a library's top level, if any token has an instance of the library.
     pub(super) fn chunk(&self, library_sha: &str) -> Option<Function> {
         let kept = self.instances.iter().find(|kept| kept.library_sha == library_sha)?;
-        Some(kept.instance.chunk.clone())
+        Some(kept.chunk.clone())
     }
 
-    /// Keeps an instance, and returns whether that was possible. If there is no room, all others are
+    /// Keeps an instance if its memory can be reserved. If there is no room, all others are
     /// forgotten, which also removes the instances of replaced libraries and revoked tokens.
     pub(super) fn keep(
         &mut self,
@@ -72,10 +84,15 @@ impl LibraryInstances {
         caller: &Caller,
         instance: LibraryInstance,
         share: &Budget,
-    ) -> bool {
+    ) {
+        if let Some(kept) = self.find_mut(library_sha, caller) {
+            kept.callbacks = Some(instance.callbacks);
+            return;
+        }
+
         let heap_bytes = instance.bytes.max(INSTANCE_BYTES_MIN) * HEAP_BYTES_PER_BYTE;
         if heap_bytes > LIBRARY_INSTANCES_BYTES_MAX {
-            return false;
+            return;
         }
 
         let is_full = self.instances.len() >= LIBRARY_INSTANCES_MAX
@@ -87,7 +104,7 @@ impl LibraryInstances {
         let Some(reservation) = share.reserve(heap_bytes as u64) else {
             // Release this interpreter's part of the share, so that its next attempt can succeed.
             *self = Self::default();
-            return false;
+            return;
         };
 
         self.heap_bytes += heap_bytes;
@@ -95,9 +112,13 @@ impl LibraryInstances {
             library_sha: library_sha.to_owned(),
             token_name: caller.name().to_owned(),
             grants: caller.grants().to_vec(),
-            instance,
+            chunk: instance.chunk,
+            callbacks: Some(instance.callbacks),
             _reservation: reservation,
         });
-        true
+    }
+
+    fn find_mut(&mut self, library_sha: &str, caller: &Caller) -> Option<&mut KeptInstance> {
+        self.instances.iter_mut().find(|kept| kept.belongs_to(library_sha, caller))
     }
 }

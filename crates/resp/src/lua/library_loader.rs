@@ -1,12 +1,10 @@
 //! Runs the top level of a function library in an interpreter. `functions.luau` implements
-//! `redis.register_function`, and this module converts what the library has registered.
+//! `redis.register_function`.
 
 use std::sync::LazyLock;
 
-use kvstore_service::LibraryFunction;
-use kvstore_types::escape;
 use mlua::{
-    Function, Lua, LuaString, Table, Value,
+    Function, Lua, Table, Value,
     chunk::{ChunkMode, Compiler},
 };
 
@@ -18,17 +16,25 @@ static BYTECODE: LazyLock<Vec<u8>> =
 
 pub(super) struct LibraryLoader {
     environment: Table,
-    evaluate: Function,
+    definitions_of: Function,
+    callbacks_of: Function,
 }
 
-/// What a library's top level has registered.
-pub(super) struct Registrations(Table);
+/// What an evaluation of a library returns.
+#[derive(Clone, Copy)]
+pub(super) enum Evaluation {
+    /// A list with the name, description and flags of each function. This checks a new library.
+    Definitions,
+    /// The functions of a stored library, keyed by their names.
+    Callbacks,
+}
 
 impl LibraryLoader {
     pub(super) fn new(lua: &Lua, script_environment: &Table) -> mlua::Result<Self> {
         let chunk = lua.load(&**BYTECODE).set_mode(ChunkMode::Binary).set_name("=redis");
-        let (environment, evaluate) = chunk.call((script_environment, FUNCTION_NAME_BYTES_MAX))?;
-        Ok(Self { environment, evaluate })
+        let (environment, definitions_of, callbacks_of) =
+            chunk.call((script_environment, FUNCTION_NAME_BYTES_MAX))?;
+        Ok(Self { environment, definitions_of, callbacks_of })
     }
 
     /// Returns a library's top level as a function.
@@ -44,13 +50,16 @@ impl LibraryLoader {
         lua: &Lua,
         function_runner: &Function,
         chunk: &Function,
+        evaluation: Evaluation,
         quota: ScriptQuota,
-    ) -> mlua::Result<Result<Registrations, CommandError>> {
-        let outcome: (Option<bool>, Value) =
-            quota.enforce(lua, || function_runner.call((&self.evaluate, chunk)))?;
+    ) -> mlua::Result<Result<Table, CommandError>> {
+        let evaluate = match evaluation {
+            Evaluation::Definitions => &self.definitions_of,
+            Evaluation::Callbacks => &self.callbacks_of,
+        };
 
-        match outcome {
-            (Some(true), Value::Table(registered)) => Ok(Ok(Registrations(registered))),
+        match quota.enforce(lua, || function_runner.call((evaluate, chunk)))? {
+            (Some(true), Value::Table(result)) => Ok(Ok(result)),
             (Some(false), Value::String(text)) => {
                 let text = text.to_string_lossy();
                 Ok(Err(format!("ERR Error registering functions: {text}").into()))
@@ -58,40 +67,4 @@ impl LibraryLoader {
             _ => Err(mlua::Error::runtime("the library was stopped")),
         }
     }
-}
-
-impl Registrations {
-    /// Returns the functions, keyed by their names.
-    pub(super) fn callbacks(&self) -> mlua::Result<Table> {
-        self.0.raw_get("callbacks")
-    }
-
-    /// Returns the properties of the functions, or `None` if their descriptions exceed `bytes_max`.
-    /// Many functions can share one long string, so the size of the heap does not limit them.
-    pub(super) fn describe(&self, bytes_max: usize) -> mlua::Result<Option<Vec<LibraryFunction>>> {
-        let definitions: Table = self.0.raw_get("definitions")?;
-        let mut functions = Vec::new();
-        let mut bytes = 0;
-
-        for definition in definitions.sequence_values::<Table>() {
-            let function = describe_function(&definition?)?;
-            bytes += function.description.as_ref().map_or(0, String::len);
-            if bytes > bytes_max {
-                return Ok(None);
-            }
-            functions.push(function);
-        }
-        Ok(Some(functions))
-    }
-}
-
-fn describe_function(definition: &Table) -> mlua::Result<LibraryFunction> {
-    let description: Option<LuaString> = definition.raw_get("description")?;
-    let flags: Option<Vec<String>> = definition.raw_get("flags")?;
-
-    let mut function = LibraryFunction::default();
-    function.name = definition.raw_get("name")?;
-    function.description = description.map(|text| escape::to_text(&text.as_bytes()).into_owned());
-    function.flags = flags.unwrap_or_default();
-    Ok(function)
 }

@@ -93,12 +93,13 @@ pub(crate) fn run(
             // This interruption occurs only on an async worker, where `require_thread` always
             // fails. The whole transaction then runs again on a blocking thread.
             Err(ScriptInterruption::NeedsThread) => context.view.require_thread()?,
-            Err(ScriptInterruption::EvaluatedTooLate) => {
-                INTERPRETER.set(Some(interpreter));
-                context.view.require_thread()?;
-            }
+
             Err(ScriptInterruption::OutOfMemory) => {}
             Err(ScriptInterruption::Failed(failure)) => return Err(failure),
+            Err(ScriptInterruption::FunctionFailed(failure)) => {
+                INTERPRETER.set(is_smallest_heap.then_some(interpreter));
+                return Err(failure);
+            }
             Ok(reply) => {
                 // An interpreter with a larger heap is dropped, because its reservation ends here.
                 INTERPRETER.set(is_smallest_heap.then_some(interpreter));

@@ -291,3 +291,19 @@ fn full_disk_rejects_only_new_code() {
     load_examples(&mut wire);
     assert_eq!(wire.query("FCALL first 0; FUNCTION DELETE first; FUNCTION FLUSH"), ":1; +OK; +OK");
 }
+
+#[test]
+fn failed_call_leaves_no_half_changed_variables() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    let code = "#!lua name=steps\nlocal step = 'idle'\n\
+        redis.register_function('f', function(keys, args) local found = step step = 'busy' \
+        if args[1] then redis.call(unpack(args)) end step = 'idle' return found end)";
+    assert_eq!(load(&mut wire, code), "steps");
+
+    // The first error is the function's own, and the second one stops it from outside.
+    for failure in ["INCRBY n x", "GET \u{10ffff}\u{10ffff}kv-part:f"].repeat(20) {
+        assert_starts_with(&wire.query(&format!("FCALL f 0 {failure}")), "-");
+        assert_eq!(wire.query("FCALL f 0; EVAL return(ARGV[1]) 0 a"), "idle; a");
+    }
+}
