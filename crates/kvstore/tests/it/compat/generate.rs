@@ -17,6 +17,7 @@ use super::{
     field_ttls::write_field_ttls,
     fixture_path,
     groups::write_groups,
+    libraries::write_libraries,
     names::write_names,
     requests::{idempotent_requests, send_all},
     tarball,
@@ -358,6 +359,12 @@ fn generate_group_fixture() {
 #[ignore = "writes fixtures to the source tree"]
 fn generate_name_fixture() {
     generate_killed_node("names", write_names);
+}
+
+#[test]
+#[ignore = "writes fixtures to the source tree"]
+fn generate_library_fixture() {
+    generate_killed_node("libraries", write_libraries);
 }
 
 fn generate_killed_node(name: &str, write: fn(&ServerProcess)) {

@@ -21,6 +21,7 @@ mod field_ttls;
 mod frozen_clock_server;
 mod generate;
 mod groups;
+mod libraries;
 mod names;
 mod recording;
 mod requests;
