@@ -80,8 +80,9 @@ pub(super) struct UndoCommand {
 
     /// Copy the libraries of Redis functions
     ///
-    /// Keys are then copied only if --prefix or --database selects them. The token needs the admin
-    /// permission, or the read and write permissions for all keys.
+    /// Keys are then copied only if --prefix or --database selects them. A library that exists is
+    /// kept, unless you add --overwrite. The token needs the admin permission, or the read and write
+    /// permissions for all keys.
     #[arg(long, conflicts_with = "deleted_at")]
     functions: bool,
 
@@ -99,7 +100,7 @@ pub(super) struct UndoCommand {
     #[arg(long, value_name = "ID")]
     history: Option<HistoryId>,
 
-    /// Replace keys and libraries that exist with their earlier values, and make the server log that
+    /// Replace keys that exist with their earlier values, and make the server log that
     #[arg(long)]
     overwrite: bool,
 
