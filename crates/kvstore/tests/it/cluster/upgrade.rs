@@ -44,6 +44,13 @@ const FIELD_TTLS: GatedFeature = GatedFeature {
     refusal: "-ERR not supported: field TTLs and functions are unavailable until every",
 };
 
+const FUNCTIONS: GatedFeature = GatedFeature {
+    write: "FUNCTION LOAD REPLACE #!lua\tname=gated\nredis.register_function('f',function()return'called'end)",
+    read: "FCALL f 0",
+    stored: "called",
+    ..FIELD_TTLS
+};
+
 impl GatedFeature {
     fn wait_until_stored(&self, server: &ServerProcess) {
         wait_for_reply(server, &format!("{}; {}", self.write, self.read), self.stored);
@@ -166,6 +173,12 @@ fn field_ttls_are_enabled_only_after_every_member_has_been_upgraded() {
     assert_enabled_after_the_last_member(&FIELD_TTLS);
 }
 
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn functions_are_enabled_only_after_every_member_has_been_upgraded() {
+    assert_enabled_after_the_last_member(&FUNCTIONS);
+}
+
 fn assert_enabled_after_the_last_member(feature: &GatedFeature) {
     let earlier = |arguments: &[&str]| binary_in(feature.earlier_binary, arguments);
     let nodes = TestCluster::with_failovers(3);
@@ -222,6 +235,12 @@ fn binary_without_collections_rejects_upgraded_data_directory_backup_and_archive
 #[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
 fn binary_without_field_ttls_rejects_upgraded_data_directory_backup_and_archive() {
     assert_files_rejected_by_earlier_binary(&FIELD_TTLS);
+}
+
+#[test]
+#[ignore = "needs the binary of an earlier commit; run `make test-upgrade`"]
+fn binary_without_functions_rejects_upgraded_data_directory_backup_and_archive() {
+    assert_files_rejected_by_earlier_binary(&FUNCTIONS);
 }
 
 fn assert_files_rejected_by_earlier_binary(feature: &GatedFeature) {
