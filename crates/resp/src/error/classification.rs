@@ -3,7 +3,7 @@
 
 use kvstore_service::{RejectionReason, ServiceError, ViewError};
 
-use super::{CommandError, TIMED_OUT_TEXT};
+use super::{CommandError, REPLY_TOO_LARGE_TEXT, TIMED_OUT_TEXT};
 
 impl CommandError {
     /// Returns whether the same command may succeed later. A blocking command keeps waiting after
@@ -64,6 +64,10 @@ impl CommandError {
     /// Returns whether the values of the keys are too large to be read together.
     pub(crate) fn is_too_large_to_read(&self) -> bool {
         self.service_error().is_some_and(ServiceError::is_too_large_to_read)
+    }
+
+    pub(crate) fn is_reply_too_large(&self) -> bool {
+        matches!(self, Self::Limit(text) if *text == REPLY_TOO_LARGE_TEXT)
     }
 
     /// Returns whether the command may have been applied.

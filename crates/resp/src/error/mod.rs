@@ -27,10 +27,9 @@ pub(crate) const NO_AUTH: CommandError = CommandError::text("NOAUTH Authenticati
 pub(crate) const TIMED_OUT: CommandError = CommandError::Limit(TIMED_OUT_TEXT);
 const TIMED_OUT_TEXT: &str = "the command ran for too long and was rolled back (the limit is \
     5 seconds, or 60 for a listing)";
-pub(crate) const REPLY_TOO_LARGE: CommandError = CommandError::Limit(
-    "the reply is too large; request less data at a time (the limit is 64 MiB, or less with \
-     a small --memory-mb)",
-);
+pub(crate) const REPLY_TOO_LARGE: CommandError = CommandError::Limit(REPLY_TOO_LARGE_TEXT);
+const REPLY_TOO_LARGE_TEXT: &str = "the reply is too large; request less data at a time (the limit \
+    is 64 MiB, or less with a small --memory-mb)";
 pub(crate) const ABANDONED: CommandError = CommandError::Limit(ABANDONED_TEXT);
 const ABANDONED_TEXT: &str = "the command was stopped because the client closed the connection";
 

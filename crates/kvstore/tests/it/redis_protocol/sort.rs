@@ -181,6 +181,9 @@ fn result_that_cannot_fit_into_memory_is_an_error() {
         assert_starts_with(&wire.query(command), "-ERR the reply is too large");
     }
 
+    let reply = wire.query("SORT_RO l BY v:* ALPHA LIMIT 0 1");
+    assert_starts_with(&reply, "-ERR the elements and the keys that SORT reads");
+
     // These weights are missing, but each of their keys needs memory.
     for start in (0..100_000).step_by(10_000) {
         succeed(&mut wire, &add("list", "long", start..start + 10_000));

@@ -90,7 +90,11 @@ fn execute(
     name: &[u8],
     options: &SortOptions<'_>,
 ) -> CommandResult {
-    let elements = select(context, name, options)?;
+    // Weights count as memory for replies, but a smaller reply would not help.
+    let elements = match select(context, name, options) {
+        Err(error) if error.is_reply_too_large() => return Err(TOO_LARGE),
+        selected => selected?,
+    };
     let values = values_of(context, &elements, &options.outputs)?;
 
     match options.destination {
