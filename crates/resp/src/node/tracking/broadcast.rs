@@ -19,6 +19,8 @@ use crate::data::databases::DatabaseNumber;
 struct NamedChange<'a> {
     change: &'a KeyChange,
     name: Option<Bytes>,
+    /// A name such as `db1:x`, if the key belongs to another database.
+    name_in_database_0: Option<Bytes>,
 }
 
 impl Tracker {
@@ -30,7 +32,9 @@ impl Tracker {
 
         let mut named_changes = Vec::with_capacity(changes.len());
         for change in changes.iter().filter(|change| !change.key.is_of_access_document()) {
-            named_changes.push(NamedChange { change, name: self.name_of(&change.key).await });
+            let name = self.name_of(&change.key).await;
+            let name_in_database_0 = name_in_database_0(&change.key);
+            named_changes.push(NamedChange { change, name, name_in_database_0 });
         }
 
         for id in receivers {
@@ -61,13 +65,19 @@ impl Tracker {
     }
 }
 
+fn name_in_database_0(key: &Key) -> Option<Bytes> {
+    let database_0 = DatabaseNumber::default();
+    let is_elsewhere = DatabaseNumber::containing(key.as_str()) != database_0;
+    is_elsewhere.then(|| database_0.name(key).into())
+}
+
 /// Queues the keys of one write that a client may read and has asked for.
 fn report_write(client: &mut TrackingClient, changes: &[NamedChange<'_>]) {
     let Some(prefixes) = client.options.prefixes() else { return };
     let write: Option<Revision> = changes.first().and_then(|first| first.change.skippable_write);
 
     let mut keys_by_prefix: BTreeMap<Bytes, Vec<NamedKey>> = BTreeMap::new();
-    for NamedChange { change, name } in changes {
+    for NamedChange { change, name, name_in_database_0 } in changes {
         if !client.caller.may_read(&change.key) {
             continue;
         }
@@ -75,6 +85,15 @@ fn report_write(client: &mut TrackingClient, changes: &[NamedChange<'_>]) {
 
         if let Some(prefix) = prefixes.matching(name) {
             let key = NamedKey { key: change.key.clone(), name: name.clone() };
+            keys_by_prefix.entry(prefix.clone()).or_default().push(key);
+        }
+
+        // A client without a prefix gets each key only once, under its own name.
+        if let Some(alias) = name_in_database_0
+            && let Some(prefix) = prefixes.matching(alias)
+            && !prefix.is_empty()
+        {
+            let key = NamedKey { key: change.key.clone(), name: alias.clone() };
             keys_by_prefix.entry(prefix.clone()).or_default().push(key);
         }
     }

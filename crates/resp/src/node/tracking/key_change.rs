@@ -59,7 +59,6 @@ impl KeyChange {
         // If the write turns out to be the client's own, the client is not told of it and may cache
         // the value that it has written.
         let may_be_skipped = self.skippable_write.is_some() && client.may_skip_change();
-        let gets_broadcast = client.options.prefixes().is_some();
-        Effect { notifies: !gets_broadcast, ends_tracking: !may_be_skipped }
+        Effect { notifies: !reader.gets_broadcast, ends_tracking: !may_be_skipped }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use foldhash::{HashMap, HashSet};
 use kvstore_service::{Budget, Caller};
-use kvstore_types::{Key, Revision, Timestamp};
+use kvstore_types::{Key, Revision, Timestamp, redis_names};
 
 pub(crate) use super::tracked_keys::TrackerId;
 use super::{
@@ -18,6 +18,7 @@ use super::{
     tracking_client::TrackingClient,
 };
 use crate::{
+    data::databases::DatabaseNumber,
     limits::{TRACKED_KEYS_MAX, TRACKED_KEYS_PER_STEP},
     node::{client_activity::ClientActivity, memory_shares::MemoryShares},
 };
@@ -115,16 +116,16 @@ impl TrackingTable {
             return;
         }
 
-        // A broadcast reports every change, so such a connection only needs the deadlines.
-        let is_broadcast = prefixes.is_some();
-        let reader = Reader { id, name: Bytes::copy_from_slice(name), revision };
-        let has_missed_change = !is_broadcast
+        // A broadcast may not use the name under which the client has read the key.
+        let gets_broadcast = prefixes.is_some() && is_own_name(&key, name);
+        let reader = Reader { id, name: Bytes::copy_from_slice(name), revision, gets_broadcast };
+        let has_missed_change = !gets_broadcast
             && self.recent_changes.may_have_changed(&key, revision, client.changes_before_reads);
 
         let is_covered = match validity {
             _ if has_missed_change || !self.sees_changes => false,
             Validity::Unknown => false,
-            Validity::Forever if is_broadcast => true,
+            Validity::Forever if gets_broadcast => true,
             Validity::Forever | Validity::Until(_) => self.add_reader(&key, &reader),
         };
         if !is_covered {
@@ -287,4 +288,13 @@ impl TrackingTable {
             client.invalidate(Invalidation { keys, write });
         }
     }
+}
+
+/// Returns whether a name is the one that a key has in its own database. The key of `x` in database 1
+/// can also be read as `db1:x` in database 0, and a long name in its shortened form.
+fn is_own_name(key: &Key, name: &[u8]) -> bool {
+    if redis_names::is_shortened(key.as_str()) {
+        return redis_names::is_original_name(key.as_str(), name);
+    }
+    DatabaseNumber::containing(key.as_str()).name(key) == name
 }

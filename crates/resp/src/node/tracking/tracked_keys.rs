@@ -26,6 +26,8 @@ pub(super) struct Reader {
     pub(super) name: Bytes,
     /// The revision that its first read has found, unless the key was missing.
     pub(super) revision: Option<Revision>,
+    /// Whether a broadcast reports the changes, so that this reader only needs the deadline.
+    pub(super) gets_broadcast: bool,
 }
 
 impl Reader {
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     fn reader(id: u64) -> Reader {
-        Reader { id: TrackerId(id), name: "a".into(), revision: None }
+        Reader { id: TrackerId(id), name: "a".into(), revision: None, gets_broadcast: false }
     }
 
     #[test]

@@ -38,8 +38,8 @@ impl CachingClient {
     pub(super) fn receive(&mut self) -> io::Result<Option<String>> {
         match self.wire.read()? {
             WireReply::List('>', parts) => {
-                match &parts[1] {
-                    WireReply::List(_, names) => {
+                match parts.get(1) {
+                    Some(WireReply::List(_, names)) => {
                         self.invalidated.extend(names.iter().map(ToString::to_string));
                     }
                     _ => self.invalidated.push(EVERYTHING.into()),
@@ -70,10 +70,11 @@ impl CachingClient {
     #[track_caller]
     pub(super) fn wait_for(&mut self, name: &str) -> Vec<String> {
         while !self.invalidated.iter().any(|invalidated| invalidated == name) {
-            let message = self.receive().unwrap_or_else(|error| {
-                panic!("{name} was not invalidated after {:?}: {error}", self.invalidated)
-            });
-            assert_eq!(message, None);
+            let message = self.receive();
+            assert!(
+                matches!(message, Ok(None)),
+                "{message:?} instead of the invalidation of {name}"
+            );
         }
 
         let mut others = std::mem::take(&mut self.invalidated);

@@ -32,7 +32,6 @@ impl Application {
         let key = format!("k{}", self.random.random_range(0..KEYS));
         if self.try_read(key).is_err() {
             self.disconnect();
-            thread::sleep(std::time::Duration::from_millis(20));
         }
     }
 
@@ -176,7 +175,11 @@ fn no_entry_stays_stale_after_random_writes_with_failovers() {
                 if application.port != ports[victim] || !*is_faulty.lock().expect("a lock") {
                     application.read_random_key();
                 }
-                thread::sleep(std::time::Duration::from_millis(1));
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "this leaves CPU time for the writers"
+                )]
+                thread::sleep(std::time::Duration::from_millis(5));
             }
         });
         with_workers(readers, || {

@@ -144,6 +144,32 @@ fn broadcast_reports_its_prefixes(backend: Backend) {
 }
 
 #[test]
+fn key_is_invalidated_under_each_name_that_a_client_uses() {
+    let (server, _dir) = start(&[]);
+    let mut writer = RespClient::connect(&server);
+    let long_name = "n".repeat(1_000);
+    let shortened = kvstore_types::redis_names::stored_key(0, long_name.as_bytes());
+    let shortened = shortened.expect("a valid name");
+
+    for (options, name, write) in [
+        ("", "db1:u", "SELECT 1; INCR u; SELECT 0"),
+        ("BCAST", "db1:u", "INCR db1:u"),
+        ("BCAST PREFIX db1: PREFIX a:", "db1:u", "SELECT 1; INCR u; SELECT 0"),
+        ("", &shortened, &format!("INCR {long_name}")),
+        ("BCAST", &shortened, &format!("INCR {long_name}")),
+    ] {
+        let mut client = CachingClient::connect(&server, options);
+        client.query(&format!("GET {name}"));
+        writer.query(write);
+        assert!(client.take_invalidated(&mut writer).contains(&name.into()), "{options}: {name}");
+    }
+
+    let mut listener = CachingClient::connect(&server, "BCAST PREFIX db1: PREFIX a:");
+    writer.query("INCR db1:u; INCR db2:u");
+    assert_eq!(listener.take_invalidated(&mut writer), ["db1:u"]);
+}
+
+#[test]
 fn invalidations_follow_a_redirect_until_it_breaks() {
     let (server, _dir) = start(&[]);
     let mut writer = RespClient::connect(&server);

@@ -84,12 +84,15 @@ fn no_invalidation_is_lost_in_a_race(backend: Backend) {
     let mut writer = RespClient::connect(&server);
     let mut random = StdRng::seed_from_u64(1);
 
-    for round in 0..300 {
-        let read = ["GET k", "MULTI; INCR n; GET k; EXEC", "EVAL return(redis.call('get','k')) 0"];
+    let reads = ["GET k", "MULTI; INCR n; GET k; EXEC", "EVAL return(redis.call('get','k')) 0"];
+    for (round, read) in reads.into_iter().cycle().take(300).enumerate() {
         writer.send(format!("SET k <{round}>\r\n").as_bytes()).expect("sent");
-        std::thread::sleep(std::time::Duration::from_micros(random.random_range(0..1_500)));
+        // These round trips vary the time between the write and the read.
+        for _ in 0..random.random_range(0..20) {
+            client.query("PING");
+        }
 
-        while !client.query(read[round % 3]).contains(&format!("<{round}>")) {
+        while !client.query(read).contains(&format!("<{round}>")) {
             client.invalidated.clear();
             client.wait_for("k");
         }
