@@ -37,5 +37,5 @@ pub use import::{
 pub use json::explain_syntax_error;
 pub use limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
 pub use named_key::NamedKey;
-pub use stored_libraries::{ServerLibrary, read_libraries, store_library};
+pub use stored_libraries::{ServerLibrary, read_libraries, store_libraries};
 pub use table::{CsvDialect, number::DecimalSeparator};

@@ -83,3 +83,6 @@ pub(crate) const REDIS_SORTED_BYTES_MAX: u64 = 64 << 20;
 pub(crate) const LARGE_LINE_BYTES_MAX: usize = kvstore_types::limits::CLIENT_ANSWER_BYTES_MAX;
 /// A request with more JSON than this is divided, or sends its only value as raw bytes.
 pub(crate) const REQUEST_JSON_BYTES_MAX: usize = 2 * IMPORT_BATCH_BYTES_MAX;
+
+/// A batch of function libraries ends above this size, which is as much as a server stores.
+pub(crate) const IMPORT_LIBRARIES_BYTES_MAX: usize = 4 << 20;

@@ -34,12 +34,40 @@ pub async fn read_libraries(client: &Client) -> Result<Vec<ServerLibrary>, Clien
     libraries.ok_or_else(|| ClientError::BadAnswer("the list of libraries is invalid".into()))
 }
 
-/// Adds a library, or replaces the one with the same name. Repeating this request is harmless.
+/// Adds libraries, or replaces those with the same names. Returns the index and the error of each
+/// library that the server has rejected. Repeating this call is harmless.
 ///
 /// # Errors
-/// Fails if the request fails or the server rejects the library.
-pub async fn store_library(client: &Client, code: &str) -> Result<(), ClientError> {
-    client.redis(&["FUNCTION", "LOAD", "REPLACE", code]).await.map(drop)
+/// Fails if a request fails for any other reason.
+pub async fn store_libraries(
+    client: &Client,
+    codes: &[&str],
+) -> Result<Vec<(usize, ClientError)>, ClientError> {
+    if codes.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    // One command for all libraries also works if a function has moved between them.
+    match client.redis(&[&["FUNCTION", "IMPORT"], codes].concat()).await {
+        Ok(_) => return Ok(Vec::new()),
+        Err(error) if is_rejection(&error) => {}
+        Err(error) => return Err(error),
+    }
+
+    // Separate commands find the libraries that the server rejects, and store the others.
+    let mut rejected = Vec::new();
+    for (index, code) in codes.iter().enumerate() {
+        match client.redis(&["FUNCTION", "LOAD", "REPLACE", code]).await {
+            Ok(_) => {}
+            Err(error) if is_rejection(&error) => rejected.push((index, error)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(rejected)
+}
+
+fn is_rejection(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused { .. }) && !error.is_retryable()
 }
 
 fn lacks_functions(error: &ClientError) -> bool {

@@ -14,8 +14,8 @@ pub(super) struct ImportBatch {
     /// The request for a line that appends to a collection. Such a line is a separate batch,
     /// which has no items.
     pub(super) append: Option<Box<AppendRequest>>,
-    /// The source code of a library of Redis functions, which is a separate batch too.
-    pub(super) library: Option<String>,
+    /// The source code of consecutive libraries of Redis functions, which are a separate batch too.
+    pub(super) libraries: Vec<String>,
     /// The unit of the input for messages: "line", "item" or "row".
     pub(super) unit: &'static str,
     /// The line number of each item.

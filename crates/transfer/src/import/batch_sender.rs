@@ -18,7 +18,7 @@ use super::{
     send_append::send_append,
     send_error::SendError,
     send_items::send_batch,
-    send_library::send_library,
+    send_library::send_libraries,
     skipped_collections::SkippedCollections,
     state::{ImportState, ImportTotals},
     stored_prefix::StoredPrefix,
@@ -178,9 +178,9 @@ impl BatchSender {
         let plan = batch.append.as_ref().map(|request| self.collections.plan(request));
 
         self.tasks.spawn(async move {
-            let result = match (&batch.append, plan, &batch.library) {
-                (Some(request), Some(plan), _) => send_append(&sender, &batch, request, plan).await,
-                (_, _, Some(code)) => send_library(&sender, &batch, code).await,
+            let result = match (&batch.append, plan) {
+                (Some(request), Some(plan)) => send_append(&sender, &batch, request, plan).await,
+                _ if !batch.libraries.is_empty() => send_libraries(&sender, &batch).await,
                 _ => send_batch(&sender, &batch, &skipped_lines).await,
             };
             FinishedSend { sequence, batch, result }

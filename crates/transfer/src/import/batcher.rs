@@ -112,7 +112,7 @@ impl Batcher {
             ParsedLine::Expired { key } => self.push_expired(key),
             ParsedLine::Append(request) => return self.push_append(request, record.raw),
             ParsedLine::Library(code) if self.settings.prefix.0.is_empty() => {
-                return self.push_library(code, record.raw);
+                self.push_library(code)?;
             }
             ParsedLine::Library(code) => self.leave_out_library(&code)?,
             ParsedLine::Blank => {}
@@ -211,15 +211,15 @@ impl Batcher {
         self.flush()
     }
 
-    /// Sends a library as a separate batch. It counts as an entry.
-    fn push_library(&mut self, code: String, raw: &[u8]) -> anyhow::Result<()> {
-        self.flush()?;
+    /// Adds a library, which counts as an entry. Consecutive libraries form a separate batch.
+    fn push_library(&mut self, code: String) -> anyhow::Result<()> {
+        if !self.pending.accepts_library() {
+            self.flush()?;
+        }
 
-        self.pending.set_library(code, self.next_line());
+        self.pending.add_library(code, self.next_line());
         self.totals.entries += 1;
-        self.totals.lines += 1;
-        self.advance(raw);
-        self.flush()
+        Ok(())
     }
 
     /// Reports a library in an import that selects or renames keys. A library belongs to no key, and
@@ -250,7 +250,7 @@ impl Batcher {
 
         let mut pending = std::mem::replace(&mut self.pending, PendingBatch::new());
         pending.remove_superseded();
-        let PendingBatch { items, append, library, lines, keys, hasher, .. } = pending;
+        let PendingBatch { items, append, libraries, lines, keys, hasher, .. } = pending;
 
         let hashes = keys.keys().map(hash).collect();
         let range = InputRange {
@@ -263,7 +263,7 @@ impl Batcher {
         self.send(ReaderMessage::ImportBatch(Box::new(ImportBatch {
             items,
             append,
-            library,
+            libraries,
             unit: self.unit,
             lines,
             keys: hashes,

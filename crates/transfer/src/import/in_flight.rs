@@ -30,7 +30,7 @@ impl InFlightBatches {
         // Several large values at once could displace each other from the server's memory.
         let is_huge = batch.bytes() > REQUEST_JSON_BYTES_MAX;
         // Libraries are sent in order, because a later one may replace an earlier one.
-        if needs_revision || is_huge || batch.library.is_some() {
+        if needs_revision || is_huge || !batch.libraries.is_empty() {
             return self.count == 0;
         }
 

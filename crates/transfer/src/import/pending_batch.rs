@@ -5,14 +5,14 @@ use kvstore_client::EncodedItems;
 use kvstore_types::Key;
 
 use super::append::AppendRequest;
-use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX};
+use crate::limits::{IMPORT_BATCH_BYTES_MAX, IMPORT_BATCH_ITEMS_MAX, IMPORT_LIBRARIES_BYTES_MAX};
 
 pub(super) struct PendingBatch {
     pub(super) items: EncodedItems,
     /// Set if the batch is one append to a collection instead of a list of items.
     pub(super) append: Option<Box<AppendRequest>>,
-    pub(super) library: Option<String>,
-    /// The input line number of each item, or of the append.
+    pub(super) libraries: Vec<String>,
+    /// The input line number of each item or library, or of the append.
     pub(super) lines: Vec<u64>,
     /// The index of each key's item, or `None` if the key's latest line is an append or has
     /// expired. Expired entries still count toward the batch size, so that the batch boundaries
@@ -31,7 +31,7 @@ impl PendingBatch {
         Self {
             items: EncodedItems::default(),
             append: None,
-            library: None,
+            libraries: Vec::new(),
             lines: Vec::new(),
             keys: HashMap::with_capacity(IMPORT_BATCH_ITEMS_MAX),
             superseded: Vec::new(),
@@ -47,7 +47,7 @@ impl PendingBatch {
         // An empty batch accepts a line of any size.
         let has_too_many_bytes =
             !self.keys.is_empty() && self.bytes + bytes > IMPORT_BATCH_BYTES_MAX;
-        has_too_many_keys || has_too_many_bytes
+        has_too_many_keys || has_too_many_bytes || !self.libraries.is_empty()
     }
 
     /// Adds an item, which supersedes any earlier item for its key in this batch.
@@ -64,10 +64,15 @@ impl PendingBatch {
         self.append = Some(request);
     }
 
-    /// Makes this batch consist of one library.
-    pub(super) fn set_library(&mut self, code: String, line: u64) {
+    /// Returns whether a library can join this batch, which must then have only libraries.
+    pub(super) fn accepts_library(&self) -> bool {
+        !self.libraries.is_empty() && self.bytes <= IMPORT_LIBRARIES_BYTES_MAX
+    }
+
+    pub(super) fn add_library(&mut self, code: String, line: u64) {
         self.lines.push(line);
-        self.library = Some(code);
+        self.bytes += code.len();
+        self.libraries.push(code);
     }
 
     /// Adds the key of an expired entry or an append, which supersedes any earlier item too.

@@ -55,7 +55,7 @@ impl SendError {
         };
         let request = match &batch.append {
             Some(append) => format!("the append to the collection {:?}", append.key),
-            None if batch.library.is_some() => "the function library".to_owned(),
+            None if !batch.libraries.is_empty() => "the function libraries".to_owned(),
             None => format!("the batch of {} items starting", lines.len()),
         };
 

@@ -1,10 +1,10 @@
-//! Sends a batch that consists of one library of Redis functions.
+//! Sends a batch that consists of libraries of Redis functions.
 //!
-//! If the server rejects the library, the import reports it as skipped and continues. A dump file
+//! If the server rejects a library, the import reports it as skipped and continues. A dump file
 //! starts with its libraries, so one that needs a permission or an upgrade would otherwise keep all
 //! keys from being imported.
 
-use kvstore_client::ClientError;
+use std::sync::OnceLock;
 
 use super::{
     batch::ImportBatch,
@@ -12,30 +12,36 @@ use super::{
     send::{Delivery, RetryingSender, SendResult},
     send_error::SendError,
 };
-use crate::stored_libraries::store_library;
+use crate::stored_libraries::store_libraries;
 
 /// A message shows at most this many characters of a library's first line.
 const HEADER_CHARS_MAX: usize = 80;
 
-pub(super) async fn send_library(
+pub(super) async fn send_libraries(
     sender: &RetryingSender,
     batch: &ImportBatch,
-    code: &str,
 ) -> Result<SendResult, SendError> {
-    let error = match sender.send_with_retries(|| store_library(&sender.client, code)).await {
-        Delivery::Applied => return Ok(SendResult::default()),
-        Delivery::Stopped => return Err(SendError::Stopped),
-        Delivery::Failed(error) => error,
-    };
+    let codes: Vec<&str> = batch.libraries.iter().map(String::as_str).collect();
 
-    let is_rejected = matches!(error, ClientError::Refused { .. }) && !error.is_retryable();
-    if !is_rejected {
-        return Err(SendError::Server(error, batch.lines.clone()));
+    // Only the last attempt can succeed, so this is set at most once.
+    let rejections = OnceLock::new();
+    let delivery = sender.send_with_retries(|| async {
+        store_libraries(&sender.client, &codes).await.map(|rejected| rejections.set(rejected))
+    });
+    match delivery.await {
+        Delivery::Applied => {}
+        Delivery::Stopped => return Err(SendError::Stopped),
+        Delivery::Failed(error) => return Err(SendError::Server(error, batch.lines.clone())),
     }
 
-    let reason = format!("{} was skipped: {error}", describe_library(code));
-    let rejected = batch.lines.iter().map(|&line| RejectedLine { line, reason: reason.clone() });
-    Ok(SendResult { rejected: rejected.collect(), needs_resend: false })
+    let mut rejected = Vec::new();
+    for (index, error) in rejections.into_inner().unwrap_or_default() {
+        if let (Some(code), Some(&line)) = (codes.get(index), batch.lines.get(index)) {
+            let reason = format!("{} was skipped: {error}", describe_library(code));
+            rejected.push(RejectedLine { line, reason });
+        }
+    }
+    Ok(SendResult { rejected, needs_resend: false })
 }
 
 /// Names a library by its first line.

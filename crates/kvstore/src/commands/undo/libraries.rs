@@ -2,9 +2,9 @@
 
 use std::io::{self, Write};
 
-use kvstore_client::{Client, ClientError};
+use kvstore_client::Client;
 use kvstore_service::Session;
-use kvstore_transfer::{read_libraries, store_library};
+use kvstore_transfer::{read_libraries, store_libraries};
 use serde::Serialize;
 
 use super::mode::UndoMode;
@@ -32,34 +32,33 @@ pub(super) async fn copy_libraries(
     let existing = read_libraries(target).await.map_err(explain)?;
     let mut report = LibraryReport::default();
 
+    let mut selected = Vec::new();
     for library in source.function_libraries().await?.libraries {
         let exists = existing.iter().any(|other| other.name == library.name);
         if exists && !mode.overwrites {
             report.kept.push(library.name);
-            continue;
+        } else {
+            selected.push(library);
         }
-        if mode.is_dry_run {
-            report.copied.push(library.name);
-            continue;
-        }
+    }
 
-        match store_library(target, &library.code).await {
-            Ok(()) => report.copied.push(library.name),
-            Err(error) if is_invalid_library(&error) => {
+    let codes: Vec<&str> = selected.iter().map(|library| &*library.code).collect();
+    let rejected = if mode.is_dry_run {
+        Vec::new()
+    } else {
+        store_libraries(target, &codes).await.map_err(explain)?
+    };
+
+    for (index, library) in selected.into_iter().enumerate() {
+        match rejected.iter().find(|(rejected_index, _)| *rejected_index == index) {
+            None => report.copied.push(library.name),
+            Some((_, error)) => {
                 warn(&format!("cannot copy the function library {:?}: {error}", library.name))?;
                 report.failed.push(library.name);
             }
-            Err(error) => return Err(explain(error)),
         }
     }
     Ok(report)
-}
-
-/// Returns whether the server has rejected only this library, for example because another library
-/// now has a function of the same name.
-const fn is_invalid_library(error: &ClientError) -> bool {
-    const BAD_REQUEST: u16 = 400;
-    matches!(error.status(), Some(BAD_REQUEST))
 }
 
 impl LibraryReport {

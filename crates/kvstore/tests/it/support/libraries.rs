@@ -28,3 +28,15 @@ pub(crate) fn examples_on(server: &ServerProcess) -> String {
          FCALL first 0; FCALL_RO second 0",
     )
 }
+
+/// Replaces all libraries with `a` and `b`, whose functions return the name of their library.
+pub(crate) fn load_pair(wire: &mut RespClient, functions: [&[&str]; 2]) {
+    assert_eq!(wire.query("FUNCTION FLUSH"), "+OK");
+    for (name, functions) in ["a", "b"].into_iter().zip(functions) {
+        let register = |function| {
+            format!("\nredis.register_function('{function}', function() return '{name}' end)")
+        };
+        let body: String = functions.iter().map(register).collect();
+        assert_eq!(load(wire, &format!("#!lua name={name}{body}")), name);
+    }
+}

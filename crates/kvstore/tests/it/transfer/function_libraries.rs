@@ -9,7 +9,7 @@ use crate::{
     redis_protocol::access::{ROOT_TOKEN, authenticate, run_token_command, start_with_root_token},
     server::collections::request,
     support::{
-        libraries::{examples_on, library, load, load_examples},
+        libraries::{examples_on, library, load, load_examples, load_pair},
         resp_client::{RespClient, start},
         running::{ServerProcess, expect_exit, kvstore, run, text},
     },
@@ -162,4 +162,42 @@ fn libraries_are_imported_from_redis_and_its_dump() {
 
     assert_eq!(wire.query("ACL SETUSER default -function"), "+OK");
     assert!(cli(&target, &format!("import {url}"), SKIPPED).contains("to run FUNCTION LIST"));
+}
+
+#[test]
+fn import_and_undo_restore_functions_that_have_moved_between_libraries() {
+    let (server, dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    load_pair(&mut wire, [&["x", "m"], &["y", "n"]]);
+    let lines = export(&server, &[]);
+    let backup = dir.path().join("backup").display().to_string();
+    cli(&server, &format!("backup {backup}"), 0);
+
+    let changes: [[&[&str]; 2]; 3] =
+        [[&["x"], &["y", "m", "n"]], [&["x", "m", "n"], &["y"]], [&["x", "n"], &["y", "m"]]];
+    for changed in changes {
+        for command in [&["import", "-"][..], &["undo", &backup, "--functions", "--overwrite"]] {
+            load_pair(&mut wire, changed);
+            expect_exit(&server.client(command, lines.as_bytes()), 0);
+            assert_eq!(wire.query("FCALL m 0; FCALL n 0"), "a; b", "{command:?} of {changed:?}");
+        }
+    }
+}
+
+#[test]
+fn invalid_library_does_not_keep_its_neighbors_from_being_imported() {
+    let (server, _dir) = start(&[]);
+    let line = |name, body| serde_json::json!({"function_library": library(name, body)});
+    let lines = format!(
+        "{}\n{}\n\n{}\n{{\"key\": \"k\", \"value\": 4}}\n",
+        line("first", "return 1"),
+        line("broken", "return return"),
+        line("third", "return 3"),
+    );
+
+    let output = server.client(&["import", "-"], lines.as_bytes());
+    expect_exit(&output, SKIPPED);
+    assert!(text(&output.stderr).contains("line 2: "), "{}", text(&output.stderr));
+    let replies = RespClient::connect(&server).query("FCALL first 0; FCALL third 0; GET k");
+    assert_eq!(replies, ":1; :3; 4");
 }

@@ -1,4 +1,4 @@
-//! `FUNCTION LOAD`, `DELETE` and `FLUSH`, which change the stored libraries.
+//! `FUNCTION LOAD`, `IMPORT`, `DELETE` and `FLUSH`, which change the stored libraries.
 
 use bytes::Bytes;
 use foldhash::HashSet;
@@ -27,7 +27,7 @@ pub(super) fn load(
     let may_replace = !options.is_empty();
     let code = checked_code(code)?;
 
-    let mut stored = context.view.libraries_for_update()?;
+    let stored = context.view.libraries_for_update()?;
     let name = lua::library_name(code.as_bytes())?;
 
     if let Some(existing) = stored.libraries.iter().find(|library| library.name == name) {
@@ -41,22 +41,72 @@ pub(super) fn load(
     }
     check_may_change(context, "FUNCTION LOAD of a new or changed library")?;
 
+    let library = evaluate(context, &name, code)?;
+    replace(context, stored, vec![library])?;
+    Ok(Reply::bulk(name))
+}
+
+/// Like `FUNCTION LOAD REPLACE` for several libraries, but stores all of them or none. Separate
+/// loads would fail if a function has moved from one of these libraries to another.
+pub(super) fn import(context: &mut CommandContext<'_>, codes: &[Bytes]) -> CommandResult {
+    let stored = context.view.libraries_for_update()?;
+
+    let mut changed: Vec<FunctionLibrary> = Vec::new();
+    for code in codes {
+        context.check_deadline()?;
+        let code = checked_code(code)?;
+        let name = lua::library_name(code.as_bytes())?;
+
+        // The last code for each name counts.
+        changed.retain(|earlier| earlier.name != name);
+        if !stored.libraries.iter().any(|existing| existing.code == code) {
+            check_may_change(context, "FUNCTION IMPORT of a new or changed library")?;
+            changed.push(evaluate(context, &name, code)?);
+        }
+    }
+
+    if !changed.is_empty() {
+        replace(context, stored, changed)?;
+    }
+    Ok(Reply::OK)
+}
+
+/// Runs a library's top level to learn which functions it registers.
+fn evaluate(
+    context: &mut CommandContext<'_>,
+    name: &str,
+    code: &str,
+) -> Result<FunctionLibrary, CommandError> {
     let compiled = lua::compile_library(code)?;
+
     let mut library = FunctionLibrary::default();
-    library.name.clone_from(&name);
+    library.name = name.to_owned();
     library.code = code.to_owned();
     library.functions = lua::registered_functions(context, &compiled)?;
+    Ok(library)
+}
 
-    stored.libraries.retain(|other| other.name != name);
-    check_function_names(&library, &stored)?;
-    stored.libraries.push(library);
+/// Stores new libraries in place of those with the same names.
+fn replace(
+    context: &mut CommandContext<'_>,
+    mut stored: FunctionLibraries,
+    new_libraries: Vec<FunctionLibrary>,
+) -> Result<(), CommandError> {
+    let names: HashSet<&str> = new_libraries.iter().map(|library| &*library.name).collect();
+    stored.libraries.retain(|old| !names.contains(&*old.name));
+
+    for library in new_libraries {
+        context.check_deadline()?;
+        check_function_names(&library, &stored)?;
+        stored.libraries.push(library);
+    }
     if stored.stored_bytes() > LIBRARIES_BYTES_MAX {
         return Err(lua::libraries_too_large());
     }
 
     write(context, &stored)?;
     context.state.has_added = true;
-    Ok(Reply::bulk(name))
+    Ok(())
 }
 
 pub(super) fn delete(context: &mut CommandContext<'_>, name: &[u8]) -> CommandResult {

@@ -21,7 +21,14 @@ use crate::handler::{
 
 pub(super) const FUNCTION: Subcommands = Subcommands {
     command: "function",
-    arities: &[("load", -3), ("delete", 3), ("flush", -2), ("list", -2), ("stats", 2)],
+    arities: &[
+        ("load", -3),
+        ("import", -3),
+        ("delete", 3),
+        ("flush", -2),
+        ("list", -2),
+        ("stats", 2),
+    ],
 };
 
 pub(super) fn function(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -34,6 +41,7 @@ pub(super) fn function(context: &mut CommandContext<'_>, arguments: &[Bytes]) ->
     let ([subcommand], arguments) = split(arguments)?;
     match (keyword(subcommand).as_str(), arguments) {
         ("load", [options @ .., code]) => changes::load(context, options, code),
+        ("import", [_, ..]) => changes::import(context, arguments),
         ("delete", [name]) => changes::delete(context, name),
         ("flush", mode) => changes::flush(context, subcommand, mode),
         ("list", options) => listing::list(context, options),
