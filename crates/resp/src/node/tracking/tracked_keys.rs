@@ -137,6 +137,8 @@ impl TrackedKeys {
         let Some(tracked) = self.keys.peek_mut(key) else { return Vec::new() };
         let removed: Vec<Reader> =
             tracked.readers.extract_if(.., |reader| is_selected(reader)).collect();
+        tracked.readers.shrink_to(2 * tracked.readers.len());
+
         self.reader_count -= removed.len();
         let mut freed_bytes: u64 = removed.iter().map(reader_bytes).sum();
 
