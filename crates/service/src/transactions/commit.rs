@@ -30,7 +30,8 @@ impl TransactionBundle {
         changes: PendingCommit,
     ) -> Result<AttemptOutcome, ServiceError> {
         let PendingCommit { batch, torn, has_read_on_demand, may_be_stale, pages, .. } = changes;
-        let batch = batch.map_err(|error| RejectionReason::MemoryFull.caused_by(error))?;
+        let batch = batch
+            .map_err(|_| RejectionReason::StoreFailed.caused_by("the commit has too many items"))?;
         let is_read_only = batch.as_ref().is_none_or(only_checks);
 
         if is_read_only && may_be_stale {

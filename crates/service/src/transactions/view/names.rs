@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kvstore_types::{Consistency, Item, Key};
+use kvstore_types::{Consistency, Item, Key, limits::TRANSACTION_KEYS_MAX};
 
 use super::TransactionView;
 use crate::{LongName, ViewError, redis::name_reads::read_names};
@@ -17,7 +17,7 @@ impl TransactionView {
         if self.long_names.contains_key(&name.key) {
             return Ok(());
         }
-        if self.is_full() {
+        if self.items_max() >= TRANSACTION_KEYS_MAX {
             self.needs_own_commit = true;
             return Err(ViewError::TooManyKeys);
         }

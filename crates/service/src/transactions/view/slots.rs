@@ -57,15 +57,18 @@ impl TransactionView {
         self.reservations.push(read.reservation);
     }
 
-    /// Returns whether the commit has no room for another item. Each key and each long name is one.
-    pub(super) fn is_full(&self) -> bool {
-        self.slots.len() + self.long_names.len() >= TRANSACTION_KEYS_MAX
+    /// Returns the most items that the commit can have. Each key and each long name is one.
+    pub(super) fn items_max(&self) -> usize {
+        self.slots.len() + self.long_names.len()
     }
 
     /// Returns the index and the slot of a key, which it adds if necessary. It also records that
     /// the running job uses the key.
     pub(super) fn slot(&mut self, key: &Key) -> Result<(usize, &mut KeySlot), ViewError> {
-        if self.is_full() && self.slots.index_of(key).is_none() {
+        // Keys that were read ahead can already have taken the view beyond the limit.
+        let items = self.items_max();
+        let is_at_limit = items == TRANSACTION_KEYS_MAX;
+        if items > TRANSACTION_KEYS_MAX || (is_at_limit && self.slots.index_of(key).is_none()) {
             self.needs_own_commit = true;
             return Err(ViewError::TooManyKeys);
         }
