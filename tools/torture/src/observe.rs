@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use kvstore_client::{Client, PageQuery};
 
-use crate::verify::{ReadEntry, ReadInterval, StoreContents};
+use crate::verify::{ReadEntry, ReadInterval, StoreContents, expiry_of};
 use crate::workload::{PREFIX, request};
 
 /// The store contents under the workload's prefix, and the interval in which they were read.
@@ -30,12 +30,9 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
     let mut pages = client.pages(&query);
     while let Some(page) = pages.next_page().await.context("reading a page")? {
         for entry in page {
+            let expires_at = expiry_of(&entry);
             let value = entry.value.context("a listed entry has no value")?;
-            let read = ReadEntry {
-                revision: entry.revision.0,
-                value,
-                has_ttl: entry.expires_at.is_some(),
-            };
+            let read = ReadEntry { revision: entry.revision.0, value, expires_at };
             let duplicate = contents.insert(entry.key.as_str().to_owned(), read);
             anyhow::ensure!(
                 duplicate.is_none(),
@@ -45,7 +42,8 @@ pub(crate) async fn scan(client: &Client) -> anyhow::Result<StoreScan> {
         }
     }
     let interval = ReadInterval { began, ended: Instant::now() };
-    for (name, entry) in contents.iter().filter(|(_, entry)| !entry.has_ttl).step_by(SAMPLE_EVERY) {
+    for (name, entry) in contents.iter().filter(|(_, entry)| !entry.has_ttl()).step_by(SAMPLE_EVERY)
+    {
         let value = request::get(client, name).await?;
         anyhow::ensure!(
             value.as_ref() == Some(&entry.value),

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::feed::transcript::Transcript;
 use crate::value;
-use crate::verify::{ReadEntry, StoreContents};
+use crate::verify::{ReadEntry, StoreContents, expiry_of};
 use crate::workload::PREFIX;
 
 /// How soon the watcher must have read all committed changes.
@@ -55,6 +55,8 @@ struct RebuiltState {
     /// again.
     may_resync: bool,
     resyncs: u64,
+    /// When the last resync ended.
+    last_resync: Option<Timestamp>,
     /// The received puts, which the cluster test compares across watchers. Only a watcher created
     /// by [`FeedWatcher::resyncing`] records them. A watcher created by [`FeedWatcher::recording`]
     /// records every change in `transcript` instead.
@@ -290,6 +292,7 @@ async fn resync(client: &Client, rebuilt: &Mutex<RebuiltState>) -> Changes {
     rebuilt.entries = entries;
     rebuilt.cursor = changes.cursor().map(str::to_owned);
     rebuilt.resyncs += 1;
+    rebuilt.last_resync = Some(Timestamp::now());
     if let Some(transcript) = &mut rebuilt.transcript {
         transcript.add_gap();
     }
@@ -355,9 +358,14 @@ impl RebuiltState {
         let mut differences: Vec<String> = self.violation.iter().cloned().collect();
         for (key, entry) in contents {
             let reported = self.entries.get(key).map(to_read_entry);
+            // The entry can expire after the store was listed. A later resync then omits it, and
+            // the feed may have reported its expiration before that resync began.
+            let was_reported_expired = self.expired.get(key) == Some(&entry.revision);
+            let expired_before_resync =
+                entry.expires_at.zip(self.last_resync).is_some_and(|(expiry, at)| expiry <= at);
             let has_expired = reported.is_none()
-                && entry.has_ttl
-                && self.expired.get(key) == Some(&entry.revision);
+                && entry.has_ttl()
+                && (was_reported_expired || expired_before_resync);
             if reported.as_ref() != Some(entry) && !has_expired {
                 let reported = reported.map(|reported| reported.revision);
                 differences.push(format!(
@@ -379,7 +387,7 @@ impl RebuiltState {
 
 fn to_read_entry(entry: &Entry) -> ReadEntry {
     let value = entry.value.clone().unwrap_or_default();
-    ReadEntry { revision: entry.revision.0, value, has_ttl: entry.expires_at.is_some() }
+    ReadEntry { revision: entry.revision.0, value, expires_at: expiry_of(entry) }
 }
 
 /// Returns whether an entry has expired. The store hides such an entry until it is removed.
@@ -388,7 +396,5 @@ fn is_expired(entry: &Entry) -> bool {
 }
 
 fn expires_by(entry: &Entry, time: Timestamp) -> bool {
-    let expiry: Option<Timestamp> =
-        entry.expires_at.as_ref().and_then(|expiry| expiry.parse().ok());
-    expiry.is_some_and(|expiry| expiry <= time)
+    expiry_of(entry).is_some_and(|expiry| expiry <= time)
 }

@@ -291,7 +291,7 @@ impl ClusterRun {
                 contents
                     .clone()
                     .into_iter()
-                    .filter(|(_, entry)| !entry.has_ttl)
+                    .filter(|(_, entry)| !entry.has_ttl())
                     .collect::<StoreContents>()
             };
             let agrees =

@@ -207,7 +207,7 @@ impl KeyVerifier<'_> {
         let removed =
             self.requests.iter().any(|request| request.may_remove(self.read_interval.ended));
         if let Some(baseline_entry) =
-            self.baseline_entry().filter(|baseline_entry| !removed && !baseline_entry.has_ttl)
+            self.baseline_entry().filter(|baseline_entry| !removed && !baseline_entry.has_ttl())
         {
             violations.push(self.violation(
                 ViolationKind::Lost,

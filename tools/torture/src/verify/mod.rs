@@ -18,7 +18,7 @@ mod types;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use types::{
-    Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind,
+    Baseline, DurabilityViolation, ReadEntry, ReadInterval, StoreContents, ViolationKind, expiry_of,
 };
 use types::{KeyRequest, PutRevisions};
 

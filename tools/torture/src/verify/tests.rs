@@ -72,7 +72,7 @@ impl VerifierFixture {
     fn observe(&mut self, key: &str, id: u64, item: usize, revision: u64) {
         self.current.insert(
             key.to_owned(),
-            ReadEntry { revision, value: value::value(id, item, 50), has_ttl: false },
+            ReadEntry { revision, value: value::value(id, item, 50), expires_at: None },
         );
     }
 

@@ -5,6 +5,8 @@ use std::fmt;
 use std::time::Instant;
 
 use bytes::Bytes;
+use jiff::Timestamp;
+use kvstore_client::Entry;
 
 use crate::journal::{JournalOperation, ObservedOutcome};
 
@@ -13,8 +15,17 @@ use crate::journal::{JournalOperation, ObservedOutcome};
 pub(crate) struct ReadEntry {
     pub(crate) revision: u64,
     pub(crate) value: Bytes,
-    /// Whether the entry has a TTL.
-    pub(crate) has_ttl: bool,
+    pub(crate) expires_at: Option<Timestamp>,
+}
+
+impl ReadEntry {
+    pub(crate) const fn has_ttl(&self) -> bool {
+        self.expires_at.is_some()
+    }
+}
+
+pub(crate) fn expiry_of(entry: &Entry) -> Option<Timestamp> {
+    entry.expires_at.as_ref().and_then(|expiry| expiry.parse().ok())
 }
 
 /// All entries of the store.
