@@ -1,8 +1,6 @@
 //! Splits the received bytes into requests, up to the limits of one iteration of the connection's
 //! main loop.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 use smallvec::SmallVec;
 
@@ -28,11 +26,12 @@ pub(super) struct InputLimits {
 }
 
 /// The complete commands at the start of the input.
+#[derive(Default)]
 pub(super) struct ParsedCommands {
     /// The arguments of all commands, including their names.
     pub(super) argument_ranges: ArgumentRanges,
     /// The end of each command in `argument_ranges`.
-    pub(super) ends: SmallVec<[usize; 4]>,
+    ends: SmallVec<[usize; 4]>,
     pub(super) parsed_bytes: usize,
     /// The error in the input that follows these commands.
     pub(super) protocol_error: Option<ProtocolError>,
@@ -73,50 +72,46 @@ impl RespConnection<'_> {
     }
 }
 
-/// Parses commands until one is incomplete or invalid, or the iteration has reached its limits.
-#[inline]
-pub(super) fn parse_commands(
-    parser: &mut RespParser,
-    input: &mut [u8],
-    limits: InputLimits,
-) -> ParsedCommands {
-    let estimate = (input.len() / TYPICAL_COMMAND_BYTES).min(limits.commands) + 1;
-    let mut argument_ranges = SmallVec::with_capacity(estimate * TYPICAL_ARGUMENTS);
-    let mut ends = SmallVec::with_capacity(estimate);
-    let mut parsed_bytes = 0;
-    let mut protocol_error = None;
+// These methods fill their buffers in place, because returning them would copy them for every command.
+impl ParsedCommands {
+    /// Parses commands until one is incomplete or invalid, or the iteration has reached its limits.
+    #[inline]
+    pub(super) fn parse(&mut self, parser: &mut RespParser, input: &mut [u8], limits: InputLimits) {
+        let estimate = (input.len() / TYPICAL_COMMAND_BYTES).min(limits.commands) + 1;
+        self.argument_ranges.reserve_exact(estimate * TYPICAL_ARGUMENTS);
+        self.ends.reserve_exact(estimate);
 
-    let bytes_max = input.len().min(ITERATION_BYTES_MAX);
-    while ends.len() < limits.commands && parsed_bytes < bytes_max {
-        match parser.next(input, parsed_bytes, limits.per_command, &mut argument_ranges) {
-            Ok(Some(end)) => parsed_bytes = end,
-            Ok(None) => break,
-            Err(error) => {
-                protocol_error = Some(error);
-                break;
+        let bytes_max = input.len().min(ITERATION_BYTES_MAX);
+        while self.ends.len() < limits.commands && self.parsed_bytes < bytes_max {
+            let start = self.parsed_bytes;
+            match parser.next(input, start, limits.per_command, &mut self.argument_ranges) {
+                Ok(Some(end)) => self.parsed_bytes = end,
+                Ok(None) => break,
+                Err(error) => {
+                    self.protocol_error = Some(error);
+                    break;
+                }
             }
+            self.ends.push(self.argument_ranges.len());
         }
-        ends.push(argument_ranges.len());
     }
 
-    ParsedCommands { argument_ranges, ends, parsed_bytes, protocol_error }
-}
+    /// Adds a request for each command that is not empty. Empty commands get no reply.
+    #[inline]
+    pub(super) fn add_requests<'a>(
+        &'a self,
+        bytes: &'a Bytes,
+        requests: &mut SmallVec<[RespRequest<'a>; 4]>,
+    ) {
+        requests.reserve_exact(self.ends.len());
 
-/// Returns a request for each command that is not empty. Empty commands get no reply.
-#[inline]
-pub(super) fn split_into_requests<'a>(
-    bytes: &'a Bytes,
-    mut argument_ranges: &'a [Range<usize>],
-    ends: SmallVec<[usize; 4]>,
-) -> SmallVec<[RespRequest<'a>; 4]> {
-    let mut requests = SmallVec::with_capacity(ends.len());
-    let mut start = 0;
-    for end in ends {
-        let ranges = argument_ranges.split_off(..end - start).unwrap_or_default();
-        if !ranges.is_empty() {
-            requests.push(RespRequest::new(bytes, ranges));
+        let mut start = 0;
+        for &end in &self.ends {
+            let ranges = self.argument_ranges.get(start..end).unwrap_or_default();
+            if !ranges.is_empty() {
+                requests.push(RespRequest::new(bytes, ranges));
+            }
+            start = end;
         }
-        start = end;
     }
-    requests
 }

@@ -8,13 +8,10 @@
 use std::{future::poll_fn, io, task::Poll};
 
 use kvstore_service::long_work;
+use smallvec::SmallVec;
 
 use crate::{
-    connection::{
-        input::{ParsedCommands, parse_commands, split_into_requests},
-        request::RespRequest,
-        state::RespConnection,
-    },
+    connection::{input::ParsedCommands, request::RespRequest, state::RespConnection},
     limits::{ITERATION_BYTES_MAX, ITERATION_COMMANDS_MAX},
     protocol::parse::RespParser,
 };
@@ -36,17 +33,20 @@ impl RespConnection<'_> {
         self.track_new_input();
         let has_excess_input = self.socket.input.len() >= ITERATION_BYTES_MAX;
 
-        let ParsedCommands { argument_ranges, ends, parsed_bytes, protocol_error } =
-            parse_commands(parser, &mut self.socket.input, limits);
-        let has_commands = parsed_bytes > 0;
-        let bytes = self.take_input(parsed_bytes);
-        let requests = split_into_requests(&bytes, &argument_ranges, ends);
+        let mut parsed = ParsedCommands::default();
+        parsed.parse(parser, &mut self.socket.input, limits);
+        let protocol_error = parsed.protocol_error.take();
+        let has_commands = parsed.parsed_bytes > 0;
+
+        let bytes = self.take_input(parsed.parsed_bytes);
+        let mut requests = SmallVec::new();
+        parsed.add_requests(&bytes, &mut requests);
 
         if has_commands {
             let is_single_command = requests.len() == 1 && self.socket.input.is_empty();
             self.pipeline.start(is_single_command);
         }
-        if is_long_work(argument_ranges.len(), parsed_bytes) {
+        if is_long_work(parsed.argument_ranges.len(), parsed.parsed_bytes) {
             // `|| true` marks every step of the pipeline as long work.
             Box::pin(long_work::run(|| true, self.execute_pipeline(&requests))).await?;
         } else {

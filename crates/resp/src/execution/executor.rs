@@ -136,7 +136,10 @@ impl<'a> Executor<'a> {
                     outcome
                 }
                 ExecutionMode::Read(failures) | ExecutionMode::ContinuedRead(failures) => {
-                    self.read(operations, failures, is_disconnected).await
+                    match self.read_slice(&operations, &failures, is_disconnected).await {
+                        Ok(results) => GroupOutcome::from_results(results),
+                        Err(error) => self.recover_from_failed_read(operations, failures, error),
+                    }
                 }
             };
             if let GroupOutcome::Results(results) = outcome {

@@ -16,7 +16,7 @@ use crate::{
     error::{ABANDONED, CommandError},
     execution::{
         disconnect::{DisconnectCheck, IGNORE_DISCONNECT},
-        executor::{Executor, GroupOutcome},
+        executor::Executor,
         known_failures::KnownFailures,
         operation::{CommandResults, Operations},
         read_slice::{ReadSlice, SliceOutput, may_succeed_alone},
@@ -33,19 +33,7 @@ impl Executor<'_> {
     /// Runs the first slice of the operations, and schedules the others. `failures` holds the
     /// errors of earlier attempts. An operation that one of them affects gets that error instead of
     /// running.
-    pub(super) async fn read(
-        &mut self,
-        operations: Operations,
-        failures: KnownFailures,
-        is_disconnected: DisconnectCheck<'_>,
-    ) -> GroupOutcome {
-        match self.read_slice(&operations, &failures, is_disconnected).await {
-            Ok(results) => GroupOutcome::from_results(results),
-            Err(error) => self.recover_from_failed_read(operations, failures, error),
-        }
-    }
-
-    async fn read_slice(
+    pub(super) async fn read_slice(
         &mut self,
         operations: &Operations,
         failures: &KnownFailures,
