@@ -20,8 +20,7 @@ use crate::{
 const NO_RATE_LIMIT: usize = usize::MAX;
 
 enum RunOutcome {
-    /// These commands have been executed. The rate limit may have shortened the run.
-    Executed(CommandRun),
+    Executed,
     Rejected(CommandError),
 }
 
@@ -40,8 +39,8 @@ impl RespConnection<'_> {
         let mut run = self.next_run(candidates, NO_RATE_LIMIT);
 
         loop {
-            let error = match self.try_run(first, requests, run, is_node_rejecting).await? {
-                RunOutcome::Executed(executed) => return Ok(executed),
+            let error = match self.try_run(first, requests, &mut run, is_node_rejecting).await? {
+                RunOutcome::Executed => return Ok(run),
                 RunOutcome::Rejected(error) => error,
             };
 
@@ -59,15 +58,16 @@ impl RespConnection<'_> {
         }
     }
 
+    /// Executes or rejects a run. If the rate limit admits only its first commands, this shortens it.
     async fn try_run(
         &mut self,
         first: &RespRequest<'_>,
         requests: &[RespRequest<'_>],
-        mut run: CommandRun,
+        run: &mut CommandRun,
         is_node_rejecting: bool,
     ) -> io::Result<RunOutcome> {
         let only_first = std::slice::from_ref(first);
-        let caller = match self.authorize_run(first, &run, is_node_rejecting) {
+        let caller = match self.authorize_run(first, run, is_node_rejecting) {
             Ok(caller) => caller,
             Err(error) => return Ok(RunOutcome::Rejected(error)),
         };
@@ -76,7 +76,7 @@ impl RespConnection<'_> {
         if let Some(call) = self.blocking_call(first) {
             self.show_to_monitors(only_first, self.client.database);
             Box::pin(self.block(&caller, first, call)).await?;
-            return Ok(RunOutcome::Executed(run));
+            return Ok(RunOutcome::Executed);
         }
 
         let node = self.node;
@@ -87,12 +87,12 @@ impl RespConnection<'_> {
         };
         // The rate limit may have admitted only the first commands.
         if admitted < run.metered {
-            run = self.next_run(requests, admitted);
+            *run = self.next_run(requests, admitted);
         }
 
         let requests = requests.get(..run.len).unwrap_or(only_first);
-        self.dispatch(&session, &caller, &run, requests).await?;
-        Ok(RunOutcome::Executed(run))
+        self.dispatch(&session, &caller, run, requests).await?;
+        Ok(RunOutcome::Executed)
     }
 
     /// Like [`Self::authorize`], but also fails if the connection rejects all uses of the store.

@@ -16,6 +16,7 @@ impl CommandTable {
     }
 
     /// Looks up a command and returns its index in the table and its specification.
+    #[inline]
     pub(crate) fn find(&self, name: &[u8]) -> Option<(usize, &'static CommandSpec)> {
         // The two most frequent commands are first in the table, and need no hashing.
         let index = match name {

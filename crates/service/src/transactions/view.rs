@@ -244,6 +244,7 @@ fn revision_of(entry: Option<&Entry>) -> Option<Revision> {
     entry.map(|entry| entry.header.revision)
 }
 
+#[inline]
 fn is_paged_entry(entry: &Entry) -> bool {
     is_paged_head(entry.media_type.as_ref(), entry.value.as_deref().unwrap_or_default())
 }

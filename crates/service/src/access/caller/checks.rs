@@ -118,6 +118,7 @@ impl Caller {
         self.may_read_str(key.as_str())
     }
 
+    #[inline]
     pub(crate) fn may_read_str(&self, key: &str) -> bool {
         !self.is_revoked()
             && !messages::is_reserved(key)

@@ -1,7 +1,10 @@
 //! The slots of a transaction's view, with one slot for each key. They are in order of first use,
 //! which is also their order in the batch and in the change feed.
 
-use std::ops::{Deref, DerefMut};
+use std::{
+    collections::hash_map::Entry,
+    ops::{Deref, DerefMut},
+};
 
 use foldhash::{HashMap, HashMapExt};
 use kvstore_types::Key;
@@ -50,6 +53,21 @@ impl SlotTable {
             self.index_of(key).unwrap_or_else(|| self.add_slot(key))
         };
         self.last_used
+    }
+
+    /// Adds a slot unless the key has one, and returns whether it did. This hashes the key only once.
+    pub(super) fn add_if_new(&mut self, key: &Key) -> bool {
+        if self.has_key_at(0, key) {
+            return false;
+        }
+
+        let index = self.slots.len();
+        if index > 0 {
+            let Entry::Vacant(vacant) = self.indexes.entry(key.clone()) else { return false };
+            vacant.insert(index);
+        }
+        self.slots.push(KeySlot::new(key.clone()));
+        true
     }
 
     /// Returns the key with these bytes if it is in the slot that was used last or the following one.

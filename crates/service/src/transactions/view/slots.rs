@@ -28,12 +28,11 @@ impl TransactionView {
 
     /// Adds a key whose entry will be inserted later. Returns `false` if the view already has it.
     pub(in crate::transactions) fn declare(&mut self, key: &Key) -> bool {
-        let count_before = self.slots.len();
-        self.slots.find_or_add(key);
-        self.slots.len() > count_before
+        self.slots.add_if_new(key)
     }
 
     /// Records the stored entry for a key.
+    #[inline]
     pub(in crate::transactions) fn insert(&mut self, key: &Key, entry: Option<Entry>) {
         if let Some(entry) = &entry {
             self.advance_time(entry.header.updated_at);
