@@ -12,7 +12,7 @@ use super::{
     library_loader::{Evaluation, LibraryLoader},
     quota::ScriptQuota,
 };
-use crate::{limits::INLINE_EVALUATION_MAX, protocol::reply::Reply};
+use crate::{error::TIMED_OUT, limits::INLINE_EVALUATION_MAX, protocol::reply::Reply};
 
 impl Interpreter {
     /// Runs a function. After an error other than `FunctionFailed`, the interpreter must not be used
@@ -28,7 +28,16 @@ impl Interpreter {
         let kept = self.instances.borrow().callbacks(invocation.sha, caller).cloned();
         let callbacks = match kept {
             Some(callbacks) => callbacks,
-            None => self.create_instance(invocation, caller, quota, host.library_share)?,
+            None => {
+                let callbacks =
+                    self.create_instance(invocation, caller, quota, host.library_share)?;
+
+                // A call that started now would be interrupted, which discards the new instance.
+                if quota.check_time().is_err() {
+                    return Err(ScriptInterruption::FunctionFailed(TIMED_OUT));
+                }
+                callbacks
+            }
         };
 
         let callback: Function = callbacks.raw_get(name).map_err(|_| {
@@ -77,10 +86,6 @@ impl Interpreter {
         quota: ScriptQuota,
         share: &Budget,
     ) -> Result<Table, ScriptInterruption> {
-        // A large library needs more time than a script has on an async worker. Without the extra
-        // time, that worker would never get an instance.
-        let deadline = quota.deadline.max(Instant::now() + INLINE_EVALUATION_MAX);
-        let quota = ScriptQuota { deadline, ..quota };
         self.apply_quota(quota);
         let memory_before = self.lua.used_memory();
 
@@ -89,6 +94,11 @@ impl Interpreter {
             Some(chunk) => chunk,
             None => self.load_library(invocation.bytecode)?,
         };
+
+        // A large library needs more time than a script has on an async worker. Without the extra
+        // time, that worker would never get an instance.
+        let deadline = quota.deadline.max(Instant::now() + INLINE_EVALUATION_MAX);
+        let quota = ScriptQuota { deadline, ..quota };
         let callbacks = self.evaluate_library(&chunk, Evaluation::Callbacks, quota)?;
 
         let bytes = self.lua.used_memory().saturating_sub(memory_before);
