@@ -12,7 +12,7 @@ use crate::{
     response::{AcceptedStatus, BufferedResponse},
 };
 
-/// The most memory that is reserved for a body on the basis of its `Content-Length` alone.
+/// The most memory that a `Content-Length` header can reserve before the body arrives.
 const BODY_PREALLOCATION_BYTES_MAX: u64 = 1 << 20;
 
 impl Client {

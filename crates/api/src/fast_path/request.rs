@@ -97,7 +97,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRequest<'_> {
     ParsedRequest::Simple(SimpleRequest { kind, key, host, authorization, body, bytes })
 }
 
-/// What the request line and the headers of a simple request contain.
+/// The parsed request line and headers of a simple request.
 struct SimpleRequestHeaders<'a> {
     kind: SimpleRequestKind,
     key: &'a str,

@@ -1,5 +1,5 @@
-//! Adds the operations to the OpenAPI document that have no description of their own, by copying a
-//! similar operation.
+//! Completes the OpenAPI document. Each operation that has no separate description is copied from
+//! a similar operation.
 
 use http::Method;
 use utoipa::{

@@ -50,7 +50,7 @@ pub(crate) async fn receive_document<'a>(
     }
 
     // The size limit applies only to the attachment, so the line of JSON gets an extra allowance.
-    // It has room for the longest Redis name that fits the limit, with every byte escaped.
+    // The allowance covers the longest Redis name that fits the limit, with every byte escaped.
     let allowance = ATTACHMENT_JSON_BYTES_MAX.min(limit.bytes.saturating_mul(ESCAPED_SIZE_FACTOR));
     let size_limits = SizeLimits::with_attachment(api, limit, allowance);
     let mut received = receive_within(api, headers, body, size_limits).await?;

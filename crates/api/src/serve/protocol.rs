@@ -100,8 +100,7 @@ impl ListenerProtocol for HttpProtocol {
         // The fast path and hyper take turns, each serving the requests that it can handle.
         let last_step = loop {
             // The fast path may have executed a request whose response only hyper can send. That
-            // request is put back too, and hyper answers it with `response` instead of running it
-            // again.
+            // request is put back too, and hyper sends `response` instead of running it again.
             let response = match allowed_requests {
                 // A health probe skips the fast path.
                 AllowedRequests::Probes => None,

@@ -144,7 +144,7 @@ async fn upload_parts(
 }
 
 /// Waits until fewer than `PARTS_IN_FLIGHT` parts are being sent and the rate limit allows `bytes`
-/// more. The parts in flight keep making progress meanwhile.
+/// more. The parts in flight keep making progress during the wait.
 async fn wait_for_turn(
     in_flight: &mut FuturesUnordered<UploadPart>,
     throttle: &mut IoThrottle,

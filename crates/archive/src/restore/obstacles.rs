@@ -21,7 +21,7 @@ pub(super) struct Obstacles {
 
 impl Obstacles {
     /// Avoids the snapshots that already contain the revision `first`, so that the sink receives
-    /// that revision as a log record. Fails if this alone leaves no plan.
+    /// that revision as a log record. Fails if no plan exists without those snapshots.
     pub(super) fn avoid_snapshots_from(
         &mut self,
         first: Revision,

@@ -106,7 +106,7 @@ impl<E: Replica> LocalMember<E> {
         for (id, node) in &all {
             self.add_learner(*id, &node.addr).await?;
         }
-        // The earlier learners may have fallen behind meanwhile, so wait for each one again.
+        // The earlier learners may have fallen behind by now, so wait for each one again.
         for (id, node) in &all {
             self.add_learner(*id, &node.addr).await?;
         }

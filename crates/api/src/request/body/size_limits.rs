@@ -76,7 +76,7 @@ impl SizeLimits {
     }
 }
 
-/// What is known about the length of a body.
+/// The length of a body, as far as it is known.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum BodyLength {
     /// The value of `Content-Length`.

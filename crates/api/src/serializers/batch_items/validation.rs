@@ -10,7 +10,7 @@ use crate::{
     serializers::{json, patch_body::PatchInput},
 };
 
-/// What an item does to its key.
+/// The operation that an item applies to its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ItemKind {
     Put,

@@ -9,7 +9,7 @@ use crate::{
     state::RequestContext,
 };
 
-/// What a listing does with a hash that has field TTLs.
+/// The way in which a listing treats a hash that has field TTLs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FieldTtlHandling {
     /// The hash is a JSON object, without its TTLs.

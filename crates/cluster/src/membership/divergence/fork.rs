@@ -2,7 +2,7 @@
 //! lacks committed entries. Before a node accepts anything from a new leader, it therefore asks
 //! whether that leader has the node's last committed entry.
 //!
-//! `check_leader` asks that question, and `handle_entry_check` answers it on the leader.
+//! `check_leader` sends that request, and `handle_entry_check` responds on the leader.
 
 use bytes::Bytes;
 use kvstore_embedded::replication::Replica;
@@ -27,7 +27,7 @@ use crate::{
 /// contain no write.
 const LOOK_BACK_MAX: usize = 64;
 
-/// A node's answer to the question whether it has an entry.
+/// A node's reply to a check for an entry.
 #[derive(Clone, Copy)]
 enum EntryReply {
     /// The node cannot confirm that it is the leader. A former leader can lack an entry that its

@@ -34,8 +34,8 @@ pub(crate) fn check(dir: &Path, identity: &str, applied: Option<&LogId>) -> io::
 }
 
 /// Checks that a log is intact and finds its end. A node that has lost an entry or its vote would
-/// violate Raft's safety guarantees, so it must not start. A standalone node can be told to accept
-/// such a loss, but a cluster node cannot.
+/// violate Raft's safety guarantees, so it must not start. An operator can accept such a loss for a
+/// standalone node, but not for a cluster node.
 pub(super) fn verify_and_find_end(
     dir: &Path,
     identity: &str,
