@@ -198,6 +198,7 @@ export function Keys({ place: requested, rights }) {
       `}</div>
       <${SortProgress} model=${model} />
       <${List} model=${model} current=${place.key} selection=${selection} store=${store} whole=${whole} />
+      ${!isEmpty && html`<p id="size-note">A key's size excludes its name. A folder's size includes key names.</p>`}
       ${isEmpty && html`<${Nothing} prefix=${place.prefix} needsToken=${rights.token_required} />`}
     </section>
     ${place.key !== null && html`<${Value} key=${place.key} name=${place.key} />`}

@@ -14,7 +14,7 @@ import { Overview } from "./overview/page.js";
 import { go, link, place } from "./place.js";
 import { escapeName } from "./redis/escapes.js";
 import { useShared } from "./shared.js";
-import { Tokens } from "./tokens.js";
+import { NoTokens, Tokens } from "./tokens.js";
 import { size } from "./words.js";
 import { html, render, useEffect, useState } from "./preact.js";
 
@@ -68,6 +68,7 @@ function Page({ at, health, rights }) {
   const error = useShared(accessError);
   if (at.view === "nodes") return html`<${Nodes} cluster=${health?.cluster} />`;
   if (rights && at.view === "overview") return html`<${Overview} key=${rights.name} health=${health} />`;
+  if (rights && at.view === "tokens" && !rights.token_required) return html`<${NoTokens} />`;
   if (rights) return at.view === "tokens" ? html`<${Tokens} key=${rights.name} />` : html`<${Keys} place=${at} rights=${rights} />`;
   return error && html`<p class="empty">${error.message} <button type="button" onClick=${loadAccess}>Try again</button></p>`;
 }

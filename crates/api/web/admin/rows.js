@@ -76,7 +76,7 @@ export function Key({ at, entry, model, tabIndex, isCurrent, isSelected, select 
       ${thumbnail ? html`<img src=${thumbnail} alt="" />` : kind && html`<${Icon} name=${kind} />`}
     </span>
     <span role="cell" class="name"><a href=${link({ key })} title=${escapeName(key)} tabIndex=${tabIndex}><${Name} name=${key} ...${model} /></a></span>
-    <span role="cell" class="type" title=${type?.hint}>${type?.short}</span>
+    <span role="cell" class="type" title=${type?.hint}>${type?.name}</span>
     <span role="cell" class="preview">${text ? withBytes(text) : label && html`<em>${label}</em>`}${summary && html`<span class="summary">${summary}</span>`}</span>
     <span role="cell" class="size">${length !== undefined && size(length)}</span>
     <span role="cell" class="expires" title=${expires && exact(expires)}>${expires && shortDuration(timeLeft(expires))}</span>

@@ -65,6 +65,13 @@ const Token = ({ token, revoke }) => html`<tr>
   <td><button type="button" class="danger" aria-label=${`Revoke ${token.name}`} onClick=${revoke}>Revoke</button></td>
 </tr>`;
 
+/** Replaces the list on a server that has no root token, because such a server cannot create other tokens. */
+export const NoTokens = () => html`<main class="table">
+  <h1>Tokens</h1>
+  <p id="no-tokens">This server does not use tokens, so anyone who can reach it can read and write all keys.</p>
+  <p class="quiet">To require a token, restart the server with a secret in <code>KVSTORE_TOKEN</code>. You can then create more tokens on this page.</p>
+</main>`;
+
 export function Tokens() {
   const [tokens, show] = useState(null);
   const [wrong, complain] = useState("");

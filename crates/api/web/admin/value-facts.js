@@ -44,6 +44,19 @@ export function useClock() {
   }, []);
 }
 
+/**
+ * Says what the size of a value covers, because the Overview page measures the same key differently.
+ * @param {import("./collections/heads.js").Head | null | undefined} collection
+ * @returns {string}
+ */
+function sizeScope(collection) {
+  if (!collection) return "without the key name";
+
+  // A hash records the size of its JSON form. A head that records no size contains the elements as JSON.
+  const isJson = collection.kind === "hash" || collection.bytes === undefined;
+  return isJson ? "as JSON, without the key name" : "of elements, without the key name";
+}
+
 /** While something is unsaved the time to live stays: a change would be one of somebody else to what is typed. */
 export function Facts({ entry, isUnsaved }) {
   const { about, collection } = entry;
@@ -54,9 +67,9 @@ export function Facts({ entry, isUnsaved }) {
   useClock();
   const expiry = about.expires_at ? `expires in ${duration(timeLeft(about.expires_at))}` : "never expires";
   return html`<p class="facts">
-    <span id="value-type" title=${type.hint ?? about.content_type}>${type.long}</span>
+    <span id="value-type" title=${type.hint ?? about.content_type}>${type.name}</span>
     ${collection && html`<span>${lengthInWords(collection)}</span>`}
-    <span title=${counted(length, "byte")}>${size(length)}</span>
+    <span id="value-size" title=${counted(length, "byte")}>${size(length)} ${sizeScope(collection)}</span>
     ${collection?.lastId && html`<span>last ID ${collection.lastId}</span>`}
     ${collection?.groups > 0 && html`<span>${counted(collection.groups, "consumer group")}</span>`}
     ${!collection && mediaType && html`<span>${mediaType}</span>`}

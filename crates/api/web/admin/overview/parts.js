@@ -2,10 +2,16 @@
 // The components and number formats that the sections of the Overview page share.
 
 import { home } from "../access.js";
+import { KINDS } from "../collections/heads.js";
 import { link } from "../place.js";
 import { html } from "../preact.js";
 import { escapeName } from "../redis/escapes.js";
 import { visible } from "../words.js";
+
+/** @import { RankedKey } from "./usage.js" */
+
+/** @type {(type: RankedKey["type"]) => string} */
+export const typeName = (type) => (type === "string" ? type : type === "json" ? "JSON" : KINDS[type].name);
 
 /** Formats a number such as "12.3K". */
 export const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 }).format;

@@ -1,72 +1,16 @@
 // @ts-check
-// Shows the largest folders and keys, and the longest collections with their growth.
+// Shows the results of a scan: the largest folders and keys, and the panel of queues.
 
 import { home } from "../access.js";
-import * as api from "../api.js";
-import { KINDS, parseHead } from "../collections/heads.js";
 import { html } from "../preact.js";
 import { escapeName } from "../redis/escapes.js";
 import { Meter } from "../rows.js";
 import { counted, size, visible } from "../words.js";
-import { Panel, Table, compact, keyLink } from "./parts.js";
-import { usePoll } from "./poll.js";
-import { ROWS, add, placeInType, useScan } from "./usage.js";
+import { Panel, Table, keyLink, typeName } from "./parts.js";
+import { Queues } from "./queues.js";
+import { ROWS, add, useScan } from "./usage.js";
 
-/** @import { RankedKey, Totals } from "./usage.js" */
-/** @typedef {{minute: number, lengths: Map<string, number>}} Reading */
-
-/** @type {(type: RankedKey["type"]) => string} */
-const typeName = (type) => (type === "string" ? type : type === "json" ? "JSON" : KINDS[type].name);
-
-/**
- * Adds the current lengths to the readings of the last minute.
- * @param {string[]} keys
- * @param {Reading[]} readings
- * @returns {Promise<Reading[]>}
- */
-async function readLengths(keys, readings = []) {
-  // A collection that has become empty no longer has a key.
-  const lengths = new Map(keys.map((key) => [key, 0]));
-  for await (const entry of api.entriesOf(keys)) {
-    const { key, content_type: type, value } = JSON.parse(entry);
-    lengths.set(key, parseHead(type, value)?.length ?? 0);
-  }
-  const minute = performance.now() / 60_000;
-  return [...readings.filter((reading) => reading.minute > minute - 1), { minute, lengths }];
-}
-
-/**
- * @param {{longest: RankedKey[], active?: RankedKey[], scope: unknown, isScanning: boolean}} properties
- * @returns {unknown}
- */
-function Queues({ longest, active = [], scope, isScanning }) {
-  const watched = [...longest, ...active.filter(({ key }) => !longest.some((other) => other.key === key))];
-  // Hashes are not polled, because reading the key of a hash returns all its fields.
-  const keys = watched.filter(({ type }) => type !== "hash").map(({ key }) => key);
-  const { value: readings = [], error } = usePoll((/** @type {Reading[] | undefined} */ earlier) => readLengths(keys, earlier), [JSON.stringify(keys)]);
-  const [first, last] = [readings.at(0), readings.at(-1)];
-  const perMinute = (/** @type {string} */ key) => {
-    if (!first || !last?.lengths.has(key) || first === last) return undefined;
-    return Math.round(((last.lengths.get(key) ?? 0) - (first.lengths.get(key) ?? 0)) / (last.minute - first.minute)) || 0;
-  };
-  const growth = (/** @type {string} */ key) => {
-    const rate = perMinute(key);
-    if (rate === undefined) return "–";
-    return rate > 0 ? html`<strong class="growing">+${compact(rate)}</strong>` : compact(rate);
-  };
-  const gain = (/** @type {RankedKey} */ { key }) => Math.max(0, perMinute(key) ?? 0);
-  const backlog = (/** @type {RankedKey} */ { length, pending }) => Math.max(length ?? 0, pending ?? 0);
-  const ranking = [...watched].sort((one, other) => gain(other) - gain(one) || backlog(other) - backlog(one));
-  // Every growing collection is shown. The types take turns in the remaining rows, so that none hides another.
-  const others = ranking.filter((key) => !gain(key)).sort((one, other) => placeInType(one, ranking) - placeInType(other, ranking));
-  const hidden = others.slice(ROWS);
-  const rows = ranking.filter((key) => !hidden.includes(key)).map(({ key, type, length, pending }) => [
-    keyLink(key), typeName(type), [(last?.lengths.get(key) ?? length)?.toLocaleString("en"), pending ? html`<div class="quiet">${compact(pending)} pending</div>` : ""], growth(key),
-  ]);
-  return html`<${Panel} id="queues" title="Longest queues and collections" aside=${scope} error=${error}>
-    <${Table} columns=${{ Key: "subject", Type: "optional", Length: "figure", "Per minute": "figure" }} rows=${rows} empty=${!isScanning && "No collections were found."} />
-  <//>`;
-}
+/** @import { Totals } from "./usage.js" */
 
 /** @returns {unknown} */
 export function Space() {
@@ -91,12 +35,14 @@ export function Space() {
   return html`
     <${Panel} id="space" title="Space by folder" aside=${controls} error=${error}>
       <${Table} columns=${{ Folder: "subject", Share: "share optional", Size: "figure", Keys: "figure", "No TTL": "figure" }} rows=${rows} empty=${empty} />
+      ${usage.keys > 0 && html`<p class="note">Sizes include key names and are measured before compression, so their total differs from the size on disk.</p>`}
     <//>
     <div class="panels">
-      <${Queues} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} />
+      <${Queues} folder=${prefix} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} />
       <${Panel} id="largest" title="Largest keys" aside=${scope}>
         <${Table} columns=${{ Key: "subject", Type: "optional", Size: "figure" }} empty=${empty}
           rows=${usage.largest.map(({ key, type, bytes }) => [keyLink(key), typeName(type), size(bytes)])} />
+        ${usage.keys > 0 && html`<p class="note">Each size includes the key's name and its value. For a collection, the value is its elements, scores and consumer groups.</p>`}
       <//>
     </div>`;
 }

@@ -32,7 +32,7 @@ export const add = (one, other, sign = 1) => ({
 /** @type {(one: {bytes: number}, other: {bytes: number}) => number} */
 const largestFirst = (one, other) => other.bytes - one.bytes;
 
-/** @type {(key: RankedKey, ranking: RankedKey[]) => number} */
+/** @type {(key: {type: string}, ranking: {type: string}[]) => number} */
 export const placeInType = (key, ranking) => ranking.filter(({ type }) => type === key.type).indexOf(key);
 
 /** @type {(ranking: RankedKey[]) => RankedKey[]} */

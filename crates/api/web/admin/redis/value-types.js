@@ -4,7 +4,7 @@
 import { KINDS } from "../collections/heads.js";
 
 /** @import { Kind } from "../collections/heads.js" */
-/** @typedef {{short: string, long: string, hint?: string}} TypeLabel */
+/** @typedef {{name: string, hint?: string}} TypeLabel */
 
 /** @type {Record<string, string>} */
 const STRING_NAMES = { json: "JSON", number: "number", text: "text", picture: "image", bytes: "binary" };
@@ -30,12 +30,13 @@ export function binaryFormat(type, bytes) {
 }
 
 /**
- * Returns the labels for a value. `isHash` is undefined for a JSON document that is too large for a preview.
+ * Returns the label for a value. `isHash` is undefined for a JSON document that is too large for a preview.
  * @param {{kind: string, isHash?: boolean}} preview
  * @returns {TypeLabel}
  */
 export function typeLabel({ kind, isHash }) {
-  if (isHash) return { short: "JSON (hash)", long: "JSON object (Redis hash)", hint: "Redis clients see a JSON object as a hash." };
+  // A small Redis hash is stored as a JSON object, but most JSON objects have nothing to do with Redis. So only the hint mentions it.
+  if (isHash) return { name: "JSON object", hint: "Redis clients see a JSON object as a hash." };
   const name = STRING_NAMES[kind] ?? KINDS[/** @type {Kind} */ (kind)].name;
-  return { short: name, long: name, hint: isHash === false ? "Redis clients see this value as a string." : undefined };
+  return { name, hint: isHash === false ? "Redis clients see this value as a string." : undefined };
 }
