@@ -280,6 +280,29 @@ fn redoc_and_the_landing_page_render() {
 }
 
 #[test]
+fn landing_page_links_to_the_data_browser_without_scrolling() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    let browser = Browser::start();
+    browser.open(&server.url);
+
+    let link = "a[href='kv-store/admin/']";
+    let is_in_view = format!(
+        "const {{ right, bottom, width }} = document.querySelector({link:?}).getBoundingClientRect();
+         return width > 0 && right <= innerWidth && bottom <= innerHeight"
+    );
+    for (width, height) in [(1280, 800), (360, 640)] {
+        browser.resize(width, height);
+        assert_eq!(browser.run(&is_in_view), true, "at {width} x {height}");
+    }
+
+    browser.click(link);
+    browser.wait("the data browser", "document.querySelector('#list') !== null");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
 fn landing_page_examples_and_recipes_run() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = ServerProcess::start_with(dir.path(), &[], &[("KVSTORE_TOKEN", "s3cret")]);

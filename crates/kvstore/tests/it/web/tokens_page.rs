@@ -68,3 +68,26 @@ fn token_is_created_shown_once_and_revoked() {
     drop(browser);
     server.stop();
 }
+
+#[test]
+fn server_without_tokens_explains_how_to_enable_them() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &["--slow-log-ms", "0"]);
+    expect_exit(&server.client(&["put", "logged", "1"], b""), 0);
+    let mentions_root_token = "return /root token/i.test(document.body.innerText)";
+
+    let browser = Browser::start();
+    browser.open(&format!("{}/kv-store/admin/#tokens", server.url));
+    wait_for(&browser, "This server does not use tokens");
+    wait_for(&browser, "KVSTORE_TOKEN");
+    assert_eq!(browser.run(mentions_root_token), false);
+    assert_eq!(browser.run("return document.querySelector('#create-token') === null"), true);
+
+    // The server records these requests under the name of the root token.
+    browser.click("#overview-link");
+    browser.wait("the slow log", "document.querySelector('#slow-log tbody tr') !== null");
+    assert_eq!(browser.run(mentions_root_token), false);
+
+    drop(browser);
+    server.stop();
+}

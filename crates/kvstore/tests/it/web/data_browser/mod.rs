@@ -4,9 +4,11 @@
 mod access;
 mod collections;
 mod field_ttls;
+mod job_queues;
 mod list;
 mod overview;
 mod redis_data;
+mod sizes;
 pub(crate) mod transfer;
 mod undo;
 

@@ -14,14 +14,14 @@ use crate::support::{
 
 const MARKUP: &str = "<img>";
 
-fn open_overview(server: &ServerProcess) -> Browser {
+pub(super) fn open_overview(server: &ServerProcess) -> Browser {
     let browser = Browser::start();
     browser.open(&format!("{}/kv-store/admin/#overview", server.url));
     browser
 }
 
 #[track_caller]
-fn wait_in(browser: &Browser, selector: &str, text: &str) {
+pub(super) fn wait_in(browser: &Browser, selector: &str, text: &str) {
     let shown = format!("document.querySelector({selector:?})?.innerText.replace(/\\s+/g, ' ')");
     browser.wait(&format!("{text} in {selector}"), &format!("{shown}.includes({text:?})"));
 }

@@ -11,6 +11,7 @@ use crate::support::{
     backend::{Backend, test_each_backend},
     chromium::Browser,
     resp_client::{RespClient, start},
+    running::ServerProcess,
 };
 
 test_each_backend!(selector_shows_one_database_and_is_kept_in_the_url);
@@ -192,7 +193,7 @@ fn types_and_binary_formats_are_named() {
     open(&browser, &server);
     for (name, row, label) in [
         ("array", "JSON [1]", "JSON"),
-        ("h", "JSON (hash)", "JSON object (Redis hash)"),
+        ("h", "JSON object {", "JSON object"),
         ("l", "list 1 element", "list"),
         ("s", "set 1 member", "set"),
         ("x", "stream 1 entry", "stream"),
@@ -215,6 +216,22 @@ fn types_and_binary_formats_are_named() {
         wait_for_texts(&browser, "#format strong", &[format]);
     }
     assert_no_errors_or_external_requests(&browser, &server, "");
+    drop(browser);
+    server.stop();
+}
+
+#[test]
+fn document_written_over_http_is_not_labeled_as_a_hash() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = ServerProcess::start(dir.path(), &[]);
+    import_items(&server, &[json!({ "key": "user", "value": { "name": "Ada" } })]);
+
+    let browser = Browser::start();
+    open(&browser, &server);
+    click_row(&browser, "user");
+    wait_for_texts(&browser, "#list .key .type, #value-type", &["JSON object", "JSON object"]);
+    assert_eq!(browser.run("return /hash|redis/i.test(document.body.innerText)"), false);
+
     drop(browser);
     server.stop();
 }
