@@ -1,6 +1,7 @@
 //! Finds the commands in a Markdown page, and the output that the page shows for them.
 
 const SKIP_MARKER: &str = "<!-- not run: ";
+const FILE_MARKER: &str = "<!-- file: ";
 
 /// A fenced code block.
 #[derive(Debug)]
@@ -8,9 +9,11 @@ pub(super) struct FencedCodeBlock {
     pub(super) kind: String,
     /// The 1-based line number of the opening fence.
     pub(super) line: usize,
-    body: String,
+    pub(super) body: String,
     /// The reason why the block is skipped, if it is.
     pub(super) skip_reason: Option<String>,
+    /// The name under which the reader saves the block, if it is a file instead of a command.
+    pub(super) file_name: Option<String>,
     /// Whether only blank lines separate this block from the previous one.
     follows_previous: bool,
 }
@@ -18,6 +21,7 @@ pub(super) struct FencedCodeBlock {
 pub(super) fn blocks(document: &str) -> Vec<FencedCodeBlock> {
     let mut blocks: Vec<FencedCodeBlock> = Vec::new();
     let (mut open, mut skip_reason, mut follows_previous) = (false, None, false);
+    let mut file_name = None;
     for (index, line) in document.lines().enumerate() {
         let fence = line.trim_start().strip_prefix("```");
         match (open, fence) {
@@ -34,22 +38,26 @@ pub(super) fn blocks(document: &str) -> Vec<FencedCodeBlock> {
                     line: index + 1,
                     body: String::new(),
                     skip_reason: skip_reason.take(),
+                    file_name: file_name.take(),
                     follows_previous,
                 });
             }
             (false, None) if line.trim().is_empty() => {}
             (false, None) => {
-                skip_reason = line
-                    .trim()
-                    .strip_prefix(SKIP_MARKER)
-                    .and_then(|rest| rest.strip_suffix(" -->"))
-                    .map(str::to_owned);
+                skip_reason = text_of_marker(line, SKIP_MARKER);
+                file_name = text_of_marker(line, FILE_MARKER);
                 follows_previous = false;
             }
         }
     }
     assert!(!open, "the last block is not closed");
     blocks
+}
+
+/// Returns the rest of a comment that starts with `marker`.
+fn text_of_marker(line: &str, marker: &str) -> Option<String> {
+    let rest = line.trim().strip_prefix(marker)?;
+    rest.strip_suffix(" -->").map(str::to_owned)
 }
 
 /// A documented command and its expected output.
@@ -64,8 +72,11 @@ pub(super) struct DocumentedCommand {
 
 pub(super) fn documented_commands(blocks: &[FencedCodeBlock]) -> Vec<DocumentedCommand> {
     let mut all = Vec::new();
-    for (index, block) in blocks.iter().enumerate().filter(|(_, block)| block.skip_reason.is_none())
-    {
+    for (index, block) in blocks.iter().enumerate() {
+        if block.skip_reason.is_some() || block.file_name.is_some() {
+            continue;
+        }
+
         let command = match block.kind.as_str() {
             "sh" => Some(block.body.clone()),
             "python" => Some(format!("python3 - <<'END'\n{}END\n", block.body)),

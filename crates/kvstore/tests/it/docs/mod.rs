@@ -8,3 +8,4 @@ pub(crate) mod proxied;
 pub(crate) mod readme;
 mod reference;
 mod rest_api;
+mod testing_guide;
