@@ -17,6 +17,7 @@ mod cluster_node;
 mod compaction;
 pub mod contract;
 mod dir_entries;
+pub mod early_evictions;
 mod error;
 mod forwarding;
 mod hold_time;

@@ -1,7 +1,11 @@
 //! Limits that all backends share.
 
+use std::time::Duration;
+
 /// The maximum total size of the retained idempotency records. The oldest are removed first.
 pub const IDEMPOTENCY_BYTES_MAX: u64 = 1 << 30;
+/// The shortest time between two warnings that idempotency records exceed that size.
+pub const EVICTION_WARNING_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// A commit group is closed once its keys and values reach this size. A single batch may be larger.
 pub const GROUP_BYTES_MAX: usize = 4 << 20;

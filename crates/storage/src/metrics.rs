@@ -162,6 +162,12 @@ fn describe_store_metrics() {
         "Size of the records that the store keeps to recognize retried writes by their \
          idempotency key. When they reach 1 GiB, the oldest records are evicted."
     );
+    describe_counter!(
+        "kvstore_idempotency_evictions_total",
+        "Idempotency records that were dropped before they were 24 hours old, because the records \
+         had reached 1 GiB. A write that is retried after its record was dropped is applied again."
+    );
+
     describe_gauge!(
         "kvstore_applied_revision",
         "Revision of the last applied write. On PostgreSQL, this is the last revision that any node has \

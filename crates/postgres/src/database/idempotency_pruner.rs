@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvstore_storage::{StoreError, limits::RECLAIM_ITEMS_MAX, metrics};
+use kvstore_storage::{StoreError, early_evictions, limits::RECLAIM_ITEMS_MAX, metrics};
 use kvstore_types::{Timestamp, limits::IDEMPOTENCY_KEPT_SECONDS};
 
 use super::{
@@ -11,6 +11,8 @@ use super::{
     rows::{self, bigint, micros},
     shared::PostgresState,
 };
+
+const REMOVED_MAX: u64 = RECLAIM_ITEMS_MAX as u64;
 
 pub(super) struct IdempotencyPruner {
     bytes_max: u64,
@@ -37,7 +39,8 @@ impl IdempotencyPruner {
         Ok(())
     }
 
-    /// Removes up to `RECLAIM_ITEMS_MAX` records.
+    /// Removes a bounded number of records. Expired records go first, so that only the others are
+    /// reported as dropped early.
     pub(super) async fn prune(
         &self,
         shared: &PostgresState,
@@ -45,10 +48,23 @@ impl IdempotencyPruner {
     ) -> Result<Backlog, StoreError> {
         let retention = micros(Duration::from_secs(IDEMPOTENCY_KEPT_SECONDS));
         let age_cutoff = now.as_micros().saturating_sub(retention);
-        let cutoff = age_cutoff.max(self.size_cutoff);
+        if remove_until(shared, age_cutoff).await? == REMOVED_MAX {
+            return Ok(Backlog::MayRemain);
+        }
 
-        let limit = bigint(RECLAIM_ITEMS_MAX as u64);
-        let removed = retried!(shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))?;
-        Ok(if bigint(removed) == limit { Backlog::MayRemain } else { Backlog::Empty })
+        let is_over_limit = self.size_cutoff > age_cutoff;
+        let evicted = if is_over_limit { remove_until(shared, self.size_cutoff).await? } else { 0 };
+        early_evictions::count(evicted);
+        if evicted > 0 {
+            early_evictions::warn(Timestamp::from_micros(self.size_cutoff), now);
+        }
+
+        Ok(if evicted == REMOVED_MAX { Backlog::MayRemain } else { Backlog::Empty })
     }
+}
+
+/// Removes up to `REMOVED_MAX` records whose timestamp is `cutoff` or earlier, and counts them.
+async fn remove_until(shared: &PostgresState, cutoff: i64) -> Result<u64, StoreError> {
+    let limit = bigint(REMOVED_MAX);
+    retried!(shared, pooled => pooled.with_timeouts(pooled.execute(&pooled.statements.remove_idempotency, &[&cutoff, &limit])))
 }

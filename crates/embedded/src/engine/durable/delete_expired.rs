@@ -11,10 +11,10 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow};
 
-use kvstore_storage::{EngineError, Position, limits::GROUP_BYTES_MAX};
+use kvstore_storage::{EngineError, Position, early_evictions, limits::GROUP_BYTES_MAX};
 use kvstore_types::Timestamp;
 
-use super::database::DatabaseGeneration;
+use super::{database::DatabaseGeneration, idempotency::stamps_of_live_records};
 use crate::{
     engine::{ExpiredEntry, ReclaimCounts},
     log::commit_record::{CommitRecord, KeyChange, NewState, PreviousEntry},
@@ -98,6 +98,7 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
         let keys = self.deletions_for_indexed(removable)?;
         let (evictions, freed_bytes) = self.expired_idempotency_records(confirmed)?;
         let counts = ReclaimCounts { entries: keys.len(), idempotency_records: evictions.len() };
+        let evicted_early = stamps_of_live_records(&evictions, confirmed);
 
         let idempotency_bytes = self.idempotency_bytes().saturating_sub(freed_bytes);
         let record = CommitRecord {
@@ -110,6 +111,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         if !record.is_empty() {
             self.commit(record)?;
+        }
+
+        early_evictions::count(evicted_early.len() as u64);
+        if let Some(newest) = evicted_early.last() {
+            early_evictions::warn(*newest, confirmed);
         }
         Ok(counts)
     }

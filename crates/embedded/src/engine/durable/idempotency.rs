@@ -76,10 +76,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
                 let (stamp, key) = parse_queue_key(unprefixed_key).ok_or_else(corrupt_queue)?;
 
                 // The queue is ordered by age, so the scan ends at the first record that may stay.
-                let is_live = now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS);
                 let is_within_limit =
                     total_bytes.saturating_sub(freed_bytes) <= IDEMPOTENCY_BYTES_MAX;
-                let may_stay = is_live && is_within_limit;
+                let may_stay = is_live(stamp, now) && is_within_limit;
                 if may_stay || evictions.len() == RECLAIM_ITEMS_MAX {
                     return Ok(ControlFlow::Break(()));
                 }
@@ -95,6 +94,22 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
 
         Ok((evictions, freed_bytes))
     }
+}
+
+/// Returns the timestamps of the records among `evictions` that had not expired yet, oldest first.
+pub(super) fn stamps_of_live_records(
+    evictions: &[IdempotencyChange],
+    now: Timestamp,
+) -> Vec<Timestamp> {
+    let stamps = evictions.iter().filter_map(|change| match change {
+        IdempotencyChange::Evicted { stamp, .. } => Some(*stamp),
+        IdempotencyChange::Inserted { .. } => None,
+    });
+    stamps.filter(|stamp| is_live(*stamp, now)).collect()
+}
+
+fn is_live(stamp: Timestamp, now: Timestamp) -> bool {
+    now < stamp.plus_seconds(IDEMPOTENCY_KEPT_SECONDS)
 }
 
 fn corrupt_queue() -> EngineError {

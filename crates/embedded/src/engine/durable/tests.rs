@@ -2,6 +2,7 @@
 
 mod blocked_write_back;
 mod caching;
+mod early_evictions;
 mod install;
 mod pages;
 mod prefetch;

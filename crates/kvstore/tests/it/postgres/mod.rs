@@ -5,6 +5,7 @@ mod changes;
 mod citus;
 mod clock;
 mod doctor;
+mod early_evictions;
 pub(crate) mod field_ttl_gate;
 mod neighbors;
 mod nodes;

@@ -61,7 +61,7 @@ fn scans_and_multi_key_reads_include_dirty_data() {
     assert_eq!(database.dirty.lock().change_count(), 0);
 }
 
-fn put(value: Value, request: Option<&str>) -> WriteProposal {
+pub(super) fn put(value: Value, request: Option<&str>) -> WriteProposal {
     let item =
         Item { key: test_key(0), mutation: Mutation::Put { value, ttl: None }, condition: None };
     WriteProposal::new(
