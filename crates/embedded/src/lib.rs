@@ -23,7 +23,7 @@ mod util;
 mod write_back;
 
 pub use config::{ChangeRetention, EmbeddedConfig};
-pub use data_dir::{TokenPolicy, data_directory::DataDirectory};
+pub use data_dir::{TokenPolicy, data_directory::DataDirectory, foreign_files};
 pub use engine::{
     ArchiveRoleFn, DiskUsage, Engine, EngineStats, ExpiredEntry, PartialPrefetch,
     PrefetchedHeaders, ReadTier, ReclaimCounts, WriteAvailability, WriteProposal,

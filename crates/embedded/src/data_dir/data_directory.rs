@@ -17,6 +17,7 @@
 //! RESERVE       disk space reserved for startup; RESERVED_INODES/ reserves inodes
 //! checkpoints/  checkpoints that are being read; leftovers are deleted at startup
 //! RESTORING     marks a restore that is in progress or was interrupted
+//! .gitignore    hides the directory from Git
 //! ```
 //!
 //! A cluster node replaces its database with a snapshot in two steps. `adopt_snapshot` gives the
@@ -40,6 +41,7 @@ use parking_lot::Mutex;
 use super::{
     current::{self, CurrentFile},
     format::DirectoryOwner,
+    gitignore,
     identity::{
         bootstrap_identity, check_identity, foreign_files, missing_identity_error, new_identity,
     },
@@ -92,6 +94,7 @@ impl DataDirectory {
         let was_used = root.join("IDENTITY").exists();
         if !was_used {
             create_identity_file(root, owner).map_err(|error| unusable(root, error))?;
+            gitignore::create(root);
         }
 
         // A restore that was interrupted after writing its last file leaves this marker behind.

@@ -15,6 +15,7 @@ use kvstore_storage::OpenError;
 use super::{
     current,
     format::{CLUSTER_FORMAT, DATA_FORMAT, DirectoryOwner, FORMAT_LABEL},
+    gitignore,
     lineage::bootstrap_line,
     open_errors::unusable,
 };
@@ -108,10 +109,10 @@ pub(crate) fn missing_identity_error(root: &Path) -> OpenError {
 }
 
 /// Names the files in a directory, other than those left by an interrupted first startup.
-pub(crate) fn foreign_files(root: &Path) -> io::Result<Option<String>> {
-    // A new file system has lost+found.
+pub fn foreign_files(root: &Path) -> io::Result<Option<String>> {
+    // A new file system has lost+found, and `rm -r DIR/*` leaves the file for Git behind.
     kvstore_storage::describe_entries(
         root,
-        &["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found"],
+        &["LOCK", "IDENTITY.new", "RESTORING.new", "lost+found", gitignore::FILE],
     )
 }

@@ -21,6 +21,7 @@ use crate::{
         current::{CurrentFile, FIRST_DATABASE},
         data_directory::{self, DataDirectory, RESTORING},
         format::DirectoryOwner,
+        gitignore,
         identity::{self, NewIdentity},
         lineage::{Lineage, restored_line},
         lock,
@@ -141,6 +142,7 @@ impl RestoreDestination {
             CurrentFile::first().write(&self.root)?;
             HighWaterMark::create(&self.root, &id, &self.database(), end)?;
             write_atomically(&self.root.join("IDENTITY"), &text)?;
+            gitignore::create(&self.root);
             chown_to_dir_owner(&self.root)?;
             fs::remove_file(self.root.join(RESTORING))?;
             File::open(&self.root)?.sync_all()

@@ -11,6 +11,7 @@ use crate::{
         current::{self, FIRST_DATABASE},
         data_directory::RESTORING,
         format::DirectoryOwner,
+        gitignore,
         identity::{check_identity, foreign_files},
     },
     disk::reserve,
@@ -24,11 +25,12 @@ use crate::{
 };
 
 /// The files that startup creates. Any other file might hold data that exists nowhere else.
-const STARTUP_FILES: [&str; 9] = [
+const STARTUP_FILES: [&str; 10] = [
     "LOCK",
     "IDENTITY",
     current::FILE,
     mark::FILE,
+    gitignore::FILE,
     archive_retention::FILE,
     reserve::FILE,
     reserve::INODES,

@@ -10,13 +10,17 @@ mod startup;
 
 use anyhow::Context;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio_util::sync::CancellationToken;
 
 use self::{
     server::{FAILURE_DRAIN_TIMEOUT, ServeOutcome},
     startup::serve_store,
 };
-use super::{hangup::SighupHandler, shutdown::ShutdownSignals, socket::ListenAddresses, telemetry};
+use super::{
+    hangup::SighupHandler,
+    shutdown::{Shutdown, ShutdownSignals},
+    socket::ListenAddresses,
+    telemetry,
+};
 use crate::{
     allocator,
     exit::Exit,
@@ -73,7 +77,7 @@ async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow:
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;
     let hangup = SighupHandler::register().context("failed to register signal handlers")?;
 
-    let shutdown = CancellationToken::new();
+    let shutdown = Shutdown::default();
     tokio::spawn(signals.watch(hangup, shutdown.clone()));
     tokio::spawn(telemetry::upkeep(metrics.clone()));
 

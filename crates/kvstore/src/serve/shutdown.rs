@@ -1,7 +1,13 @@
 //! Handles shutdown signals. The first signal starts a graceful shutdown, and the second one exits
 //! immediately.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
+};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -16,6 +22,28 @@ use crate::{
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 /// How long a step of the startup may continue after a signal.
 const STARTUP_GRACE_PERIOD: Duration = Duration::from_millis(500);
+
+const CTRL_C: &str = "SIGINT";
+
+/// Tells the server that it must stop, and why. Clones share their state.
+#[derive(Clone, Default)]
+pub(super) struct Shutdown {
+    pub(super) requested: CancellationToken,
+    is_ctrl_c: Arc<AtomicBool>,
+}
+
+impl Shutdown {
+    /// Returns whether the signal was SIGINT. It comes from a person who is waiting at a terminal,
+    /// whereas service managers send SIGTERM.
+    pub(super) fn is_ctrl_c(&self) -> bool {
+        self.is_ctrl_c.load(Ordering::Acquire)
+    }
+
+    fn request(&self, signal_name: &str) {
+        self.is_ctrl_c.store(signal_name == CTRL_C, Ordering::Release);
+        self.requested.cancel();
+    }
+}
 
 /// Registered handlers for SIGTERM and SIGINT. No signal is lost after registration.
 pub(crate) struct ShutdownSignals {
@@ -35,19 +63,19 @@ impl ShutdownSignals {
     pub(crate) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
-            _ = self.interrupt.recv() => "SIGINT",
+            _ = self.interrupt.recv() => CTRL_C,
         }
     }
 
-    /// Cancels `shutdown` on the first signal or when the terminal closes, and exits the process on
-    /// the second signal.
-    pub(crate) async fn watch(mut self, mut hangup: SighupHandler, shutdown: CancellationToken) {
+    /// Requests `shutdown` on the first signal or when the terminal closes, and exits the process
+    /// on the second signal.
+    pub(super) async fn watch(mut self, mut hangup: SighupHandler, shutdown: Shutdown) {
         let name = tokio::select! {
             name = self.next() => name,
             () = hangup.terminal_closed() => "SIGHUP",
         };
         tracing::info!(signal = name, "shutting down; send a second signal to exit immediately");
-        shutdown.cancel();
+        shutdown.request(name);
 
         let second_name = self.next_after_debounce().await;
         log_writer::write(
@@ -72,11 +100,11 @@ impl ShutdownSignals {
 /// the step does not finish soon after a signal, the process exits. Abandoning the step is as safe
 /// as a crash, and no client is waiting yet.
 pub(super) async fn exit_if_interrupted<T>(
-    shutdown: &CancellationToken,
+    shutdown: &Shutdown,
     step: impl Future<Output = T>,
 ) -> T {
     let overdue = async {
-        shutdown.cancelled().await;
+        shutdown.requested.cancelled().await;
         tokio::time::sleep(STARTUP_GRACE_PERIOD).await;
     };
     tokio::select! {

@@ -162,8 +162,5 @@ pub(super) fn file_system_magic(dir: &Path) -> rustix::io::Result<u64> {
 
 /// Ignores the files that an unfinished first startup or the file system itself creates.
 fn is_empty(dir: &Path) -> bool {
-    const IGNORED: [&str; 3] = ["LOCK", "IDENTITY.new", "lost+found"];
-
-    let Ok(files) = fs::read_dir(dir) else { return false };
-    files.flatten().all(|file| IGNORED.iter().any(|ignored| file.file_name() == *ignored))
+    matches!(kvstore_embedded::foreign_files(dir), Ok(None))
 }

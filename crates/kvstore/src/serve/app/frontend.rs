@@ -4,7 +4,7 @@
 //!
 //! 1. The node reports that it is not ready, but keeps serving.
 //! 2. If a load balancer probes the node, the Redis listener closes after half of `drain`, so that
-//!    its clients move to other nodes.
+//!    its clients move to other nodes. Ctrl-C skips this step.
 //! 3. All listeners close, and the connections get `drain` to finish.
 
 use std::{convert::Infallible, io, time::Duration};
@@ -15,7 +15,7 @@ use kvstore_service::Service;
 use kvstore_storage::Store;
 use tokio_util::sync::CancellationToken;
 
-use crate::serve::{redis_listener, socket::Listeners};
+use crate::serve::{redis_listener, shutdown::Shutdown, socket::Listeners};
 
 /// The components that are only needed while clients are being served.
 pub(super) struct Frontend {
@@ -29,13 +29,13 @@ impl Frontend {
     /// Serves clients until `stop` is canceled and the connections have drained. Returns the number
     /// of connections that were closed forcibly.
     ///
-    /// A signal cancels `shutdown`, which leads to `stop`. The caller may also cancel `stop`
+    /// A signal requests `shutdown`, which leads to `stop`. The caller may also cancel `stop`
     /// itself.
     pub(super) fn serve(
         self,
         app: &HttpApp,
         store: &dyn Store,
-        shutdown: &CancellationToken,
+        shutdown: &Shutdown,
         stop: &CancellationToken,
     ) -> impl Future<Output = io::Result<usize>> {
         let Self { service, redis, listeners, options } = self;
@@ -90,15 +90,15 @@ struct GracefulStop<'a> {
 impl GracefulStop<'_> {
     /// Waits for `shutdown` and then stops the listeners. Never returns, because serving ends only
     /// when the connections have drained.
-    async fn run_after(&self, shutdown: &CancellationToken) -> Infallible {
-        shutdown.cancelled().await;
+    async fn run_after(&self, shutdown: &Shutdown) -> Infallible {
+        shutdown.requested.cancelled().await;
 
         let is_probed_by_load_balancer = self.app.mark_not_ready();
         // The other nodes' clients must not depend on this node while it drains.
         if let Some(cluster) = self.store.cluster() {
             cluster.resign().await;
         }
-        if is_probed_by_load_balancer {
+        if is_probed_by_load_balancer && !shutdown.is_ctrl_c() {
             self.leave_load_balancer().await;
         }
 

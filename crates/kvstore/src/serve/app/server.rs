@@ -20,6 +20,7 @@ use crate::{
     serve::{
         background::BackgroundTasks,
         cluster,
+        shutdown::Shutdown,
         socket::ListenAddresses,
         store::{close, release},
         tls::ServerTls,
@@ -52,13 +53,13 @@ impl Server {
     pub(super) async fn run(
         self,
         settings: &ServerSettings,
-        shutdown: &CancellationToken,
+        shutdown: &Shutdown,
     ) -> anyhow::Result<ServeOutcome> {
         let Self { store, archiver, frontend, app, tls: _tls } = self;
         let addresses = frontend.listeners.addresses;
         let drain = frontend.options.drain;
 
-        let mut tasks = BackgroundTasks::spawn(settings, &frontend.service, shutdown);
+        let mut tasks = BackgroundTasks::spawn(settings, &frontend.service, &shutdown.requested);
         let stop = CancellationToken::new();
         let mut serving = Box::pin(frontend.serve(&app, &*store, shutdown, &stop));
 

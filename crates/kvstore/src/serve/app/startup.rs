@@ -9,7 +9,6 @@ use kvstore_service::Service;
 use kvstore_storage::{Budget, MemoryPlan, Store};
 use kvstore_types::Consistency;
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio_util::sync::CancellationToken;
 
 use super::{
     announce::announce,
@@ -21,7 +20,7 @@ use crate::{
     exit::Exit,
     serve::{
         archive, cluster, nodes, options, redis_listener,
-        shutdown::exit_if_interrupted,
+        shutdown::{Shutdown, exit_if_interrupted},
         socket::BoundSockets,
         store::{close, open_store},
         telemetry,
@@ -34,7 +33,7 @@ use crate::{
 pub(super) async fn serve_store(
     settings: &ServerSettings,
     metrics: &PrometheusHandle,
-    shutdown: &CancellationToken,
+    shutdown: &Shutdown,
 ) -> anyhow::Result<ServeOutcome> {
     // Bind before creating anything in the data directory, but do not listen until the server can
     // handle requests.
@@ -46,7 +45,7 @@ pub(super) async fn serve_store(
     // The *bootstrap blocker* is the reason why this node must not form a new cluster, which would
     // serve an empty store in place of the one in the archive.
     let checking_archive = archive::bootstrap_blocker(archive.as_ref(), settings);
-    let bootstrap_blocker = match shutdown.run_until_cancelled(checking_archive).await {
+    let bootstrap_blocker = match shutdown.requested.run_until_cancelled(checking_archive).await {
         Some(checked) => checked?,
         None => return Ok(ServeOutcome::Exit(Exit::Ok)),
     };
@@ -59,7 +58,8 @@ pub(super) async fn serve_store(
     let (store, peer_handler) = exit_if_interrupted(shutdown, opening).await?;
 
     let starting_archiver = archive::start(archive, settings, &*store, &budget);
-    let Some(started_archiver) = shutdown.run_until_cancelled(starting_archiver).await else {
+    let Some(started_archiver) = shutdown.requested.run_until_cancelled(starting_archiver).await
+    else {
         close(&*store).await?;
         return Ok(ServeOutcome::Exit(Exit::Ok));
     };

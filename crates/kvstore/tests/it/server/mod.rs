@@ -11,6 +11,7 @@ mod file_systems;
 mod idle_state;
 mod initial_changes;
 mod lifecycle;
+mod local_development;
 mod overload;
 mod renewals;
 mod settings;
