@@ -62,8 +62,8 @@ pub(crate) struct RedisHeaders {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct IdempotencyHeader {
-    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
-    /// response.
+    /// Makes the request safe to retry, because the server applies only one request with this key.
+    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -288,8 +288,8 @@ pub(crate) struct WriteHeaders {
     /// for an exact check.
     #[param(rename = "If-Unmodified-Since", required = false, nullable = false)]
     if_unmodified_since: Option<String>,
-    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
-    /// response.
+    /// Makes the request safe to retry, because the server applies only one request with this key.
+    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,
@@ -312,8 +312,8 @@ pub(crate) struct PreferHeader {
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(crate) struct BatchHeaders {
-    /// Makes the request safe to retry. A retry with the same idempotency key returns the original
-    /// response.
+    /// Makes the request safe to retry, because the server applies only one request with this key.
+    /// It remembers the key for 24 hours, or for less time if its idempotency records reach 1 GiB.
     #[param(
         rename = "Idempotency-Key",
         min_length = 1,

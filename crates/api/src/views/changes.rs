@@ -45,6 +45,10 @@ use crate::{
 /// do not always increase. A response may be empty even though more changes follow, so always
 /// continue from `next_cursor`.
 ///
+/// By default, the server retains 24 hours or 256 MiB of changes, whichever is less, and an older
+/// cursor gets 410. Of several Redis writes to one key in one commit, only the last is reported,
+/// and changes to a large hash can be skipped.
+///
 /// With `initial=true`, the feed starts with all existing entries, reported as puts. When a
 /// response contains `"current": true`, you have received every entry that existed when you
 /// started. If you fall so far behind that the changes are no longer retained, the server sends all

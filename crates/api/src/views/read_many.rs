@@ -28,12 +28,15 @@ use crate::{
 ///
 /// Reads all keys from one consistent snapshot, unless `snapshot` is false. The response contains
 /// an entry or null for each key, in request order.
+///
+/// A large Redis hash that keeps changing can be newer than the other entries. On Citus, the
+/// response can contain part of a batch.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/kv-store/v1/read/",
     tag = "values",
     params(parameters::ReadManyOptions),
-    request_body(content = schemas::ReadBody, description = "Up to 1,000 keys", examples(
+    request_body(content = schemas::ReadBody, description = "Up to 1,000 keys with up to 16 MiB of values", examples(
         ("keys" = (summary = "Two keys", value = json!({ "keys": ["user:1", "user:2"] }))),
     )),
     responses(

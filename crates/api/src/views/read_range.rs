@@ -51,8 +51,9 @@ const PARAMETERS: &[&str] = &[
 /// List a range of keys
 ///
 /// Returns one page of entries, sorted by the bytes of their keys. If `has_more` is true, the
-/// response contains `next_cursor`, and the next page starts after that key. With `contains`, a
-/// page can be empty even though `has_more` is true.
+/// response contains `next_cursor`, and the next page starts after that key. A page also ends at
+/// about 16 MiB of values or after about 0.1 seconds, so it can be short or empty even though
+/// `has_more` is true.
 ///
 /// With `?key=`, this operation reads a single key like `/kv/{key}/`. Use it for keys whose path a
 /// client or proxy would rewrite.
