@@ -121,7 +121,7 @@ test-spreadsheet: deps-test ## Regenerate the CSV fixtures by opening and saving
 test-cluster: deps-system ## Test a cluster with client libraries, a slow network, slow disks and 2 GB of data, and print the figures
 	$(RUN_TESTS) --nocapture --jobs 1
 
-# FROM names the commit to upgrade from; the default is the last release.
+# FROM names the commit to upgrade from; the default is the last release, or a pre-release commit until there is one.
 FROM ?= 54dd8e0f
 # Some tests need a binary from before a certain feature.
 WITHOUT_COLLECTIONS := 3701b02
@@ -189,17 +189,17 @@ BENCH = $(BIN)/kvstore-bench --server $(SHIPPED)
 bench: shipped ## Measure every figure of docs/benchmarks.md twice
 	$(BENCH) $(ARGS)
 
-bench-redis: shipped ## Compare the traffic of Redis applications with Valkey
+bench-redis: shipped ## Compare the traffic of Redis applications with Valkey and Kvrocks
 	$(BENCH) --only traffic $(ARGS)
 
 bench-postgres: shipped ## Measure PostgreSQL nodes, their cache and their change feed
 	$(BENCH) --only postgres,feed $(ARGS)
 
-bench-queues: shipped ## Compare job queues with Valkey
+bench-queues: shipped ## Compare job queues with Valkey and Kvrocks
 	$(BENCH) --only queues $(ARGS)
 
 bench-million: shipped ## Compare a million keys, and collections of that size, with Valkey and Kvrocks
-	$(BENCH) --only million $(ARGS)
+	$(BENCH) --only million,http $(ARGS)
 
 bench-large: shipped ## Compare a bulk load, and data larger than memory, with Kvrocks
 	$(BENCH) --only large $(ARGS)

@@ -29,7 +29,7 @@ pub(crate) struct BenchSettings {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
 
-    /// Multiply the data sizes of `million`, `large` and `archive` by this factor
+    /// Multiply the data sizes of `million`, `http`, `traffic`, `large` and `archive` by this factor
     #[arg(long, value_name = "N", default_value_t = 1.0, value_parser = parse_factor)]
     scale: f64,
 
@@ -125,14 +125,21 @@ impl Bench {
         report::line(format!("| {name} | {} |", self.results.add(name, cells.into()).join(" | ")));
     }
 
+    /// Prints a row whose second column describes its data. The name and the data together must be
+    /// unique within the part.
+    pub(crate) fn data_row(&self, name: &str, data: &str, cells: impl Into<Vec<Cell>>) {
+        self.row(&format!("{name} | {data}"), cells);
+    }
+
     /// Compares two contenders, and prints a row with their rates and their ratio.
     pub(crate) fn compare_and_print<'a>(
         &self,
         name: &str,
+        data: &str,
         contenders: impl IntoIterator<Item = Contender<'a>>,
     ) -> Result<()> {
         let rounds = self.compare(contenders).with_context(|| name.to_owned())?;
-        self.row(name, rounds.comparison(0, 1));
+        self.data_row(name, data, rounds.comparison(0, 1));
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! on loopback, and sends them a `load` through their network interfaces.
 
 mod bench;
+mod comparison;
 mod interrupt;
 mod load;
 mod parts;

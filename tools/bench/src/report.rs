@@ -21,6 +21,16 @@ pub(crate) fn table(columns: &str) {
     paragraph(format!("| {columns} |\n{}|", "|---".repeat(columns.split('|').count())));
 }
 
+/// Describes a data set of keys, as in "1,000,000 × 200 B".
+pub(crate) fn values(count: u64, value_bytes: u64) -> String {
+    format!("{} × {} B", figure(count as f64), figure(value_bytes as f64))
+}
+
+/// Describes any other data set, as in "1,000,000 members".
+pub(crate) fn counted(count: u64, things: &str) -> String {
+    format!("{} {things}", figure(count as f64))
+}
+
 /// Rounds a number to two significant digits. NaN stands for a figure that was not measured.
 pub(crate) fn figure(number: f64) -> String {
     let scientific = format!("{number:.1e}");

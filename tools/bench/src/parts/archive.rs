@@ -50,8 +50,8 @@ fn throughput(bench: &Bench) -> Result<()> {
     with.turn(|| wait_until_archived(&with))?;
     let load = Dialect::Rest.load(KeyWorkload::Put, keys, 100)?;
     let rounds = bench.compare([with.contender(load.clone()), without.contender(load)])?;
-    report::table("Workload | With an archive ÷ without");
-    bench.row("PUT", [rounds.ratio(0, 1)]);
+    report::table("Workload | Data | With an archive ÷ without");
+    bench.data_row("PUT", &report::values(keys, 100), [rounds.ratio(0, 1)]);
     Ok(())
 }
 

@@ -20,6 +20,9 @@ use crate::{
     servers::{kvstore, peers},
 };
 
+/// The keys that the programs in `assets` use.
+const DATA: &str = "1,000 × 100 B";
+
 pub(super) fn measure(bench: &Bench) -> Result<()> {
     let assets = Path::new(env!("CARGO_MANIFEST_DIR")).join("assets");
     let python = |mode: &str| -> Result<Command> {
@@ -38,7 +41,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
     let valkey = peers::valkey(bench, &[])?;
     let ports = [single.port(WireProtocol::Http)?, valkey.port(WireProtocol::Redis)?];
 
-    report::table("Client, method, callers | Calls/s | ÷ plain HTTP | ÷ Redis client");
+    report::table("Client, method, callers | Data | Calls/s | ÷ plain HTTP | ÷ Redis client");
     for (name, mut command, rows) in [
         ("Python", python("threads")?, &[("get", 1)][..]),
         ("asyncio", python("asyncio")?, &[("get", 50)]),
@@ -54,7 +57,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
                 Box::new(move |time| server.turn(|| program.run(&load, time)))
             }))?;
             let cells = [rounds.rate(0), rounds.ratio(0, 1), rounds.ratio(0, 2)];
-            bench.row(&format!("{name}, {method}, {callers}"), cells);
+            bench.data_row(&format!("{name}, {method}, {callers}"), DATA, cells);
         }
     }
     Ok(())

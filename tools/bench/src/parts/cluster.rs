@@ -15,7 +15,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
     let ours = kvstore::cluster(bench)?;
     ours.fill(keys, 100)?;
     let etcd = peers::etcd(bench, 3, keys)?;
-    report::table("Workload on three nodes | kvstore | etcd | kvstore ÷ etcd");
+    report::table("Workload on three nodes | Data | kvstore | etcd | kvstore ÷ etcd");
     for (name, workload, on_leader) in [
         ("PUT to the leader", KeyWorkload::Put, true),
         ("Linearizable GET from a follower", KeyWorkload::Get, false),
@@ -27,7 +27,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
                 load::run(&mut load, &[find_port(cluster, on_leader)?], RunLimit::Time(time))
             }));
         }
-        bench.compare_and_print(name, contenders)?;
+        bench.compare_and_print(name, &report::values(keys, 100), contenders)?;
     }
     Ok(())
 }

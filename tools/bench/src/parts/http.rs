@@ -1,45 +1,42 @@
-//! Compares the REST API with the equivalent commands on Valkey. The plain reads and writes also run
-//! over kvstore's Redis port, in the same rounds, so that Valkey's rate for them is measured once.
+//! Compares the REST API with the equivalent commands on Valkey and Kvrocks, on a million keys.
 
 use anyhow::{Context, Result};
 
 use crate::{
     bench::Bench,
-    load::{
-        Dialect::{Redis, Rest},
-        KeyWorkload::{Batch, Get, List, Put},
-    },
+    comparison::{Comparison, KVROCKS, KVSTORE, VALKEY, VALUE_BYTES, rates_and_ratios},
+    load::KeyWorkload::{Batch, Get, List, Put},
     report,
-    servers::{kvstore, peers},
 };
 
 pub(super) fn measure(bench: &Bench) -> Result<()> {
-    let keys = bench.count(100_000);
-    let (ours, valkey) = (kvstore::single(bench, &[])?, peers::valkey(bench, &[])?);
-    ours.fill(keys, 100)?;
-    valkey.fill(keys, 100)?;
-    let contenders = |workload, connections| -> Result<_> {
-        let [rest, redis] = [Rest, Redis].map(|dialect| dialect.load(workload, keys, 100));
-        let (rest, redis) = (rest?.connections(connections), redis?.connections(connections));
-        Ok([ours.contender(rest), valkey.contender(redis.clone()), ours.contender(redis)])
-    };
-    report::table(&format!(
-        "Workload | kvstore | {0} | kvstore ÷ {0} | kvstore's p99 (ms) | {0}'s p99 (ms)",
-        valkey.name
-    ));
-    for (names, workload, connections) in [
-        (&["GET", "GET, Redis protocol"][..], Get, 50),
-        (&["PUT", "SET, Redis protocol"], Put, 50),
-        (&["PUT, one connection"], Put, 1),
-        (&["Ranges of 100 entries"], List, 8),
-        (&["Items in batches of 1,000"], Batch(bench.count(1_000)), 8),
+    let keys = bench.scaled(1_000_000);
+    let comparison = Comparison::start(bench, &[])?;
+    let data = comparison.store_strings(keys)?;
+
+    comparison.table();
+    let mut latencies = Vec::new();
+    for (name, workload, connections) in [
+        ("GET", Get, 50),
+        ("Ranges of 100 entries", List, 8),
+        ("PUT", Put, 50),
+        ("PUT, one connection", Put, 1),
+        ("Items in batches of 1,000", Batch(bench.count(1_000)), 8),
     ] {
-        let contenders = contenders(workload, connections)?.into_iter().take(names.len() + 1);
-        let rounds = bench.compare(contenders).with_context(|| names.join(" and "))?;
-        for (name, ours) in names.iter().zip([0, 2]) {
-            let latencies = [rounds.p99_ms(ours), rounds.p99_ms(1)];
-            bench.row(name, [&rounds.comparison(ours, 1)[..], &latencies].concat());
+        let mut contenders = Vec::new();
+        for server in &comparison.servers {
+            let load = server.dialect.load(workload, keys, VALUE_BYTES)?;
+            contenders.push(server.contender(load.connections(connections)));
         }
+
+        let rounds = bench.compare(contenders).context(name)?;
+        bench.data_row(name, &data, rates_and_ratios(&rounds, KVSTORE, VALKEY));
+        latencies.push((name, [KVSTORE, VALKEY, KVROCKS].map(|server| rounds.p99_ms(server))));
+    }
+
+    report::table(&format!("Latency | Data | kvstore | {} | Kvrocks", comparison.valkey_name()));
+    for (name, cells) in latencies {
+        bench.data_row(&format!("{name}, p99 (ms)"), &data, cells);
     }
     Ok(())
 }

@@ -42,36 +42,37 @@ fn measure_in(bench: &Bench, [ours, theirs]: &[Cgroup; 2]) -> Result<()> {
     let mut launch = kvstore::configure(bench, &[("KVSTORE_MEMORY_MB", "256")])?;
     launch.wrapper = ours.wrapper().into();
     let mut servers = vec![kvstore::start([launch])?.paused()?];
-    servers.extend(peers::kvrocks(bench, Some(theirs))?);
+    servers.extend(peers::kvrocks(bench, Some(theirs), &[])?);
     let contenders = |workload: KeyWorkload| -> Result<Vec<Contender>> {
         let load = |server: &BenchServer| server.dialect.load(workload, keys, VALUE_BYTES);
         servers.iter().map(|server| Ok(server.contender(load(server)?))).collect()
     };
 
-    report::table("Workload | kvstore | Kvrocks | kvstore ÷ Kvrocks");
+    let data = report::values(keys, VALUE_BYTES);
+    report::table("Workload | Data | kvstore | Kvrocks | kvstore ÷ Kvrocks");
     let mut loaders: Vec<Contender> = Vec::new();
     for server in &servers {
         let mut load = server.dialect.load(Batch(BATCH_ITEMS), keys, VALUE_BYTES)?;
         loaders.push(Box::new(move |_| server.run(&mut load, RunLimit::Count(step_keys))));
     }
     let steps = Rounds::without_warm_up(loaders, LOAD_STEPS, bench.round_time)?;
-    bench.row("Loading new keys in batches of 100", steps.comparison(0, 1));
+    bench.data_row("Loading new keys in batches of 100", &data, steps.comparison(0, 1));
     for server in &servers {
         server.wait_for_compaction(bench)?;
     }
-    bench.compare_and_print("GET", contenders(Get)?)?;
+    bench.compare_and_print("GET", &data, contenders(Get)?)?;
     for (name, workload) in
         [("PUT", Put), ("Overwriting keys in batches of 100", Batch(BATCH_ITEMS))]
     {
         let time = bench.round_time * SUSTAINED_FACTOR;
         let rounds = Rounds::run(contenders(workload)?, bench.rounds, time).context(name)?;
-        bench.row(name, rounds.comparison(0, 1));
+        bench.data_row(name, &data, rounds.comparison(0, 1));
     }
 
-    report::table("Server | Disk (MiB) | Peak memory (MiB)");
+    report::table("Server | Data | Disk (MiB) | Peak memory (MiB)");
     for server in &servers {
         let sizes = [server.disk_mib()?, server.peak_memory_mib()?];
-        bench.row(server.name, sizes.map(|size| Cell::Median(vec![size])));
+        bench.data_row(server.name, &data, sizes.map(|size| Cell::Median(vec![size])));
     }
     Ok(())
 }

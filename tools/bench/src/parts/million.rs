@@ -1,78 +1,88 @@
-//! Compares kvstore with Valkey and Kvrocks on a million keys, and on collections with a million
-//! members. All servers have their default memory settings.
+//! Compares kvstore's Redis port with Valkey and Kvrocks on a million keys, and on collections with
+//! a million members. Further rows show a store that is much smaller than kvstore's entry cache, and
+//! one that is much larger.
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::{
     bench::Bench,
+    comparison::{Comparison, VALUE_BYTES},
     load::LoadSpec,
     report,
     results::Cell,
-    servers::{BenchServer, kvstore, peers},
 };
 
-/// The number of keys or members in each command that prepares the data.
-const PREPARED_PER_COMMAND: u64 = 100;
+/// A member has two random numbers, so a repeated member is practically impossible.
+const NEW_MEMBER: &str = "<any:2000000000:12>:<any:2000000000:12>";
 
 pub(super) fn measure(bench: &Bench) -> Result<()> {
-    let count = bench.scaled(1_000_000 / PREPARED_PER_COMMAND) * PREPARED_PER_COMMAND;
-    let mut servers = vec![kvstore::single(bench, &[])?, peers::valkey(bench, &[])?];
-    let valkey = servers.last().map_or("", |server| server.name);
-    servers.extend(peers::kvrocks(bench, None)?);
-    let comparison = MillionKeys { bench, servers: &servers, count };
+    let million = bench.scaled(1_000_000);
+    measure_strings(bench, million)?;
+    measure_collections(bench, million)
+}
 
-    let each = format!("<each:{count}>");
-    let any = format!("<any:{count}>");
-    let get = LoadSpec::redis(format!("GET user:{any}"))?;
-    report::table(&format!("Workload | kvstore | kvstore ÷ {valkey} | kvstore ÷ Kvrocks"));
+fn measure_strings(bench: &Bench, million: u64) -> Result<()> {
+    let any_key = |count: u64| format!("key:<any:{count}:12>");
+    let get = |count| LoadSpec::redis(format!("GET {}", any_key(count)));
+    let set = |count| LoadSpec::redis(format!("SET {} <text:{VALUE_BYTES}>", any_key(count)));
 
-    comparison.prepare("MSET", &format!("user:{each} <text:200>"))?;
-    comparison.prepare("MGET", &format!("user:{each}"))?;
-    comparison.row("GET", &get)?;
-    comparison.row("GET, 64 in one pipeline", &get.connections(1).pipeline(64))?;
-    let mget = format!("MGET{}", format!(" user:{any}").repeat(10));
-    comparison.row("MGET of 10 keys", &LoadSpec::redis(mget)?)?;
-    comparison.row("SET", &LoadSpec::redis(format!("SET user:{any} <text:200>"))?)?;
+    let comparison = Comparison::start(bench, &[])?;
+    comparison.table();
 
-    comparison.prepare("HSET hash", &format!("f{each} {any}"))?;
-    comparison.prepare("HMGET hash", &format!("f{each}"))?;
-    comparison.row("HGET", &LoadSpec::redis(format!("HGET hash f{any}"))?)?;
-    comparison.row("HSET", &LoadSpec::redis(format!("HSET hash f{any} {any}"))?)?;
+    let few = million.div_ceil(10);
+    let small_store = comparison.store_strings(few)?;
+    comparison.row("GET", &small_store, &get(few)?)?;
 
-    comparison.prepare("ZADD board", &format!("{any} p{each}"))?;
-    comparison.prepare("ZMSCORE board", &format!("p{each}"))?;
-    comparison.row("ZSCORE", &LoadSpec::redis(format!("ZSCORE board p{any}"))?)?;
-    comparison.row("ZINCRBY", &LoadSpec::redis(format!("ZINCRBY board 7 p{any}"))?)?;
+    let store = comparison.store_strings(million)?;
+    let mget = LoadSpec::redis(format!("MGET{}", format!(" {}", any_key(million)).repeat(10)))?;
+    comparison.row("GET", &store, &get(million)?)?;
+    comparison.row(
+        "GET, 64 in one pipeline",
+        &store,
+        &get(million)?.connections(1).pipeline(64),
+    )?;
+    comparison.row("MGET of 10 keys", &store, &mget)?;
+    comparison.row("SET", &store, &set(million)?)?;
+    let memory = peak_memory(&comparison)?;
 
-    report::table("Server | Peak memory (MiB)");
-    for server in &servers {
-        bench.row(server.name, [Cell::Median(vec![server.peak_memory_mib()?])]);
+    let many = million * 3;
+    let large_store = comparison.store_strings(many)?;
+    comparison.row("GET", &large_store, &get(many)?)?;
+    comparison.row("SET", &large_store, &set(many)?)?;
+
+    report::table(&format!("Measure | Data | kvstore | {} | Kvrocks", comparison.valkey_name()));
+    bench.data_row("Peak memory (MiB)", &store, memory);
+    bench.data_row("Peak memory (MiB)", &large_store, peak_memory(&comparison)?);
+    Ok(())
+}
+
+fn measure_collections(bench: &Bench, million: u64) -> Result<()> {
+    let each = format!("<each:{million}>");
+    let any = format!("<any:{million}>");
+
+    let comparison = Comparison::start(bench, &[])?;
+    comparison.table();
+
+    let fields = report::counted(million, "fields");
+    comparison.prepare("HSET hash", &format!("f{each} {any}"), million)?;
+    comparison.prepare("HMGET hash", &format!("f{each}"), million)?;
+    comparison.row("HGET", &fields, &LoadSpec::redis(format!("HGET hash f{any}"))?)?;
+    comparison.row("HSET", &fields, &LoadSpec::redis(format!("HSET hash f{any} {any}"))?)?;
+
+    let members = report::counted(million, "members");
+    comparison.prepare("ZADD board", &format!("{any} p{each}"), million)?;
+    comparison.prepare("ZMSCORE board", &format!("p{each}"), million)?;
+    for (name, command) in [
+        ("ZSCORE", format!("ZSCORE board p{any}")),
+        ("ZINCRBY", format!("ZINCRBY board 7 p{any}")),
+        ("ZADD of new members", format!("ZADD board {any} {NEW_MEMBER}")),
+    ] {
+        comparison.row(name, &members, &LoadSpec::redis(command)?)?;
     }
     Ok(())
 }
 
-struct MillionKeys<'a> {
-    bench: &'a Bench,
-    /// kvstore, Valkey and, if it is installed, Kvrocks.
-    servers: &'a [BenchServer],
-    count: u64,
-}
-
-impl MillionKeys<'_> {
-    /// Sends commands that together repeat `arguments` once for each key or member.
-    fn prepare(&self, command: &str, arguments: &str) -> Result<()> {
-        let arguments = format!(" {arguments}").repeat(PREPARED_PER_COMMAND as usize);
-        for server in self.servers {
-            server.repeat(&format!("{command}{arguments}"), self.count / PREPARED_PER_COMMAND)?;
-            server.wait_for_compaction(self.bench)?;
-        }
-        Ok(())
-    }
-
-    fn row(&self, name: &str, load: &LoadSpec) -> Result<()> {
-        let contenders = self.servers.iter().map(|server| server.contender(load.clone()));
-        let rounds = self.bench.compare(contenders).with_context(|| name.to_owned())?;
-        self.bench.row(name, [rounds.rate(0), rounds.ratio(0, 1), rounds.ratio(0, 2)]);
-        Ok(())
-    }
+fn peak_memory(comparison: &Comparison) -> Result<Vec<Cell>> {
+    let servers = comparison.servers.iter();
+    servers.map(|server| Ok(Cell::Median(vec![server.peak_memory_mib()?]))).collect()
 }

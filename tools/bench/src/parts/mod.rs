@@ -20,7 +20,9 @@ use crate::bench::Bench;
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub(crate) enum BenchPart {
-    /// Reads and writes through the REST API and the Redis protocol
+    /// A million keys, and collections with a million members, over the Redis protocol
+    Million,
+    /// A million keys through the REST API
     Http,
     /// The Python and JavaScript clients, compared with HTTP libraries and Redis clients
     Clients,
@@ -30,8 +32,6 @@ pub(crate) enum BenchPart {
     Traffic,
     /// Job queues in each deployment
     Queues,
-    /// A million keys, and collections with a million members
-    Million,
     /// Data larger than memory, which needs permission to create a cgroup
     Large,
     /// Three nodes, compared with etcd
@@ -49,12 +49,12 @@ pub(crate) enum BenchPart {
 impl BenchPart {
     pub(crate) fn measure(self, bench: &Bench) -> Result<()> {
         match self {
+            Self::Million => million::measure(bench),
             Self::Http => http::measure(bench),
             Self::Clients => clients::measure(bench),
             Self::Neighbors => neighbors::measure(bench),
             Self::Traffic => traffic::measure(bench),
             Self::Queues => queues::measure(bench),
-            Self::Million => million::measure(bench),
             Self::Large => large::measure(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),

@@ -26,21 +26,37 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
         format!(r#"PUT {BASE}/kv/file:<any:20>/ {{"value":"{value}"}} Prefer: return=minimal"#);
     let rest_batches = batches(Dialect::Rest)?;
     let filled = |server: BenchServer| server.fill(keys, 100).map(|_| server);
+    let data = report::values(keys, 100);
     let on_first_node = |name: &str, server: &BenchServer, job: LoadSpec| {
-        measure_job(bench, name, server, server.port(job.protocol)?, job)
+        measure_job(bench, name, &data, server, server.port(job.protocol)?, job)
     };
 
-    report::table("Server and bulk job | Bulk requests/s | p99 of reads (ms) | p99 of writes (ms)");
+    report::table(
+        "Server and bulk job | Data | Bulk requests/s | p99 of reads (ms) | p99 of writes (ms)",
+    );
     let single = filled(kvstore::single(bench, &[])?)?;
     on_first_node("Single node, ranges", &single, http(range)?.connections(8))?;
     on_first_node("Single node, batches", &single, rest_batches.clone())?;
     on_first_node("Single node, 4 MB values", &single, http(upload)?.connections(4))?;
+
     let valkey = filled(peers::valkey(bench, &[])?)?;
     on_first_node(&format!("{}, batches", valkey.name), &valkey, batches(Dialect::Redis)?)?;
+    if let Some(kvrocks) = peers::kvrocks(bench, None, &[])? {
+        on_first_node("Kvrocks, batches", &filled(kvrocks)?, batches(Dialect::Redis)?)?;
+    }
+
     let cluster = filled(kvstore::cluster(bench)?)?;
     let follower = find_port(&cluster, false)?;
-    measure_job(bench, "Cluster follower, batches", &cluster, follower, rest_batches.clone())?;
+    measure_job(
+        bench,
+        "Cluster follower, batches",
+        &data,
+        &cluster,
+        follower,
+        rest_batches.clone(),
+    )?;
     drop(cluster);
+
     let postgres = kvstore::database_server()?;
     let node = filled(kvstore::on_postgres(bench, &postgres.create_database()?, 1, &[])?)?;
     on_first_node("PostgreSQL node, batches", &node, rest_batches)
@@ -49,6 +65,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
 fn measure_job(
     bench: &Bench,
     name: &str,
+    data: &str,
     server: &BenchServer,
     port: u16,
     mut job: LoadSpec,
@@ -71,6 +88,10 @@ fn measure_job(
         load::with_probes(port, [get, put], &mut probes, || load::run(&mut job, &[port], time))
     });
     let [get, put] = probes.map(|probe| Cell::Range(vec![probe.latency_ms(99.0)]));
-    bench.row(name, [Cell::Median(vec![sample.context(name.to_owned())?.rate]), get, put]);
+    bench.data_row(
+        name,
+        data,
+        [Cell::Median(vec![sample.context(name.to_owned())?.rate]), get, put],
+    );
     Ok(())
 }

@@ -53,7 +53,8 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
         "INSERT INTO plain VALUES ({KEY}, '{value}', 1, now()) ON CONFLICT (key) DO UPDATE SET \
          value = excluded.value, version = plain.version + 1, updated_at = excluded.updated_at"
     );
-    report::table("Workload | kvstore | pgbench | kvstore ÷ pgbench");
+    let data = report::values(keys, 100);
+    report::table("Workload | Data | kvstore | pgbench | kvstore ÷ pgbench");
     for (name, workload, keys, statement, variants) in [
         ("GET of 10,000 hot keys", Get, keys / 10, &select, 2),
         ("Ranges of 100 entries", List, keys, &list, 1),
@@ -65,7 +66,7 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
         let contenders = std::iter::once(pgbench(bench, &postgres, statement, keys)?).chain(ours);
         let rounds = bench.compare(contenders).context(name)?;
         for (ours, (variant, _)) in (1..).zip(nodes) {
-            bench.row(&format!("{name}{variant}"), rounds.comparison(ours, 0));
+            bench.data_row(&format!("{name}{variant}"), &data, rounds.comparison(ours, 0));
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Compares kvstore with Valkey under the traffic of applications that use the Redis protocol. The
-//! workloads include those in which kvstore is furthest behind.
+//! Compares kvstore with Valkey and Kvrocks under the traffic of applications that use the Redis
+//! protocol. The workloads include those in which kvstore is furthest behind.
 
 use std::process::Command;
 
@@ -7,66 +7,70 @@ use anyhow::{Result, ensure};
 
 use crate::{
     bench::{Bench, output_of},
+    comparison::{Comparison, VALUE_BYTES},
     load::{LoadSpec, RunLimit, WireProtocol},
     report,
-    servers::{
-        BenchServer,
-        kvstore::{self, ServerVariables},
-        peers,
-    },
 };
 
 const SYNC_DELAY_US: u64 = 2_000;
-/// There is one large value for this many keys.
-const KEYS_PER_LARGE_VALUE: u64 = 20;
-/// A member has two random numbers, so a repeated member is practically impossible.
-const NEW_MEMBER: &str = " <any:2000000000> <any:2000000000:12>:<any:2000000000:12>";
+const LARGE_VALUE_BYTES: u64 = 20_000;
+const CHANNELS: u64 = 10;
 
 pub(super) fn measure(bench: &Bench) -> Result<()> {
-    let keys = bench.count(20_000);
-    let key = format!("<same:{keys}>");
-    let mut cache = vec![format!("GET c:{key}"); 9];
-    cache.push(format!("SET c:{key} <text:100> EX 600"));
-    let cache = LoadSpec::new(WireProtocol::Redis, &cache)?;
+    let keys = bench.scaled(1_000_000);
+    measure_fast_syncs(bench, keys)?;
+    measure_slow_syncs(bench, keys)
+}
+
+fn measure_fast_syncs(bench: &Bench, keys: u64) -> Result<()> {
+    let comparison = Comparison::start(bench, &[])?;
+    comparison.table();
+
+    let strings = comparison.store_strings(keys)?;
+    let cache = cache_traffic(keys)?;
+    comparison.row("90% GET, 10% SET", &strings, &cache)?;
     // Clients for Node.js, .NET and Java send all concurrent operations over one connection.
-    let shared = cache.clone().connections(1).pipeline(64);
-    let counter = LoadSpec::redis(format!("MULTI; INCR n:{key}; EXPIRE n:{key} 60; EXEC"))?;
-    let publish = LoadSpec::redis("PUBLISH news:<any:10> <text:100>")?;
-    let expire = format!("EXPIRE large:<any:{}> 600", keys / KEYS_PER_LARGE_VALUE);
-    let compare = |servers: &[BenchServer; 2], name: &str, load: LoadSpec| {
-        bench.compare_and_print(name, servers.iter().map(|server| server.contender(load.clone())))
-    };
+    let shared = cache.connections(1).pipeline(64);
+    comparison.row("90% GET, 10% SET, one shared connection", &strings, &shared)?;
 
-    let fast = start(bench, keys, &[])?;
-    let [_, BenchServer { name: peer, .. }] = &fast;
-    report::table(&format!("Workload | kvstore | {peer} | kvstore ÷ {peer}"));
-    compare(&fast, "90% GET, 10% SET", cache.clone())?;
-    compare(&fast, "90% GET, 10% SET, one shared connection", shared)?;
-    compare(&fast, "INCR and EXPIRE in MULTI", counter)?;
-    compare(&fast, "PUBLISH", publish.clone())?;
-    compare(&fast, "ZADD to one large set", LoadSpec::redis(format!("ZADD scores{NEW_MEMBER}"))?)?;
-    compare(&fast, "EXPIRE of a 20 KB value", LoadSpec::redis(expire)?)?;
-    drop(fast);
+    comparison.prepare("MSET", &format!("n:<each:{keys}> 0"), keys)?;
+    let counter = format!("n:<same:{keys}>");
+    let count = LoadSpec::redis(format!("MULTI; INCR {counter}; EXPIRE {counter} 600; EXEC"))?;
+    comparison.row("INCR and EXPIRE in MULTI", &report::counted(keys, "counters"), &count)?;
 
-    let slow = start(bench, keys, &[("LD_PRELOAD", &compile_slow_sync(bench)?)])?;
-    for server in &slow {
+    comparison.row("PUBLISH", &report::counted(CHANNELS, "channels"), &publish()?)?;
+
+    let large = bench.count(1_000);
+    for server in &comparison.servers {
+        server.repeat(&format!("SET large:<each:{large}> <text:{LARGE_VALUE_BYTES}>"), large)?;
+    }
+    let expire = LoadSpec::redis(format!("EXPIRE large:<any:{large}> 600"))?;
+    comparison.row("EXPIRE of a large value", &report::values(large, LARGE_VALUE_BYTES), &expire)
+}
+
+fn measure_slow_syncs(bench: &Bench, keys: u64) -> Result<()> {
+    let comparison = Comparison::start(bench, &[("LD_PRELOAD", &compile_slow_sync(bench)?)])?;
+    for server in &comparison.servers {
         let mut write = LoadSpec::redis("INCR probe")?.connections(1);
         let fastest = server.run(&mut write, RunLimit::Count(10))?.latencies_us.min();
         ensure!(fastest >= SYNC_DELAY_US, "{} does not wait for the delayed sync", server.name);
     }
-    compare(&slow, "Slow syncs: 90% GET, 10% SET", cache)?;
-    compare(&slow, "Slow syncs: PUBLISH", publish)
+
+    comparison.table();
+    let strings = comparison.store_strings(keys)?;
+    comparison.row("Slow syncs: 90% GET, 10% SET", &strings, &cache_traffic(keys)?)?;
+    comparison.row("Slow syncs: PUBLISH", &report::counted(CHANNELS, "channels"), &publish()?)
 }
 
-fn start(bench: &Bench, keys: u64, environment: ServerVariables) -> Result<[BenchServer; 2]> {
-    let servers = [kvstore::single(bench, environment)?, peers::valkey(bench, environment)?];
-    let few = keys / KEYS_PER_LARGE_VALUE;
-    for server in &servers {
-        server.repeat(&format!("SET c:<each:{keys}> <text:100>"), keys)?;
-        server.repeat(&format!("ZADD scores{}", NEW_MEMBER.repeat(10)), keys / 2)?;
-        server.repeat(&format!("SET large:<each:{few}> <text:20000>"), few)?;
-    }
-    Ok(servers)
+fn cache_traffic(keys: u64) -> Result<LoadSpec> {
+    let key = format!("key:<any:{keys}:12>");
+    let mut commands = vec![format!("GET {key}"); 9];
+    commands.push(format!("SET {key} <text:{VALUE_BYTES}> EX 600"));
+    LoadSpec::new(WireProtocol::Redis, &commands)
+}
+
+fn publish() -> Result<LoadSpec> {
+    LoadSpec::redis(format!("PUBLISH news:<any:{CHANNELS}> <text:100>"))
 }
 
 /// Returns the path of a library that delays each sync of the process that preloads it.

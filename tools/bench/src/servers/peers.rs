@@ -36,7 +36,11 @@ pub(crate) fn valkey(bench: &Bench, environment: ServerVariables) -> Result<Benc
 }
 
 /// Starts Kvrocks. In a cgroup, it gets a block cache that fits the memory limit.
-pub(crate) fn kvrocks(bench: &Bench, cgroup: Option<&Cgroup>) -> Result<Option<BenchServer>> {
+pub(crate) fn kvrocks(
+    bench: &Bench,
+    cgroup: Option<&Cgroup>,
+    environment: ServerVariables,
+) -> Result<Option<BenchServer>> {
     let Some(path) = report::optional("Kvrocks", locate("kvrocks")) else { return Ok(None) };
     let mut command = match cgroup.map(Cgroup::wrapper) {
         Some([shell, arguments @ ..]) => {
@@ -47,6 +51,7 @@ pub(crate) fn kvrocks(bench: &Bench, cgroup: Option<&Cgroup>) -> Result<Option<B
         None => command("kvrocks")?,
     };
 
+    command.envs(environment.iter().copied());
     command.args(["--rocksdb.write_options.sync", "yes"]);
     start_like_redis(bench, "Kvrocks", command).map(Some)
 }
