@@ -183,6 +183,7 @@ fn remove_restored_files(root: &Path, created_root: bool) {
     let database_removed = remove_busy_dir(&root.join(FIRST_DATABASE)).is_ok();
     let _ = fs::remove_file(root.join("CURRENT"));
     let _ = fs::remove_file(root.join(mark::FILE));
+    gitignore::remove(root);
 
     if !database_removed {
         return;

@@ -49,7 +49,10 @@ fn restored_store_has_a_new_identity_and_records_its_origin() {
     };
     assert_ne!(id(&old), id(&new));
     assert!(new.contains(&format!("restored from {} at revision 12\n", id(&old))), "{new}");
-    assert_eq!(file_names(&data), ["CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]);
+    assert_eq!(
+        file_names(&data),
+        [".gitignore", "CURRENT", "IDENTITY", "LOCK", "MARK", "db-000001"]
+    );
     // Both stores can run at the same time and change independently.
     let other = ServerProcess::start(&data, &[]);
     expect_exit(&other.client(&["put", "k", "of the other"], b""), 0);
