@@ -4,6 +4,7 @@ use http::{HeaderName, HeaderValue};
 use kvstore_service::{
     RedisFailure, Rejection, RejectionClass, RejectionReason, ServiceError, StoreError,
 };
+use kvstore_types::limits::PAGE_BYTES_MAX;
 
 use super::{ApiProblem, ProblemKind, ValidationErrors, sentence};
 
@@ -146,6 +147,14 @@ pub(super) fn from_rejection(rejection: Rejection) -> ApiProblem {
 fn from_store(error: StoreError) -> ApiProblem {
     match error {
         StoreError::Rejected(_) | StoreError::Unknown(_) => ServiceError::from(error).into(),
+        // More memory does not raise the size limit of a response.
+        StoreError::TooLarge { limit } if limit == PAGE_BYTES_MAX as u64 => ApiProblem::new(
+            ProblemKind::TooLarge,
+            format!(
+                "The requested values exceed {limit} bytes, which is the limit of one response. \
+                 Request fewer keys at a time."
+            ),
+        ),
         StoreError::TooLarge { limit } => ApiProblem::new(
             ProblemKind::TooLarge,
             format!(

@@ -76,3 +76,18 @@ async fn read_without_a_snapshot_has_the_same_results_and_limits() {
     }
     server.post_json(&format!("{READ}?snapshot=no"), "{}").await.problem(400, "bad-query");
 }
+
+#[tokio::test]
+async fn fixed_size_limit_is_not_blamed_on_the_memory_budget() {
+    let server = ApiTestServer::start().await;
+    server.put("/kv-store/v1/kv/large/", &"v".repeat(20_000)).await;
+    let body = json!({ "keys": vec!["large"; 1_000] }).to_string();
+
+    for snapshot in [true, false] {
+        let response = server.post_json(&format!("{READ}?snapshot={snapshot}"), &body).await;
+
+        let text = response.text();
+        assert_eq!(response.status, 413);
+        assert!(text.contains("16777216 bytes") && !text.contains("--memory-mb"), "{text}");
+    }
+}
