@@ -60,8 +60,8 @@ const Made = ({ made: { name, token }, close }) => html`<form method="dialog" on
 const Token = ({ token, revoke }) => html`<tr>
   <th scope="row">${token.name}</th>
   <td><${Grants} grants=${token.grants} />${token.requests_per_second && html`<span class="quiet">${token.requests_per_second} requests/s</span>`}</td>
-  <td data-label="Made" title=${exact(token.created_at)}>${ago(token.created_at)}</td>
-  <td data-label="Ends" title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${shortDuration(timeLeft(token.expires_at))}` : "never"}</td>
+  <td data-label="Created" title=${exact(token.created_at)}>${ago(token.created_at)}</td>
+  <td data-label="Expires" title=${token.expires_at && exact(token.expires_at)}>${token.expires_at ? `in ${shortDuration(timeLeft(token.expires_at))}` : "never"}</td>
   <td><button type="button" class="danger" aria-label=${`Revoke ${token.name}`} onClick=${revoke}>Revoke</button></td>
 </tr>`;
 
@@ -93,9 +93,9 @@ export function Tokens() {
     <h1>Tokens</h1>
     ${wrong && html`<p class="bad" role="alert">${wrong}</p>`}
     ${tokens && html`
-      <p class="quiet">These tokens are in addition to the server's root token, which has all permissions except reserve.</p>
+      <p class="quiet">These tokens are in addition to the server's root token, which has all permissions except <code>reserve</code>.</p>
       ${tokens.length > 0 && html`<table class="stacks">
-        <thead><tr><th scope="col">Name</th><th scope="col">May</th><th scope="col">Made</th><th scope="col">Ends</th><td></td></tr></thead>
+        <thead><tr><th scope="col">Name</th><th scope="col">Permissions</th><th scope="col">Created</th><th scope="col">Expires</th><td></td></tr></thead>
         <tbody id="tokens">${tokens.map((token) => html`<${Token} key=${token.name} token=${token} revoke=${() => revoke(token.name)} />`)}</tbody>
       </table>`}
       <p><button type="button" class="filled" id="create-token" onClick=${create}>New token</button></p>`}

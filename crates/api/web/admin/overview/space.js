@@ -35,7 +35,7 @@ export function Space() {
   return html`
     <${Panel} id="space" title="Space by folder" aside=${controls} error=${error}>
       <${Table} columns=${{ Folder: "subject", Share: "share optional", Size: "figure", Keys: "figure", "No TTL": "figure" }} rows=${rows} empty=${empty} />
-      ${usage.keys > 0 && html`<p class="note">Sizes include key names and are measured before compression, so their total differs from the size on disk.</p>`}
+      ${usage.keys > 0 && html`<p class="note">Sizes include key names and are measured before compression. The size on disk also includes the log and reserved space.</p>`}
     <//>
     <div class="panels">
       <${Queues} folder=${prefix} longest=${usage.longest} active=${usage.active} scope=${scope} isScanning=${isRunning} />
