@@ -82,7 +82,11 @@ fn planned_stop_rejects_the_writes_that_wait_for_a_lock() {
         wire.send(&encode(&[split_command(command)])).expect("an open connection");
         wire
     });
-    eventually("the writes wait", || !observer.query("CLIENT LIST").contains("cmd=NULL"));
+    // A connection that the server has not accepted yet is missing from the list.
+    eventually("the writes wait", || {
+        let clients = observer.query("CLIENT LIST");
+        ["cmd=set", "cmd=incr", "cmd=rpush"].iter().all(|command| clients.contains(command))
+    });
     server.signal(Signal::TERM);
 
     for mut wire in waiting {
