@@ -30,7 +30,7 @@ def test_redis_databases_start_empty(attempt):
     assert redis.from_url(os.environ["REDIS_URL"] + "/3").rpush("list", "a") == 1
 
 def test_failure():
-    pytest.fail(f"failed beside {sorted(os.listdir(os.environ['TMPDIR']))}")
+    pytest.fail(f"failed with {sorted(os.listdir(os.environ['TMPDIR']))}")
 "#;
 
 /// A test that uses the Redis port, and one that fails with the contents of `TMPDIR`.
@@ -47,7 +47,7 @@ describe("Redis databases start empty", () => {
   }
 });
 
-test("failure", () => assert.fail(`failed beside ${readdirSync(process.env.TMPDIR)}`));
+test("failure", () => assert.fail(`failed with ${readdirSync(process.env.TMPDIR)}`));
 "#;
 
 fn guide() -> Vec<FencedCodeBlock> {
@@ -181,7 +181,7 @@ fn pytest_examples_pass_and_a_failure_leaves_nothing_behind() {
     project.write("test_more.py", MORE_PYTHON_TESTS);
     for command in [PYTEST, "pytest -n 2"] {
         let output = project.run(command, 1);
-        assert_contains(&output, &["= 1 failed, 5 passed in", "failed beside ['kvstore-"]);
+        assert_contains(&output, &["= 1 failed, 5 passed in", "failed with ['kvstore-"]);
     }
 }
 
@@ -193,7 +193,7 @@ fn node_examples_pass_and_a_failure_leaves_nothing_behind() {
     project.write("more.test.mjs", MORE_NODE_TESTS);
     project.write("broken.test.mjs", "throw new Error('this file does not load');");
     let output = project.run(&format!("{} --test-concurrency=3", node_test_with_tap()), 1);
-    assert_contains(&output, &["\n# pass 4\n", "\n# fail 2\n", "failed beside kvstore-"]);
+    assert_contains(&output, &["\n# pass 4\n", "\n# fail 2\n", "failed with kvstore-"]);
 }
 
 #[test]
