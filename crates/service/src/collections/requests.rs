@@ -9,12 +9,14 @@
 use std::sync::Arc;
 
 use kvstore_storage::{ForwardTopic, RejectionReason};
-use kvstore_types::{CollectionKind, Consistency, Expiry, Key, Projection};
+use kvstore_types::{CollectionKind, Consistency, Expiry, Key, Projection, Ttl};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     append::AppendStep,
+    append_elements::split_elements,
     append_request::{AppendElements, AppendExtras, AppendOutcome},
+    element::Element,
     elements::read_page,
     elements_page::{ElementsOutcome, ElementsQuery},
     forwarded_appends::{CollectionRequest, encode},
@@ -69,6 +71,7 @@ impl Session<'_> {
         if let Expiry::Set(ttl) = append.expiry {
             self.check_ttl(ttl, None)?;
         }
+        self.check_field_deadlines(&append)?;
 
         // A forwarded request does not include its caller, so the variant tells the leader about
         // the `reserve` permission. Consumer groups have their own variant so that an older leader,
@@ -112,6 +115,25 @@ impl Session<'_> {
 
         // No leader has taken the request, so this node has to run it.
         Ok(self.run_locally(key, request, None).await?.ok_or(RejectionReason::NoLeader)?)
+    }
+
+    /// Checks the deadlines of an append's fields like the TTL of a key. The append itself reports
+    /// elements that are invalid.
+    fn check_field_deadlines(&self, append: &AppendElements) -> Result<(), ServiceError> {
+        // Only a store clock that is ahead makes it necessary to decode the elements twice.
+        if append.kind != CollectionKind::Hash || self.passed_only_in_store().is_none() {
+            return Ok(());
+        }
+
+        let json_fields = split_elements(&append.elements).unwrap_or_default();
+        let fields = json_fields
+            .into_iter()
+            .filter_map(|json| Element::from_request(append.kind, json.get()).ok())
+            .chain(append.extras.attached.clone());
+        for deadline in fields.filter_map(|field| field.deadline()) {
+            self.check_ttl(Some(Ttl::until(deadline.as_timestamp())), None)?;
+        }
+        Ok(())
     }
 }
 

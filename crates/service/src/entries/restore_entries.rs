@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use kvstore_types::{Header, KeyRange, RestoreBatch, RestoreItem, RestoreOutcome};
+use kvstore_types::{Header, KeyRange, RestoreBatch, RestoreItem, RestoreOutcome, Ttl};
 
 use crate::{LongName, Permission, ServiceError, Session, collections::name_record_key};
 
@@ -13,7 +13,8 @@ impl Session<'_> {
     /// space for one more item for each name.
     ///
     /// # Errors
-    /// Fails if a value exceeds the limit or the store fails.
+    /// Fails if a value exceeds the limit, an entry has expired only on a store clock that is
+    /// ahead, or the store fails.
     pub async fn restore(
         &self,
         mut batch: RestoreBatch,
@@ -25,6 +26,7 @@ impl Session<'_> {
         for (index, item) in batch.items().iter().enumerate() {
             self.caller.check_key(Permission::Write, &item.key)?;
             self.check_value(&item.value, Some(index))?;
+            self.check_ttl(item.header.expires_at.map(Ttl::until), Some(index))?;
         }
 
         tracing::info!(by = self.caller.name(), entries = batch.items().len(), "restoring entries");

@@ -1,8 +1,10 @@
 //! Checks the values and TTLs that clients write, and the size of their reads, against the
 //! service's limits. `item` is the index of a batch item, which an error reports.
 
+use std::ops::RangeInclusive;
+
 use kvstore_storage::{RejectionReason, StoreError, limits::CLOCK_TOLERANCE_MICROS};
-use kvstore_types::{CollectionKind, Consistency, Key, Projection, Ttl, Value};
+use kvstore_types::{CollectionKind, Consistency, Key, Projection, Timestamp, Ttl, Value};
 
 use super::Service;
 use crate::{ServiceError, collections::check_inline_head};
@@ -52,19 +54,23 @@ impl Service {
     /// Fails if the TTL is a deadline that has passed on the store clock but not on the system clock.
     pub fn check_ttl(&self, ttl: Option<Ttl>, item: Option<usize>) -> Result<(), ServiceError> {
         let Some(deadline) = ttl.and_then(Ttl::deadline) else { return Ok(()) };
+        let Some(passed) = self.passed_only_in_store() else { return Ok(()) };
+        if !passed.contains(&deadline) {
+            return Ok(());
+        }
 
+        let ahead_micros = passed.end().as_micros().saturating_sub(passed.start().as_micros());
+        Err(ServiceError::ExpiryPassed { ahead_seconds: ahead_micros / 1_000_000, item })
+    }
+
+    /// Returns the times that have passed only on the store clock, if that clock is clearly ahead
+    /// of the system clock.
+    pub(crate) fn passed_only_in_store(&self) -> Option<RangeInclusive<Timestamp>> {
         let system_time = self.now();
         let store_time = self.store_clock();
-        let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
 
-        let has_passed_only_in_store = system_time < deadline && deadline <= store_time;
-        if ahead_micros > CLOCK_TOLERANCE_MICROS && has_passed_only_in_store {
-            return Err(ServiceError::ExpiryPassed {
-                ahead_seconds: ahead_micros / 1_000_000,
-                item,
-            });
-        }
-        Ok(())
+        let ahead_micros = store_time.as_micros().saturating_sub(system_time.as_micros());
+        (ahead_micros > CLOCK_TOLERANCE_MICROS).then_some(system_time.next()..=store_time)
     }
 
     /// Replaces "out of memory" with a permanent error if the values of these keys would not fit
