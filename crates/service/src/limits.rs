@@ -158,10 +158,19 @@ pub(crate) const RECLAIM_BUSY_INTERVALS_MAX: u32 = 10;
 /// Each search repeats this much of the previous one, because a reminder is committed a little
 /// later than it is written.
 pub(crate) const RECLAIM_OVERLAP_MS: u64 = 2_000;
-/// The maximum number of reminders in one listing.
-pub(crate) const REMINDERS_PER_PAGE: usize = 1_000;
-/// The maximum number of hashes whose expired fields are removed concurrently.
-pub(crate) const RECLAIMED_HASHES_MAX: usize = 128;
+/// The number of reminders that are handled at once on a node whose clients set few deadlines.
+pub(crate) const REMINDERS_PER_PAGE_MIN: usize = 1_024;
+/// That number grows by this much for each deadline that was set during the previous page.
+pub(crate) const REMINDERS_PER_DEADLINE: usize = 2;
+/// With more reminders at once, their reads could fill a store's read queue.
+pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 4_096;
+/// The number of reminders that one task handles. Their transactions fit into one bundle.
+pub(crate) const REMINDERS_PER_TASK: usize = COMBINED_STEPS_MAX;
+/// The memory that is reserved for the transaction of a reminder. It covers an inline head of the
+/// usual size, and a larger head has a reservation of its own.
+pub(crate) const RECLAIM_MEMORY_BYTES: u64 = INLINE_HEAD_BYTES_DEFAULT as u64;
+/// The number of expired fields that the paged hashes of one page of reminders share.
+pub(crate) const RECLAIMED_FIELDS_PER_PAGE_MAX: u64 = 128_000;
 /// The maximum number of expired fields that one transaction removes from a hash that stays.
 pub(crate) const RECLAIMED_FIELDS_MAX: u64 = 1_000;
 /// A reminder is due after at most this time, and is then renewed if its hash still needs it.

@@ -11,8 +11,8 @@ use kvstore_types::{
 };
 
 use crate::{
-    ClusterNode, Maintenance, SpaceClass, StoreCapabilities, StoreSnapshot, StoreStatus,
-    budget::ReservedRead, error::StoreError,
+    ClusterNode, Maintenance, SkippedTime, SpaceClass, StoreCapabilities, StoreSnapshot,
+    StoreStatus, budget::ReservedRead, error::StoreError,
 };
 
 /// The error for change feed requests to a store that keeps no log.
@@ -94,7 +94,8 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Returns the store clock, which determines expiry, or an estimate if another machine
-    /// maintains it. Returns `None` if the clock has not been read yet.
+    /// maintains it. Returns `None` if the clock has not been read yet. This time may be wrong, so
+    /// only a [`ConfirmedTime`](crate::ConfirmedTime) decides what is deleted.
     fn time(&self) -> Option<Timestamp> {
         None
     }
@@ -178,10 +179,11 @@ pub trait Store: Send + Sync + 'static {
         self.read(key, projection, Consistency::Linearizable).await
     }
 
-    /// Returns whether expired entries could become visible again because the clock may be wrong.
-    /// This is cheap.
-    fn may_revive_entries(&self) -> bool {
-        false
+    /// Returns the time that the store clock has jumped over, for as long as the clock could still
+    /// move back and make expired entries visible again. A store reports this before its clock
+    /// jumps, and until after it has moved back. This is cheap.
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        None
     }
 
     /// Returns the revision up to which a stale read on this node reflects all changes.

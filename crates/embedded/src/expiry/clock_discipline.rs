@@ -19,7 +19,7 @@ mod startup;
 
 use std::sync::Arc;
 
-use kvstore_storage::{Clock, Position};
+use kvstore_storage::{Clock, Position, SkippedTime};
 use kvstore_types::Timestamp;
 
 use self::{
@@ -129,16 +129,14 @@ impl ClockDiscipline {
                 // An ongoing probation keeps its confirmed time. A new probation starts from the
                 // store's time before the jump.
                 let confirmed = self.confirmed(self.clock.now().max(last.stamp));
+                let skipped = SkippedTime { after: confirmed, until: to };
                 next.probation =
-                    Some(ClockProbation::start(confirmed, last.revision, self.is_on_probation()));
+                    Some(ClockProbation::start(skipped, last.revision, self.is_on_probation()));
                 next.last_checked = to;
             }
             ClockStep::Trust => next.probation = None,
             ClockStep::Rewind(to) => {
-                // Probation continues if the corrected time is still far ahead of the confirmed
-                // time.
-                next.probation =
-                    self.probation.filter(|probation| is_far_ahead(to, probation.confirmed));
+                next.probation = self.probation.and_then(|probation| probation.after_rewind(to));
                 next.latest = self.latest.max(last.stamp);
                 next.last_checked = to;
             }
@@ -153,6 +151,10 @@ impl ClockDiscipline {
             Some(probation) => probation.confirmed.min(now),
             None => now,
         }
+    }
+
+    pub(crate) fn skipped_time(&self) -> Option<SkippedTime> {
+        self.probation.map(|probation| probation.skipped_time())
     }
 
     /// Returns whether an expired entry may be deleted. The entry must be kept if its expiry

@@ -15,13 +15,11 @@
 //! *probation*, during which the jump may still turn out to be wrong. `Trust` ends the probation,
 //! and `Rewind` moves the store clock back.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
+use std::sync::Arc;
 
-use kvstore_storage::{Clock, EngineError};
+use kvstore_storage::{Clock, EngineError, SkippedTime};
 use kvstore_types::Timestamp;
+use parking_lot::RwLock;
 
 use crate::{
     engine::{Engine, WriteAvailability},
@@ -36,7 +34,7 @@ pub struct StoreClock {
     clock: Arc<dyn Clock>,
     time: FreezableTime,
     /// Set while the system clock is on probation (see `clock_discipline.rs`).
-    may_rewind: AtomicBool,
+    skipped: RwLock<Option<SkippedTime>>,
 }
 
 impl StoreClock {
@@ -63,13 +61,13 @@ impl StoreClock {
             }
         }
 
-        let may_rewind = discipline.is_on_probation().into();
-        Ok((Self { may_rewind, ..Self::new(clock, stamp) }, discipline))
+        let skipped = RwLock::new(discipline.skipped_time());
+        Ok((Self { skipped, ..Self::new(clock, stamp) }, discipline))
     }
 
     /// Creates a clock that continues after the last assigned timestamp.
     pub fn new(clock: Arc<dyn Clock>, last: Timestamp) -> Self {
-        Self { clock, time: FreezableTime::new(last.next()), may_rewind: false.into() }
+        Self { clock, time: FreezableTime::new(last.next()), skipped: RwLock::new(None) }
     }
 
     /// Returns the time at which a read evaluates expiry.
@@ -105,21 +103,14 @@ impl StoreClock {
         self.clock.now()
     }
 
-    /// Returns whether the clock could still move back, which would make expired entries visible
-    /// again.
-    pub(crate) fn may_rewind(&self) -> bool {
-        self.may_rewind.load(Ordering::Acquire)
+    /// Returns the time that the clock has jumped over, if it could still move back.
+    pub(crate) fn skipped_time(&self) -> Option<SkippedTime> {
+        *self.skipped.read()
     }
 
-    /// Returns the current time unless the clock could move back from it.
-    pub(crate) fn confirmed_time(&self) -> Option<Timestamp> {
-        if self.may_rewind() {
-            return None;
-        }
-        let now = self.now();
-
-        // A probation can end or begin while the clock is being read.
-        if self.may_rewind() { None } else { Some(now) }
+    /// Publishes the skipped time of `discipline`, which shrinks as real time passes.
+    pub(crate) fn update_skipped_time(&self, discipline: &ClockDiscipline) {
+        *self.skipped.write() = discipline.skipped_time();
     }
 
     /// Returns how far the underlying clock is ahead of the system clock.
@@ -145,11 +136,11 @@ impl StoreClock {
             }
         };
 
-        // Set the flag before the time changes, and clear it only afterward, so that
-        // `confirmed_time` never returns a time from which the clock could move back.
-        self.may_rewind.fetch_or(next.is_on_probation(), Ordering::AcqRel);
+        // The lock keeps anyone from seeing the new time together with the old skipped time.
+        let mut skipped = self.skipped.write();
         self.resume_after_step(step, now);
-        self.may_rewind.store(next.is_on_probation(), Ordering::Release);
+        *skipped = next.skipped_time();
+        drop(skipped);
 
         step.log(now);
         Ok(next)

@@ -152,7 +152,9 @@ impl<E: Engine> SweeperThread<E> {
     /// Corrects the store clock and persists the clock state for the next startup.
     fn adjust_clock(&mut self) -> Result<(), StoreClosed> {
         let Some(discipline) = &mut self.discipline else { return Ok(()) };
-        let Some(step) = discipline.check() else { return Ok(()) };
+        let step = discipline.check();
+        self.time.update_skipped_time(discipline);
+        let Some(step) = step else { return Ok(()) };
 
         let discipline = discipline.clone();
         let engine = self.engine.upgrade().ok_or(StoreClosed)?;

@@ -15,8 +15,8 @@ use std::{sync::Arc, time::Duration};
 use async_trait::async_trait;
 use kvstore_storage::{
     ArchiveRole, ArchiveSource, Checkpoint, Clock, CompactionReporter, Maintenance, NO_CHANGE_FEED,
-    RejectionReason, ReservedRead, SpaceClass, StartedRead, Store, StoreCapabilities, StoreError,
-    StoreSnapshot, StoreState, StoreStatus,
+    RejectionReason, ReservedRead, SkippedTime, SpaceClass, StartedRead, Store, StoreCapabilities,
+    StoreError, StoreSnapshot, StoreState, StoreStatus,
 };
 use kvstore_types::{
     Consistency, Entry, FeedCursor, FeedPage, FeedQuery, Key, Outcome, Page, Projection,
@@ -173,12 +173,16 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         projection: Projection,
     ) -> Result<Option<Entry>, StoreError> {
         // While the clock could still move back, read at time zero, at which no entry has expired.
-        let time = self.writer.time.confirmed_time().unwrap_or(Timestamp::ZERO);
+        let confirmed = <dyn Store>::confirmed_time(self);
+        let time = match confirmed.skipped() {
+            Some(_) => Timestamp::ZERO,
+            None => confirmed.all_passed_until(),
+        };
         self.reads.read(key, projection, time).await
     }
 
-    fn may_revive_entries(&self) -> bool {
-        self.writer.time.may_rewind()
+    fn skipped_time(&self) -> Option<SkippedTime> {
+        self.writer.time.skipped_time()
     }
 
     fn applied_revision(&self) -> Revision {

@@ -107,7 +107,14 @@ impl Session<'_> {
         document: &mut AccessDocument,
         record: &TokenRecord,
     ) -> Result<(), ServiceError> {
-        document.tokens.retain(|existing| existing.is_valid_at(self.now()));
+        // A token that only looks expired on a wrong clock stays, unless the new one replaces it.
+        let confirmed = self.store.confirmed_time();
+        document.tokens.retain(|existing| {
+            let has_expired_for_good =
+                existing.expires_at().is_some_and(|expiry| confirmed.has_passed(expiry));
+            let is_replaced = existing.name == record.name;
+            existing.is_valid_at(self.now()) || !(has_expired_for_good || is_replaced)
+        });
 
         if document.tokens.iter().any(|existing| existing.name == record.name) {
             return Err(ServiceError::TokenConflict(

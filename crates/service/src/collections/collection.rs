@@ -17,7 +17,6 @@ use super::{
     paged::PagedElements,
     part_keys::TreeId,
     reminder_state::ReminderState,
-    reminders::write_reminder,
 };
 use crate::{Permission, ServiceError, TransactionValue, TransactionView, ViewError};
 
@@ -67,14 +66,16 @@ impl Collection {
     ) -> Result<Self, ViewError> {
         view.caller().check_key(Permission::Write, &key)?;
         let collection = Self::open(view, key, kind)?;
+        if !collection.has_only_expired_fields(view)? {
+            return Ok(collection);
+        }
 
-        // A hash whose fields have all expired counts as missing. Its key is deleted, so that a new
-        // field does not inherit the key's TTL.
-        if collection.has_only_expired_fields(view)? {
+        // The hash counts as missing, so a new field must not inherit the key's TTL.
+        if collection.has_only_deletable_fields(view)? {
             view.delete(&collection.key)?;
             return Ok(Self::empty_with_field_ttls(collection.key, None));
         }
-        Ok(collection)
+        Ok(Self { ttl: None, ..collection })
     }
 
     /// Starts a collection that replaces the key's value when it is saved.
@@ -127,7 +128,7 @@ impl Collection {
     /// must store the same head under that key.
     pub fn transfer_to(&self, view: &mut TransactionView, to: &Key) -> Result<(), ViewError> {
         if let ReminderState::Written(time) = self.head.reminder {
-            write_reminder(view, to, time)?;
+            self.write_reminders(view, to, time)?;
         }
         self.head.trees().try_for_each(|tree| set_owner(view, tree, to))
     }

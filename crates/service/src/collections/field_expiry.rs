@@ -9,12 +9,16 @@
 //! in insertion order   | in the order of their deadlines, from `FIRST_EXPIRING_KEY` on
 //! ```
 //!
+//! An expired field is *retained* if its deadline has passed only in a jump of the clock that may be
+//! wrong ([`ConfirmedTime`]). It is hidden like the others, but only a client may delete it.
+//!
 //! A write that still saw a field can commit after the field's deadline, and can extend its TTL. If
 //! a read had reported the field as expired in between, the field would seem to come back. An
 //! operation that reports an expiry without changing the hash therefore calls `confirm_expiry`.
 
 use std::ops::Range;
 
+use kvstore_storage::ConfirmedTime;
 use kvstore_types::Timestamp;
 
 use super::{
@@ -40,12 +44,53 @@ impl Collection {
 
     /// Returns the ranks of the expired fields. All other ranks are those of existing fields.
     pub fn expired_ranks(&self, view: &mut TransactionView) -> Result<Range<u64>, ViewError> {
-        let expired = self.ranks_to_reclaim(view)?;
+        let expired = self.ranks_until(view, view.now())?;
         if !expired.is_empty() {
             let last_expired = self.cell_at(view, expired.end - 1)?;
             self.confirm_expiry(view, last_expired.sort_key())?;
         }
         Ok(expired)
+    }
+
+    /// Returns the ranks of the expired fields that may be deleted, before and after the retained
+    /// ones. The deletion makes earlier writes conflict, so `confirm_expiry` is not needed.
+    pub(super) fn deletable_ranks(
+        &self,
+        view: &mut TransactionView,
+        confirmed: ConfirmedTime,
+    ) -> Result<[Range<u64>; 2], ViewError> {
+        let expired = self.ranks_until(view, confirmed.none_passed_after())?;
+        let Some(skipped) = confirmed.skipped() else { return Ok([expired, 0..0]) };
+
+        let mut rank_after = |time| -> Result<u64, ViewError> {
+            let rank = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
+            Ok(rank.clamp(expired.start, expired.end))
+        };
+        let retained = rank_after(skipped.after)?..rank_after(skipped.until)?;
+        Ok([expired.start..retained.start, retained.end..expired.end])
+    }
+
+    /// Returns whether this hash counts as missing, because all of its fields have expired.
+    #[inline]
+    pub(super) fn has_only_expired_fields(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        Ok(self.uses_field_ttls() && self.ranks_until(view, view.now())? == (0..self.len()))
+    }
+
+    /// Returns whether this hash may be deleted, because all of its fields have expired for good.
+    #[inline]
+    pub(super) fn has_only_deletable_fields(
+        &self,
+        view: &mut TransactionView,
+    ) -> Result<bool, ViewError> {
+        if !self.has_only_expired_fields(view)? {
+            return Ok(false);
+        }
+
+        let deletable = self.deletable_ranks(view, view.confirmed_time())?;
+        Ok(rank_count(&deletable) == self.len())
     }
 
     /// Returns when the next of the existing fields expires.
@@ -56,27 +101,21 @@ impl Collection {
         if !self.uses_field_ttls() {
             return Ok(None);
         }
-
-        let rank = self.rank_of(view, FieldDeadline::at(view.now()).end_sort_key())?;
-        if rank >= self.len() {
-            return Ok(None);
-        }
-        let deadline = FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key());
-        Ok(deadline.map(FieldDeadline::as_timestamp))
+        Ok(self.first_deadline_after(view, view.now())?.map(FieldDeadline::as_timestamp))
     }
 
-    /// Like [`Self::expired_ranks`], for a caller that writes the hash if any field has expired.
-    /// That write already makes earlier writes conflict, so `confirm_expiry` is not needed.
-    pub(super) fn ranks_to_reclaim(
+    /// Returns the ranks of the fields whose deadlines are not after `time`.
+    fn ranks_until(
         &self,
         view: &mut TransactionView,
+        time: Timestamp,
     ) -> Result<Range<u64>, ViewError> {
-        if !self.head.reminder.may_have_expired_fields(view.now()) {
+        if !self.head.reminder.may_have_expired_fields(time) {
             return Ok(0..0);
         }
 
         let start = self.rank_of(view, FIRST_EXPIRING_KEY)?;
-        let end = self.rank_of(view, FieldDeadline::at(view.now()).end_sort_key())?;
+        let end = self.rank_of(view, FieldDeadline::at(time).end_sort_key())?;
         if start > end || end > self.len() {
             return Err(view.inconsistent_parts(&self.key));
         }
@@ -122,7 +161,9 @@ impl Collection {
 
         // A write that can still commit has read this head, so its clock is at least the head's
         // `updated_at`. If the deadline had passed by then, that write sees the field as expired.
-        if deadline.has_passed(head.header.updated_at) {
+        // A timestamp that is ahead of the view is from a wrong clock, and proves nothing.
+        let written_at = head.header.updated_at;
+        if deadline.has_passed(written_at) && written_at <= view.now() {
             return Ok(());
         }
         view.fence_earlier_writes(&self.key)
@@ -138,10 +179,30 @@ impl Collection {
         &self,
         view: &mut TransactionView,
     ) -> Result<Option<FieldDeadline>, ViewError> {
-        let rank = self.rank_of(view, FIRST_EXPIRING_KEY)?;
-        if rank == self.len() {
+        self.first_deadline_from(view, FIRST_EXPIRING_KEY)
+    }
+
+    pub(super) fn first_deadline_after(
+        &self,
+        view: &mut TransactionView,
+        time: Timestamp,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        self.first_deadline_from(view, FieldDeadline::at(time).end_sort_key())
+    }
+
+    fn first_deadline_from(
+        &self,
+        view: &mut TransactionView,
+        sort_key: u128,
+    ) -> Result<Option<FieldDeadline>, ViewError> {
+        let rank = self.rank_of(view, sort_key)?;
+        if rank >= self.len() {
             return Ok(None);
         }
         Ok(FieldDeadline::of_sort_key(self.cell_at(view, rank)?.sort_key()))
     }
+}
+
+pub(super) fn rank_count(ranges: &[Range<u64>]) -> u64 {
+    ranges.iter().map(|range| range.end - range.start).sum()
 }

@@ -93,7 +93,7 @@ impl Fixture {
     }
 
     fn reclaim(&self) {
-        self.runtime.block_on(self.service.reclaim_fields(0)).unwrap();
+        self.runtime.block_on(self.service.reclaim_fields(None)).unwrap();
     }
 
     fn count(&self, range: KeyRange) -> usize {
@@ -342,6 +342,31 @@ fn first_report_of_an_expiry_changes_the_revision() {
             };
             assert_eq!([reads_other_field, read, read].map(changes_revision), [false, true, false]);
         }
+    }
+}
+
+/// After the store clock has moved back, a head can have a timestamp that is far in the future.
+#[test]
+fn timestamp_from_a_wrong_clock_does_not_confirm_an_expiry() {
+    let mut fixture = Fixture::new(1_800);
+    fixture.set([name(1)].into_iter(), fixture.after(1_000));
+    fixture.set([name(2)].into_iter(), FieldTtl::Persist);
+    fixture.advance(2_000);
+
+    for (written_ms, needs_fence) in [(500, true), (1_500, false), (DAY_MS, true)] {
+        let read = async {
+            let store = &fixture.service.store;
+            let head = store.read(&key(), Projection::Full, Consistency::Linearizable).await;
+            let mut head = head.unwrap().unwrap();
+            head.header.updated_at = Timestamp::from_micros((START_MS + written_ms) as i64 * 1_000);
+
+            let count = |view: &mut TransactionView| {
+                Collection::open(view, key(), CollectionKind::Hash)?.field_count(view)
+            };
+            fixture.service.read_parts_of(head, count).await.unwrap()
+        };
+        let expected = if needs_fence { None } else { Some(1) };
+        assert_eq!(fixture.runtime.block_on(read), expected, "{written_ms}");
     }
 }
 

@@ -83,6 +83,7 @@ mod pending_entries;
 mod positions;
 mod prefetch;
 mod reclaim;
+mod reclaim_pace;
 mod reclaim_round;
 mod reminder_state;
 mod reminders;

@@ -46,9 +46,9 @@ pub(super) fn patch_hash(
     patch: &Patch,
 ) -> Result<PatchOutcome, ViewError> {
     let hash = Collection::open(view, key, CollectionKind::Hash)?;
-    if hash.has_only_expired_fields(view)? {
+    if hash.has_only_deletable_fields(view)? {
         // A hash whose fields have all expired counts as missing, so that new fields do not inherit
-        // the key's TTL.
+        // the key's TTL. HTTP shows a hash with retained fields, so that one can be patched.
         return Ok(PatchOutcome::Rejected(PatchError::Absent));
     }
 

@@ -21,19 +21,23 @@ use crate::{TransactionView, ViewError, limits::REMINDER_HORIZON_MINUTES};
 
 const MINUTE_MS: u64 = 60_000;
 
-/// Writes a reminder that is due no later than `deadline`, and returns the reminder's key.
+/// Writes a reminder that is due no later than `deadline`, or at once if that has passed for good.
 pub(super) fn write_reminder(
     view: &mut TransactionView,
     key: &Key,
     deadline: FieldDeadline,
-) -> Result<Key, ViewError> {
-    let key_hash = hash(key.as_bytes());
-    let now_ms = FieldDeadline::at(view.now()).as_millis();
-    let due_ms = deadline.as_millis().clamp(now_ms, next_renewal_ms(key_hash, now_ms));
+) -> Result<(), ViewError> {
+    // A deadline from before the end of a jump is scheduled as if the clock had not jumped, so that
+    // its reminder is not late if the clock moves back.
+    let now = match view.confirmed_time().skipped() {
+        Some(skipped) if deadline.has_passed(skipped.until) => skipped.after,
+        _ => view.now(),
+    };
 
-    let reminder = reminder_key(due_ms, key_hash);
-    view.put_part(&reminder, Bytes::copy_from_slice(key.as_bytes()))?;
-    Ok(reminder)
+    let key_hash = hash(key.as_bytes());
+    let now_ms = FieldDeadline::at(now).as_millis();
+    let due_ms = deadline.as_millis().clamp(now_ms, next_renewal_ms(key_hash, now_ms));
+    view.put_part(&reminder_key(due_ms, key_hash), Bytes::copy_from_slice(key.as_bytes()))
 }
 
 /// Returns the latest time at which a new reminder for a key may be due. Without this limit, the

@@ -57,7 +57,7 @@ impl Collection {
         }
 
         if self.uses_field_ttls() {
-            if self.has_only_expired_fields(view)? {
+            if self.has_only_deletable_fields(view)? {
                 return Ok(SavedForm::Nothing);
             }
             self.update_reminder(view)?;

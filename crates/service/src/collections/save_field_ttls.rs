@@ -8,19 +8,15 @@
 //!   is *pending* while that time is far enough in the future for a command to rely on it.
 //! - `Missing`: No reminder is known to cover the earliest deadline. Saving replaces this state.
 
-use super::{collection::Collection, reminder_state::ReminderState, reminders::write_reminder};
+use kvstore_types::Key;
+
+use super::{
+    collection::Collection, field_deadline::FieldDeadline, reminder_state::ReminderState,
+    reminders::write_reminder,
+};
 use crate::{TransactionView, ViewError};
 
 impl Collection {
-    /// Returns whether this is a hash whose fields have all expired but are still stored.
-    #[inline]
-    pub(super) fn has_only_expired_fields(
-        &self,
-        view: &mut TransactionView,
-    ) -> Result<bool, ViewError> {
-        Ok(self.uses_field_ttls() && self.ranks_to_reclaim(view)? == (0..self.len()))
-    }
-
     /// Makes sure that a changed hash has a reminder if it needs one.
     ///
     /// A hash without field TTLs keeps its state until its reminder is due. `HSET` followed by
@@ -40,10 +36,42 @@ impl Collection {
         // background task has not removed the field yet. That reminder therefore still exists.
         let has_due_reminder = self.head.reminder == ReminderState::Written(earliest)
             && earliest.has_passed(view.now());
-        if !has_due_reminder {
-            write_reminder(view, &self.key, earliest)?;
-            self.head.reminder = ReminderState::Written(earliest);
+        if has_due_reminder {
+            return self.write_reminder_after_jump(view, &self.key, earliest);
         }
-        Ok(())
+
+        self.head.reminder = ReminderState::Written(earliest);
+        self.write_reminders(view, &self.key, earliest)
+    }
+
+    /// Writes the reminders that this hash needs under `key`. No field has a deadline before
+    /// `earliest`.
+    pub(super) fn write_reminders(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+        earliest: FieldDeadline,
+    ) -> Result<(), ViewError> {
+        write_reminder(view, key, earliest)?;
+        self.write_reminder_after_jump(view, key, earliest)
+    }
+
+    /// While the clock is on probation, a reminder in the skipped time does not become due. The
+    /// fields that expire after the jump then need a second one.
+    fn write_reminder_after_jump(
+        &self,
+        view: &mut TransactionView,
+        key: &Key,
+        earliest: FieldDeadline,
+    ) -> Result<(), ViewError> {
+        let Some(skipped) = view.confirmed_time().skipped() else { return Ok(()) };
+        if !earliest.has_passed(skipped.until) {
+            return Ok(());
+        }
+
+        match self.first_deadline_after(view, skipped.until)? {
+            Some(deadline) => write_reminder(view, key, deadline),
+            None => Ok(()),
+        }
     }
 }

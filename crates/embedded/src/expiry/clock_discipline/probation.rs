@@ -6,9 +6,10 @@
 //! is corrected to 10:20, the entry is visible again. Otherwise, probation ends at about 16:00 and
 //! the entry is deleted.
 
+use kvstore_storage::SkippedTime;
 use kvstore_types::{Revision, Timestamp};
 
-use super::micros::{MICROS_PER_SECOND, add_micros};
+use super::micros::{MICROS_PER_SECOND, add_micros, is_far_ahead};
 use crate::{engine::ExpiredEntry, limits::CLOCK_PROBATION_SECONDS};
 
 const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND;
@@ -17,6 +18,8 @@ const PROBATION_MICROS: i64 = CLOCK_PROBATION_SECONDS as i64 * MICROS_PER_SECOND
 pub(super) struct ClockProbation {
     /// A lower bound on the real time, which advances without the system clock.
     pub(super) confirmed: Timestamp,
+    /// The time of the store clock after the latest jump or startup.
+    jumped_to: Timestamp,
     /// Microseconds until the system clock is trusted.
     remaining_micros: i64,
     /// The last revision before the latest jump or startup.
@@ -28,11 +31,28 @@ pub(super) struct ClockProbation {
 impl ClockProbation {
     /// Starts the hour after a jump or a startup.
     pub(super) const fn start(
-        confirmed: Timestamp,
+        skipped: SkippedTime,
         revision_before: Revision,
         is_continued: bool,
     ) -> Self {
-        Self { confirmed, remaining_micros: PROBATION_MICROS, revision_before, is_continued }
+        Self {
+            confirmed: skipped.after,
+            jumped_to: skipped.until,
+            remaining_micros: PROBATION_MICROS,
+            revision_before,
+            is_continued,
+        }
+    }
+
+    /// Probation continues if the corrected time is still far ahead of the confirmed time.
+    pub(super) fn after_rewind(self, to: Timestamp) -> Option<Self> {
+        let jumped_to = self.jumped_to.min(to);
+        is_far_ahead(to, self.confirmed).then_some(Self { jumped_to, ..self })
+    }
+
+    /// The skipped time is empty once the confirmed time has reached the end of a short jump.
+    pub(super) fn skipped_time(&self) -> SkippedTime {
+        SkippedTime { after: self.confirmed, until: self.jumped_to.max(self.confirmed) }
     }
 
     /// Accounts for time that has really passed.

@@ -11,7 +11,7 @@
 //! During *probation*, a jump of the system clock may still turn out to be wrong. The *confirmed*
 //! time is the latest time that is known to have really passed.
 
-use kvstore_storage::{Clock, Position};
+use kvstore_storage::{Clock, Position, SkippedTime};
 use kvstore_types::Timestamp;
 
 use super::{
@@ -50,7 +50,8 @@ pub(super) fn set_initial_time(
     let mut probation = None;
     let has_writes = last_write.stamp != Timestamp::ZERO;
     if has_writes && is_far_ahead(time, confirmed) {
-        probation = Some(ClockProbation::start(confirmed, last_write.revision, was_on_probation));
+        let skipped = SkippedTime { after: confirmed, until: time };
+        probation = Some(ClockProbation::start(skipped, last_write.revision, was_on_probation));
     }
 
     if was_wrong {

@@ -114,11 +114,11 @@ async fn clock_correction_after_startup_restores_hidden_entries() {
     let clock = SimulatedClock::at(START.plus_seconds(2 * 3_600));
     let mut harness = SweeperHarness::open(&engine, &clock);
     harness.sweep();
-    assert!(!harness.is_visible("session") && harness.time.may_rewind());
+    assert!(!harness.is_visible("session") && harness.time.skipped_time().is_some());
     clock.advance(30);
     clock.shift_wall_clock(-2 * HOUR);
     harness.sweep();
-    assert!(harness.is_visible("session") && !harness.time.may_rewind());
+    assert!(harness.is_visible("session") && harness.time.skipped_time().is_none());
     harness.put(one("short"), 5).await;
     clock.advance(6);
     assert!(!harness.is_visible("short"));
@@ -132,10 +132,10 @@ async fn entries_that_expired_during_downtime_are_deleted_after_an_hour() {
     let mut harness = SweeperHarness::open(&engine, &clock);
     clock.advance(60);
     harness.sweep();
-    assert_eq!((harness.stored(), harness.time.may_rewind()), (1, true));
+    assert_eq!((harness.stored(), harness.time.skipped_time().is_some()), (1, true));
     clock.advance(HOUR - 60);
     harness.sweep();
-    assert_eq!((harness.stored(), harness.time.may_rewind()), (0, false));
+    assert_eq!((harness.stored(), harness.time.skipped_time().is_some()), (0, false));
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ async fn partial_clock_correction_continues_the_probation() {
     let mut harness = SweeperHarness::open(&engine, &clock);
     clock.shift_wall_clock(-2 * HOUR);
     harness.sweep();
-    assert_eq!((harness.stored(), harness.time.may_rewind()), (1, true));
+    assert_eq!((harness.stored(), harness.time.skipped_time().is_some()), (1, true));
 }
 
 /// A jump is followed and then corrected, with or without restarts in between.

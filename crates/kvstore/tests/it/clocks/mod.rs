@@ -2,6 +2,7 @@
 //! the error starts and ends in each phase of a server's life, on each deployment.
 
 mod deployment;
+mod probation;
 
 use std::{path::Path, thread};
 

@@ -1,15 +1,20 @@
 //! Keeps a view correct if its result depends on the store clock, even if that has been wrong.
 
-use kvstore_storage::limits::CLOCK_TOLERANCE_MICROS;
+use kvstore_storage::{ConfirmedTime, limits::CLOCK_TOLERANCE_MICROS};
 use kvstore_types::{Key, Timestamp};
 
 use super::TransactionView;
 use crate::{TransactionValue, ViewError};
 
 impl TransactionView {
+    /// Returns those of the deadlines up to [`Self::now`] that have passed for good.
+    pub(crate) fn confirmed_time(&self) -> ConfirmedTime {
+        self.resources.store.confirmed_time().up_to(self.now)
+    }
+
     /// Deletes a key that appears to be missing, if a correction of the clock could bring it back.
     pub fn delete_if_hidden(&mut self, key: &Key) -> Result<(), ViewError> {
-        if self.resources.store.may_revive_entries() { self.delete(key) } else { Ok(()) }
+        if self.resources.store.skipped_time().is_some() { self.delete(key) } else { Ok(()) }
     }
 
     /// Makes the commit rewrite a key that was read, so that every transaction that has read the key

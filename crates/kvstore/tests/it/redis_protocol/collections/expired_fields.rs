@@ -5,8 +5,12 @@
     reason = "indexing a JSON value returns null instead of panicking"
 )]
 
+use std::time::Duration;
+
+use kvstore_testkit::Faults;
 use rustix::process::Signal;
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::nodes::{on_a_cluster, on_postgres};
 use crate::{
@@ -15,7 +19,7 @@ use crate::{
         backend::{Backend, test_each_backend},
         collections::{PAGED_LENGTH, add, element, flags, metric, succeed},
         resp_client::{LISTEN, RespClient},
-        running::{ServerProcess, eventually, free_address},
+        running::{ServerProcess, eventually, free_address, kvstore},
     },
 };
 
@@ -132,6 +136,29 @@ fn full_disk_does_not_stop_the_reclaiming() {
             get(&server, &format!("kv/partly{length}/"))["value"] == json!({"kept": "1"})
         });
     }
+}
+
+/// Clients can have many more writes in one sync than fit into one bundle of transactions. The
+/// deletion only keeps up with them if its transactions share syncs in the same way.
+#[test]
+fn many_hashes_share_each_sync_of_their_deletion() {
+    const HASHES: u64 = 4_096;
+    let dir = TempDir::new().expect("a directory");
+    let faults = Faults::new(dir.path(), "node");
+    let mut command = kvstore(&["serve", "--listen", &free_address(), "--data-dir"]);
+    command.arg(dir.path().join("data")).args(LISTEN);
+    command.envs(faults.environment().expect("a library"));
+    let server = ServerProcess::start_command(command);
+
+    let commands = (0..HASHES).map(|number| format!("HSETEX h{number} EX 600 FIELDS 1 f 1"));
+    succeed(&mut RespClient::connect(&server), &Vec::from_iter(commands).join("; "));
+    let syncs_before = metric(&server, "kvstore_committer_groups_total");
+
+    faults.slow_syncs(Duration::from_millis(300));
+    faults.shift_clock(800);
+    eventually("the fields are reclaimed", || metric(&server, EXPIRED_FIELDS) == HASHES);
+    let syncs = metric(&server, "kvstore_committer_groups_total") - syncs_before;
+    assert!(syncs <= HASHES / 170, "{syncs} syncs");
 }
 
 fn patch_keeps_the_ttls_of_other_fields_or_is_rejected(backend: Backend) {
