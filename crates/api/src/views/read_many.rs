@@ -36,7 +36,7 @@ use crate::{
     path = "/kv-store/v1/read/",
     tag = "values",
     params(parameters::ReadManyOptions),
-    request_body(content = schemas::ReadBody, description = "Up to 1,000 keys with up to 16 MiB of values", examples(
+    request_body(content = schemas::ReadBody, description = "Up to 1,000 keys with up to 16 MiB of values, or a thirty-second of `--memory-mb` if that is less", examples(
         ("keys" = (summary = "Two keys", value = json!({ "keys": ["user:1", "user:2"] }))),
     )),
     responses(

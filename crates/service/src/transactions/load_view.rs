@@ -4,7 +4,10 @@
 use std::sync::Arc;
 
 use kvstore_storage::StoreError;
-use kvstore_types::{Consistency, Key, Projection, Revision, limits::READ_KEYS_MAX};
+use kvstore_types::{
+    Consistency, Key, Projection, Revision,
+    limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
+};
 use smallvec::SmallVec;
 
 use super::{
@@ -42,7 +45,7 @@ impl Service {
 impl Session<'_> {
     /// Fills an empty view for a read. Each chunk of up to [`READ_KEYS_MAX`] keys comes from one
     /// snapshot. If their values are too large for that and `may_split` is set, the keys are read
-    /// separately. Keys that the caller may not read are omitted.
+    /// separately and checked afterward. Keys that the caller may not read are omitted.
     ///
     /// # Errors
     /// Fails if the memory budget is exhausted or the store fails.
@@ -68,6 +71,7 @@ impl Session<'_> {
                 Err(StoreError::TooLarge { .. }) if may_split => {
                     *view = self.view(&view.caller, keys.len());
                     self.load_separately(view, &keys, projection, consistency).await?;
+                    Box::pin(self.check_separate_reads(view, &keys, consistency)).await?;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -116,6 +120,64 @@ impl Session<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Keeps a read atomic although a small memory budget has split it. If a key has changed in the
+    /// meantime, the view counts as inconsistent, so the read is repeated on a snapshot.
+    ///
+    /// A read of more than [`READ_KEYS_MAX`] keys or [`PAGE_BYTES_MAX`] bytes is not promised to be
+    /// atomic, and neither is one on a store without a common snapshot.
+    async fn check_separate_reads(
+        &self,
+        view: &mut TransactionView,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<(), StoreError> {
+        if keys.len() > READ_KEYS_MAX || !self.has_common_snapshot() {
+            return Ok(());
+        }
+
+        // A missing key has no revision that would show that it has existed in between. These keys
+        // are therefore read at one point in time, at which the others prove to have been unchanged.
+        let (present, missing): (Vec<Key>, Vec<Key>) =
+            keys.iter().cloned().partition(|key| view.stored_revision(key).is_some());
+        let mut changed = self.find_created_key(&missing, consistency).await?;
+
+        let mut bytes = 0;
+        let headers: Vec<_> = present.iter().map(|key| (key, Projection::Header)).collect();
+        read_concurrently(&*self.store, &headers, consistency, |key, current| {
+            let earlier = view.stored_entry(key).map(|entry| entry.header);
+            let current = current.map(|entry| entry.header);
+            if earlier.map(|header| header.revision) != current.map(|header| header.revision) {
+                changed = Some(key.clone());
+            }
+
+            // A value that has moved between two keys may have been read twice, but counts once.
+            let lengths = [earlier, current].map(|header| header.map(|header| header.value_len));
+            bytes += lengths.into_iter().min().flatten().unwrap_or(0);
+        })
+        .await?;
+
+        if bytes <= PAGE_BYTES_MAX as u64 {
+            view.torn.extend(changed);
+        }
+        Ok(())
+    }
+
+    /// Returns one of the keys unless all of them are missing at one point in time.
+    async fn find_created_key(
+        &self,
+        keys: &[Key],
+        consistency: Consistency,
+    ) -> Result<Option<Key>, StoreError> {
+        let Some(first) = keys.first() else { return Ok(None) };
+
+        let are_all_missing = match self.store.read_many(keys, consistency).await {
+            Ok(read) => read.value.iter().all(Option::is_none),
+            Err(StoreError::TooLarge { .. }) => false,
+            Err(error) => return Err(error),
+        };
+        Ok(if are_all_missing { None } else { Some(first.clone()) })
     }
 
     /// Reads keys into the view, with one snapshot for each chunk.

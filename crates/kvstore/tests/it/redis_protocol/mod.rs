@@ -13,6 +13,7 @@ mod functions;
 mod geo;
 mod hashes;
 mod idle;
+mod large_reads;
 mod listings;
 pub(crate) mod long_names;
 mod over_http;
