@@ -10,6 +10,7 @@ use std::{
 };
 
 use kvstore_service::TransactionView;
+use kvstore_types::Consistency;
 use smallvec::SmallVec;
 use tokio_util::sync::CancellationToken;
 
@@ -62,6 +63,11 @@ impl ReadSlice<'_> {
         let exec_end = started + view.time_limits().transaction;
         let exec_deadline = &Deadline::at(exec_end).or_when(abandoned).on(view);
         let mut time_slice = TimeSlice::for_view(view);
+
+        let is_stale = self.client.consistency == Consistency::Stale;
+        if is_stale && !self.operations.iter().any(Operation::is_exec) {
+            view.allow_stale_result();
+        }
 
         let mut client = Arc::clone(self.client);
         let mut state = RunState::default();

@@ -7,6 +7,7 @@
 //! - `Conflict`: A key has changed, so nothing was written.
 //! - `Invalidated`: The batch is unusable for another reason, so the remaining jobs run again.
 
+mod fences;
 mod read_only;
 mod undeclared_keys;
 mod verdict;
@@ -49,6 +50,9 @@ impl TransactionBundle {
             _ if !torn.is_empty() => Verdict::KeysChanged(torn),
             None => Verdict::Accepted,
             Some(batch) if is_read_only => self.validate_reads(batch, pages).await?,
+            Some(batch) if self.only_fences() && !may_be_stale => {
+                Box::pin(self.fence_or_validate(batch, pages)).await?
+            }
             Some(batch) => self.write(batch, pages).await?,
         };
 

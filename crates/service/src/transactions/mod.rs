@@ -85,6 +85,8 @@ mod concurrent_reads;
 mod declared_reads;
 mod direct_writes;
 mod executor;
+#[cfg(test)]
+mod fence_tests;
 mod job;
 mod key_groups;
 mod key_locks;

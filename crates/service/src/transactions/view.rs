@@ -85,6 +85,8 @@ pub struct TransactionView {
     consistency: Consistency,
     /// Whether no read was linearizable, so that only a write can validate the reads.
     pub(super) may_be_stale: bool,
+    /// Whether the client has asked a cluster node for its own data, so that nothing is committed.
+    is_local_read: bool,
     pub(crate) parts: PartState,
     /// The snapshot that serves all reads except listings of keys, if there is one.
     pub(super) snapshot: Option<Arc<dyn StoreSnapshot>>,
@@ -133,6 +135,7 @@ impl TransactionView {
             reads_locally: false,
             consistency: Consistency::Linearizable,
             may_be_stale: false,
+            is_local_read: false,
             parts: PartState::default(),
             snapshot: None,
             started: None,
@@ -154,7 +157,8 @@ impl TransactionView {
         }
     }
 
-    /// Returns the store clock, which does not advance during a transaction.
+    /// Returns the store clock, which does not advance during a transaction. It decides what is
+    /// visible, whereas `confirmed_time` decides what may be deleted.
     #[must_use]
     pub const fn now(&self) -> Timestamp {
         self.now

@@ -17,12 +17,21 @@ impl TransactionView {
         if self.resources.store.skipped_time().is_some() { self.delete(key) } else { Ok(()) }
     }
 
+    /// Declares that the client has asked for a stale read. A cluster node serves such a read from
+    /// its own data, even without a quorum, so the read must not need a commit.
+    pub fn allow_stale_result(&mut self) {
+        self.is_local_read = self.resources.store.cluster().is_some();
+    }
+
     /// Makes the commit rewrite a key that was read, so that every transaction that has read the key
     /// earlier conflicts. The value does not change, so this needs no permission and no free space.
     ///
     /// A read without locks cannot commit. It counts as inconsistent, and is repeated as a
-    /// transaction in the end.
+    /// transaction in the end. If the store accepts no writes, the commit only validates the reads.
     pub(crate) fn fence_earlier_writes(&mut self, key: &Key) -> Result<(), ViewError> {
+        if self.is_local_read {
+            return Ok(());
+        }
         if !self.is_transaction() {
             if !self.torn.contains(key) {
                 self.torn.push(key.clone());

@@ -15,6 +15,7 @@ pub(crate) mod nodes;
 mod pipelines;
 mod read_ahead;
 mod reads;
+mod reads_without_writes;
 mod recovery;
 mod replies;
 mod rollback;
