@@ -30,7 +30,7 @@ impl HttpApp {
     /// already be set. Metrics are sent to the recorder that is installed at the time of this call.
     #[must_use]
     pub fn new(service: Service, options: ApiOptions) -> Self {
-        let api = ApiState::new(service, options, middleware::handle_call);
+        let api = ApiState::new(service, options, middleware::admit_call);
         Self { cors: api.origins.cors(), api: Arc::new(api), peer: None }
     }
 

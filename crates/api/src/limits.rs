@@ -39,10 +39,25 @@ pub(crate) const REDIS_ARGUMENT_BYTES: usize = 32;
 
 /// The maximum number of *calls*, which are the requests that one `POST /calls/` carries.
 pub(crate) const CALLS_MAX: usize = 128;
-/// The maximum body size of `POST /calls/`. Each call also has the usual limit for its own body.
+/// The maximum body size of `POST /calls/`, unless the limit for all bodies is lower. Each call also
+/// has the usual limit for its own body.
 pub(crate) const CALLS_BODY_BYTES_MAX: usize = 4 << 20;
-/// The memory that is reserved for each call before it runs. This covers a typical response.
-pub(crate) const CALL_MEMORY_BYTES: u64 = 2 << 10;
+/// All calls together may use the memory budget divided by this number, apart from their bodies. A
+/// short list creates much work at once, so a burst could otherwise outrun the shrinking of the caches.
+pub(crate) const CALLS_BUDGET_DIVISOR: u64 = 2;
+/// That share always has room for the longest list.
+pub(crate) const CALLS_BUDGET_BYTES_MIN: u64 = 4 << 20;
+/// The memory that a list holds for each call until it responds. The parsed request or its response
+/// takes about 1.7 KiB of resident memory, and the rest covers the copy in the list's response.
+pub(crate) const CALL_MEMORY_BYTES: u64 = 3 << 10;
+/// The size of a typical response to a call, including an error. A larger one reserves more.
+pub(crate) const CALL_RESPONSE_BYTES: u64 = 512;
+/// The memory of one header of a call, apart from its text.
+pub(crate) const CALL_HEADER_BYTES: u64 = 128;
+/// The additional memory of a call while it runs, for its future, its task and its place in the
+/// store's queue. While syncs are stalled, the resident memory grows by 14 KiB for each put, and by
+/// 19 KiB for each Redis command.
+pub(crate) const RUNNING_CALL_BYTES: u64 = 16 << 10;
 
 /// The default number of elements in one page of a collection.
 pub(crate) const ELEMENTS_DEFAULT: usize = 100;

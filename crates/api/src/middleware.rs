@@ -2,7 +2,7 @@
 //! calls the handler, and turns an error or a panic into a response.
 //!
 //! The body of `POST /calls/` is a *list* of further requests, which are its *calls*. Each call
-//! enters the middleware separately through `handle_call`.
+//! enters the middleware separately through `admit_call`.
 //!
 //! A cached read spends more time in HTTP handling than in the store, so this code allocates only
 //! on error paths.
@@ -16,19 +16,20 @@ use std::{
 };
 
 use axum_core::{body::Body, extract::Request};
-use futures_util::future::BoxFuture;
+use futures_util::FutureExt as _;
 use http::{HeaderValue, Method, Uri, header};
 use kvstore_service::{Caller, ResourceDemand, Session, long_work};
 
 use self::checks::check_request;
 use crate::{
+    limits::RUNNING_CALL_BYTES,
     operation::{Operation, REDIS},
     panics::catch_panic,
     problem::{ApiProblem, ProblemKind},
     request_trace::RequestTrace,
     response::Response,
     slow_requests,
-    state::{ApiState, Delivery},
+    state::{AdmittedCall, ApiState, CallAdmission, Delivery},
     urls::{self, NoRoute},
     views,
 };
@@ -53,19 +54,27 @@ pub(crate) async fn handle(
     trace.finish(api, result.map_err(|problem| problem.with_error_field(is_redis)))
 }
 
-/// Handles one of the calls in a `POST /calls/`.
-pub(crate) fn handle_call(
+/// Takes one of the calls in a `POST /calls/` as far as its admission, which never waits. A rejected
+/// call thus needs no task.
+pub(crate) fn admit_call(
     api: Arc<ApiState>,
     peer: Option<SocketAddr>,
+    delivery: Delivery,
     call: Request,
-) -> BoxFuture<'static, Response> {
-    Box::pin(async move {
+) -> CallAdmission {
+    let mut handling: AdmittedCall = Box::pin(async move {
         let is_head = call.method() == Method::HEAD;
-        let response = handle(&api, peer, Delivery::InList, call).await;
+        let response = handle(&api, peer, delivery, call).await;
 
         // For a direct request, hyper removes the body.
         if is_head { response.map(|_| Body::empty()) } else { response }
-    })
+    });
+
+    // `check_and_dispatch` pauses once it has admitted a call.
+    match handling.as_mut().now_or_never() {
+        Some(response) => CallAdmission::Rejected(response),
+        None => CallAdmission::Admitted(handling),
+    }
 }
 
 /// Validates, authenticates and admits a request, and then calls its handler.
@@ -85,10 +94,21 @@ async fn check_and_dispatch(
     };
     trace.set_caller(&caller);
 
+    // A direct request runs in the memory of its connection.
+    let _call_memory = match delivery {
+        Delivery::Direct => None,
+        Delivery::InList { .. } => Some(api.reserve_for_calls(RUNNING_CALL_BYTES)?),
+    };
+
     // A routing error is reported only after authentication and admission have succeeded.
-    let session = admit(api, &caller, trace.operation)?;
+    let session = admit(api, &caller, trace.operation, delivery)?;
     let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
     let context = api.with_session(session.with_client(peer), &caller, peer, delivery);
+
+    // This returns to `admit_call`. The list polls the call again when its turn has come.
+    if delivery != Delivery::Direct {
+        futures_util::pending!();
+    }
 
     let uri = request.uri().clone();
     // Processing a large body would stall the other connections of this worker thread.
@@ -113,6 +133,7 @@ fn admit<'a>(
     api: &'a ApiState,
     caller: &'a Caller,
     operation: Operation,
+    delivery: Delivery,
 ) -> Result<Session<'a>, ApiProblem> {
     // Memory for the body is reserved later, as the body arrives.
     let demand = if operation.can_be_shed() {
@@ -120,8 +141,10 @@ fn admit<'a>(
     } else {
         ResourceDemand::Control
     };
-    // The calls of a list count toward the rate limit, and not the list itself.
-    let rate_cost = if operation == Operation::Calls { 0 } else { 1 };
+
+    // A list is charged before its body is read, which pays for its first call.
+    let is_paid = delivery == Delivery::InList { is_first: true };
+    let rate_cost = if is_paid { 0 } else { 1 };
 
     match api.service.enter_run(caller, rate_cost, demand) {
         Ok((session, _)) => Ok(session),

@@ -9,24 +9,40 @@ use std::{
 
 use axum_core::extract::Request;
 use futures_util::future::BoxFuture;
-use kvstore_service::{Caller, Service, Session};
+use kvstore_service::{Budget, Caller, RejectionReason, Reservation, Service, Session};
 use kvstore_types::Key;
 
 use crate::{
-    allowed_hosts::AllowedHosts, metrics::RequestMetrics, options::ApiOptions,
-    origins::AllowedOrigins, readiness::ReadinessTracker, response::Response,
+    allowed_hosts::AllowedHosts,
+    limits::{CALLS_BUDGET_BYTES_MIN, CALLS_BUDGET_DIVISOR},
+    metrics::RequestMetrics,
+    options::ApiOptions,
+    origins::AllowedOrigins,
+    readiness::ReadinessTracker,
+    response::Response,
 };
 
-/// Passes a *call*, which is one of the requests in a `POST /calls/`, through the middleware.
+/// Passes a *call*, which is one of the requests in a `POST /calls/`, through the middleware until
+/// it is admitted or rejected.
 pub(crate) type CallHandler =
-    fn(Arc<ApiState>, Option<SocketAddr>, Request) -> BoxFuture<'static, Response>;
+    fn(Arc<ApiState>, Option<SocketAddr>, Delivery, Request) -> CallAdmission;
+
+/// A call that holds its place and its memory. It begins when it is polled.
+pub(crate) type AdmittedCall = BoxFuture<'static, Response>;
+
+pub(crate) enum CallAdmission {
+    Admitted(AdmittedCall),
+    Rejected(Response),
+}
 
 /// How a request reached the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Delivery {
     Direct,
     /// The request is one of the calls in a `POST /calls/`.
-    InList,
+    InList {
+        is_first: bool,
+    },
 }
 
 /// The context of one request.
@@ -44,9 +60,10 @@ pub(crate) struct RequestContext<'a> {
 }
 
 impl RequestContext<'_> {
-    /// Handles a call from this request's list like a request of the same client.
-    pub(crate) fn handle_call(&self, call: Request) -> BoxFuture<'static, Response> {
-        (self.call_handler)(Arc::clone(self.shared), self.peer, call)
+    /// Admits the call at `index` of this request's list like a request of the same client.
+    pub(crate) fn admit_call(&self, index: usize, call: Request) -> CallAdmission {
+        let delivery = Delivery::InList { is_first: index == 0 };
+        (self.call_handler)(Arc::clone(self.shared), self.peer, delivery, call)
     }
 
     pub(crate) fn set_body_key(&self, key: Option<&Key>) {
@@ -75,6 +92,8 @@ pub(crate) struct ApiState {
     pub(crate) readiness: ReadinessTracker,
     /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
+    /// The share of the memory budget for the calls of all lists.
+    calls_budget: Budget,
     call_handler: CallHandler,
 }
 
@@ -98,9 +117,18 @@ impl ApiState {
         }
     }
 
+    /// Reserves memory from the share for calls.
+    pub(crate) fn reserve_for_calls(&self, bytes: u64) -> Result<Reservation, RejectionReason> {
+        self.calls_budget.reserve(bytes).ok_or(RejectionReason::MemoryFull)
+    }
+
     pub(crate) fn new(service: Service, options: ApiOptions, call_handler: CallHandler) -> Self {
         let needs_token = service.token_cache().has_root();
+
+        let budget = service.budget();
+        let calls_bytes = (budget.limit() / CALLS_BUDGET_DIVISOR).max(CALLS_BUDGET_BYTES_MIN);
         Self {
+            calls_budget: budget.sub_budget(calls_bytes),
             service,
             hosts: AllowedHosts::new(&options, needs_token),
             origins: AllowedOrigins::new(&options.cors_origins),

@@ -21,7 +21,7 @@ pub(super) fn check_request(
     delivery: Delivery,
 ) -> Result<(), ApiProblem> {
     check_framing(request, operation)?;
-    if delivery == Delivery::InList {
+    if delivery != Delivery::Direct {
         check_call(request, operation)?;
     }
 
@@ -53,10 +53,7 @@ fn check_framing(request: &Request, operation: Operation) -> Result<(), ApiProbl
     }
 
     if request.headers().len() > HEADERS_MAX {
-        let detail = format!(
-            "The request has {} header fields; the limit is {HEADERS_MAX}.",
-            request.headers().len()
-        );
+        let detail = format!("The request has more than {HEADERS_MAX} header fields.");
         return Err(ApiProblem::new(ProblemKind::HeadersTooLarge, detail).close());
     }
 

@@ -140,7 +140,7 @@ impl ReceivedBody<'_> {
             Delivery::Direct => Ok(resize.await?),
             // The request is one of those in a `POST /calls/`. It must not wait for memory, because
             // the other requests of that list may hold their memory until this request has ended.
-            Delivery::InList => {
+            Delivery::InList { .. } => {
                 let resized = resize.now_or_never().ok_or(RejectionReason::MemoryFull)?;
                 Ok(resized?)
             }

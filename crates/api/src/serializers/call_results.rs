@@ -17,23 +17,44 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderMap, header};
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use kvstore_service::Reservation;
+use kvstore_service::{Budget, Reservation};
 use kvstore_types::keep_alive;
 
 use super::entry::{SEGMENT_BYTES, write_escaped};
-use crate::{limits::CALL_MEMORY_BYTES, problem::ApiProblem, response::Response};
+use crate::{limits::CALL_RESPONSE_BYTES, problem::ApiProblem, response::Response};
 
 /// The estimated size of the status and headers of one response in JSON.
-const HEAD_BYTES: u64 = CALL_MEMORY_BYTES / 2;
+const HEAD_BYTES: u64 = 1 << 10;
+
+/// The response to a call, while it waits for the other calls of its list.
+pub(crate) struct CallResponse {
+    response: Response,
+    /// The memory of a body that exceeds the list's estimate, but is too small to have a
+    /// reservation of its own.
+    _memory: Option<Reservation>,
+}
+
+impl CallResponse {
+    /// Returns `None` if there is not enough memory to keep the response.
+    pub(crate) fn keep(response: Response, budget: &Budget) -> Option<Self> {
+        let memory = match copied_size(response.body()) {
+            Some(bytes) if bytes > CALL_RESPONSE_BYTES => Some(budget.reserve(bytes)?),
+            _ => None,
+        };
+        Some(Self { response, _memory: memory })
+    }
+}
 
 /// Returns the body of the outer response. `reservation` is resized to cover what is copied.
 ///
 /// # Errors
 /// Fails if that memory is not available, although the calls have run.
 pub(crate) async fn results_body(
-    responses: Vec<Response>,
+    responses: Vec<CallResponse>,
     mut reservation: Reservation,
 ) -> Result<Body, ApiProblem> {
+    // The copy of a body replaces that body, so it takes over its memory.
+    let responses: Vec<Response> = responses.into_iter().map(|call| call.response).collect();
     let copied_bytes: u64 =
         responses.iter().filter_map(|response| copied_size(response.body())).sum();
     // Base64 expands three bytes to four.

@@ -3,6 +3,7 @@
 use axum_core::{body::Body, extract::Request};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use kvstore_types::limits::HEADERS_MAX;
 use serde_json::value::RawValue;
 
 use super::json::{self, JsonString};
@@ -134,7 +135,8 @@ impl CallParser<'_> {
             return self.reject("headers", "must be an object whose values are strings");
         };
 
-        for (JsonString(name), JsonString(value)) in fields {
+        // One header beyond the limit gets the call rejected, and further ones would only use memory.
+        for (JsonString(name), JsonString(value)) in fields.into_iter().take(HEADERS_MAX + 1) {
             if let Err(detail) = append_header(&mut headers, &name, &value) {
                 self.errors.push(json::pointer(&json::pointer(&self.at, "headers"), &name), detail);
             }

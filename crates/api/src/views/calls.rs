@@ -1,13 +1,15 @@
 //! `POST /calls/` carries several ordinary requests, which run as if they had been sent separately.
 
+mod tasks;
+
 use axum_core::extract::Request;
 use http::{HeaderMap, HeaderName, StatusCode, header, request::Parts};
-use tokio_util::task::AbortOnDropHandle;
 
+use self::tasks::run_calls;
 #[cfg(test)]
 use crate::serializers::{examples, schemas};
 use crate::{
-    limits::{CALL_MEMORY_BYTES, CALLS_BODY_BYTES_MAX},
+    limits::{CALL_HEADER_BYTES, CALL_MEMORY_BYTES, CALLS_BODY_BYTES_MAX},
     origins::SEC_FETCH_SITE,
     problem::{ApiProblem, ProblemKind},
     request::{
@@ -29,12 +31,13 @@ const SENDER_HEADERS: [HeaderName; 4] =
 /// Send several calls at once
 ///
 /// Runs ordinary requests as if each had been sent separately with this request's token. The calls
-/// run concurrently and in no guaranteed order, and they are **not atomic**. For an atomic change,
-/// use a batch.
+/// begin in the order of the list, but they run concurrently and take effect in no guaranteed order.
+/// They are **not atomic**. For an atomic change, use a batch.
 ///
 /// Each call has its own permission check, size limits, conditions and idempotency key, and counts
-/// toward the rate limit. This request itself does not count. Its status is 200 even if calls fail,
-/// so check the `status` of each result. The response is sent when all calls have finished.
+/// toward the rate limit. This request counts in place of its first call, so it gets 429 if the token
+/// is already over its limit. Its status is 200 even if calls fail, so check the `status` of each
+/// result. The response is sent when all calls have finished.
 ///
 /// A call may read or write keys, ranges, batches and collections, or run Redis commands. Any other
 /// operation, such as the change feed or administration, gets the status 400, and so does a signed
@@ -43,7 +46,7 @@ const SENDER_HEADERS: [HeaderName; 4] =
     post,
     path = "/kv-store/v1/calls/",
     tag = "values",
-    request_body(content = schemas::CallsBody, description = "Up to 128 calls in up to 4 MiB", examples(
+    request_body(content = schemas::CallsBody, description = "Up to 128 calls in up to 4 MiB, or in `--max-body-bytes` if that is lower", examples(
         ("put" = (summary = "One call that stores a value", value = json!({ "calls": [
             { "method": "PUT", "path": "/kv-store/v1/kv/user:1/", "headers": { "Idempotency-Key": "4f1c" }, "body": { "value": "Ada" } },
         ] }))),
@@ -71,17 +74,25 @@ pub(crate) async fn calls(
     Query::parse(outer.uri.query(), &[])?;
     check_headers(&outer.headers)?;
 
-    let limit = BodyLimit { bytes: CALLS_BODY_BYTES_MAX, name: "the limit for a list of calls" };
-    let received = body::receive(api, &outer.headers, body, limit).await?;
-    let calls = parse_calls(&received.bytes)?;
+    let received = body::receive(api, &outer.headers, body, body_limit(api)).await?;
+    let mut calls = parse_calls(&received.bytes)?;
+    let calls_memory = api.reserve_for_calls(memory_of(&calls))?;
 
-    // Each call reserves the memory for its own body, and is admitted on its own.
-    drop(received);
-    let reservation = api.session.reserve(calls.len() as u64 * CALL_MEMORY_BYTES)?;
+    // The calls have a copy of the text, so its reservation stays.
+    let (text, mut reservation) = received.into_parts();
+    let _ = reservation.resize(text.len() as u64);
+    drop(text);
+
+    for call in &mut calls {
+        inherit_sender(call, &outer);
+    }
 
     // This request only waits for its calls, so it must not take an in-flight slot from them.
     let _pause = api.session.pause();
-    let responses = run_all(api, &outer, calls).await?;
+    let responses = run_calls(api, calls).await?;
+
+    // The response takes over the memory of the calls, so that a full budget does not lose it.
+    drop(calls_memory);
     let body = results_body(responses, reservation).await?;
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
@@ -100,24 +111,19 @@ fn check_headers(headers: &HeaderMap) -> Result<(), ApiProblem> {
     expect_json(headers)
 }
 
-/// Runs each call as a separate task, so that one that blocks its thread stalls no other. Dropping
-/// the future cancels the calls, as closing their own connections would.
-async fn run_all(
-    api: &RequestContext<'_>,
-    outer: &Parts,
-    calls: Vec<Request>,
-) -> Result<Vec<Response>, ApiProblem> {
-    let mut tasks = Vec::with_capacity(calls.len());
-    for mut call in calls {
-        inherit_sender(&mut call, outer);
-        tasks.push(AbortOnDropHandle::new(tokio::spawn(api.handle_call(call))));
+fn body_limit(api: &RequestContext<'_>) -> BodyLimit {
+    let body_bytes_max = api.session.limits().body_bytes_max;
+    if body_bytes_max < CALLS_BODY_BYTES_MAX {
+        BodyLimit { bytes: body_bytes_max, name: "max_body_bytes" }
+    } else {
+        BodyLimit { bytes: CALLS_BODY_BYTES_MAX, name: "the limit for a list of calls" }
     }
+}
 
-    let mut responses = Vec::with_capacity(tasks.len());
-    for task in tasks {
-        responses.push(task.await.map_err(|error| ApiProblem::panicked(&error.to_string()))?);
-    }
-    Ok(responses)
+/// Returns the memory that the list needs for its calls, apart from their text.
+fn memory_of(calls: &[Request]) -> u64 {
+    let headers: usize = calls.iter().map(|call| call.headers().len()).sum();
+    calls.len() as u64 * CALL_MEMORY_BYTES + headers as u64 * CALL_HEADER_BYTES
 }
 
 fn inherit_sender(call: &mut Request, outer: &Parts) {

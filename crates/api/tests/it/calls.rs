@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use futures_util::future::select_all;
 use kvstore_api::ApiOptions;
 use kvstore_service::ServiceLimits;
 use serde_json::{Value, json};
@@ -139,7 +140,7 @@ async fn a_call_has_the_result_of_its_own_request() {
     ];
 
     let start = || {
-        let limits = ServiceLimits { body_bytes_max: 250_000, ..ServiceLimits::default() };
+        let limits = ServiceLimits { value_bytes_max: 250_000, ..ServiceLimits::default() };
         ApiTestServer::with(ApiTestConfig { limits, ..ApiTestConfig::default() })
     };
     let direct = start().await;
@@ -263,13 +264,74 @@ async fn each_call_has_the_permissions_and_the_rate_limit_of_the_outer_token() {
         assert_eq!(statuses(&send_as(&server, &token, &calls).await), expected);
     }
 
-    let rights = json!({ "name": "slow", "rights": ["read"], "requests_per_second": 1 });
-    let token = access::token(&server, rights).await;
-    for _ in 0..3 {
-        assert_eq!(send_as(&server, &token, &[]).await.status, 200);
-    }
+    let token = limited_token(&server, "slow").await;
     let results = statuses(&send_as(&server, &token, &vec![get("kv/"); 100]).await);
-    assert!(results.contains(&200) && results.contains(&429), "{results:?}");
+    assert_eq!(results[0], 200, "the list has paid for its first call");
+    assert!(results.contains(&429), "{results:?}");
+}
+
+/// Returns a token that may send one request per second.
+async fn limited_token(server: &ApiTestServer, name: &str) -> String {
+    let rights = json!({ "name": name, "rights": ["read"], "requests_per_second": 1 });
+    access::token(server, rights).await
+}
+
+#[tokio::test]
+async fn every_list_counts_toward_the_rate_limit_before_its_body_is_read() {
+    let server = access::start().await;
+    let lists = [vec![], vec![get("kv/")], vec![get("kv/"); 129], vec![get("tokens/")]];
+
+    for (index, calls) in lists.iter().enumerate() {
+        let token = limited_token(&server, &format!("token-{index}")).await;
+        within(async { while send_as(&server, &token, calls).await.status != 429 {} }).await;
+    }
+
+    // The token gets its capacity back after a second, so the server may also wait for this body.
+    let token = limited_token(&server, "without-body").await;
+    let authorization = format!("Bearer {token}");
+    let mut head = request("POST", CALLS, &[("Authorization", &authorization)], b"{}");
+    head.truncate(head.len() - 2);
+    let mut connections = Vec::new();
+    for _ in 0..3 {
+        let mut connection = server.connect().await;
+        connection.send(&head).await;
+        connections.push(Box::pin(async move { connection.response("POST").await }));
+    }
+    select_all(connections).await.0.problem(429, "rate-limited");
+}
+
+#[tokio::test]
+async fn a_lower_limit_for_bodies_covers_the_list() {
+    let limits = ServiceLimits { body_bytes_max: 1_000, ..ServiceLimits::default() };
+    let server = ApiTestServer::with(ApiTestConfig { limits, ..ApiTestConfig::default() }).await;
+
+    let problem = send(&server, &[], &vec![put("a"); 20]).await.problem(413, "too-large");
+    assert!(problem["detail"].to_string().contains("max_body_bytes"), "{problem}");
+    assert_eq!(statuses(&send(&server, &[], &[put("a")]).await), [201]);
+}
+
+#[tokio::test]
+async fn the_calls_beyond_the_limit_on_requests_are_rejected_before_any_call_runs() {
+    let limits = ServiceLimits { requests_max: 3, ..ServiceLimits::default() };
+    let server = ApiTestServer::with(ApiTestConfig { limits, ..ApiTestConfig::default() }).await;
+
+    let results = statuses(&send(&server, &[], &vec![get("kv/a/"); 5]).await);
+    assert_eq!(results, [404, 404, 404, 503, 503]);
+}
+
+/// The scheduler of a runtime with several workers runs the newest task first.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_begin_in_the_order_of_the_list() {
+    let server = ApiTestServer::start().await;
+    let delete = json!({ "method": "DELETE", "path": "/kv-store/v1/kv/a/" });
+
+    for length in [1, 2, 24, 127] {
+        for _ in 0..10 {
+            let calls = [vec![put("a"); length], vec![delete.clone()]].concat();
+            let expected = [vec![201], vec![200; length - 1], vec![204]].concat();
+            assert_eq!(statuses(&send(&server, &[], &calls).await), expected);
+        }
+    }
 }
 
 #[tokio::test]

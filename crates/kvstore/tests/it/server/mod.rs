@@ -1,6 +1,7 @@
 //! A single server: its settings, lifecycle, TLS and change feed.
 
 pub(crate) mod backlogs;
+mod call_bursts;
 mod certificates;
 pub(crate) mod changes;
 pub(crate) mod collections;
