@@ -17,6 +17,7 @@ pub(crate) mod monitors;
 pub(crate) mod notifications;
 pub(crate) mod outage;
 pub(crate) mod peer_message;
+mod prefix_index;
 pub(crate) mod redis_version;
 pub(crate) mod scan_cursors;
 pub(crate) mod script_cache;

@@ -4,9 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use kvstore_types::{Key, Revision, redis_names};
+use tokio::task::consume_budget;
 
 use super::{
+    broadcast_index::BroadcastIndex,
     key_change::KeyChange,
     queue::{Invalidation, NamedKey},
     table::TrackerId,
@@ -23,36 +26,65 @@ struct NamedChange<'a> {
     name_in_database_0: Option<Bytes>,
 }
 
+/// The positions of the changes in a page of the feed, by the prefixes that match them.
+#[derive(Default)]
+struct PageMatches {
+    by_prefix: HashMap<Bytes, Vec<usize>>,
+    /// A change without a name may match any prefix.
+    unnamed: Vec<usize>,
+}
+
 impl Tracker {
     pub(super) async fn broadcast(&self, changes: &[KeyChange]) {
-        let receivers = self.broadcast_receivers();
-        if receivers.is_empty() {
+        if self.table.lock().broadcasts().is_empty() {
             return;
         }
 
         let mut named_changes = Vec::with_capacity(changes.len());
+        let mut matches = PageMatches::default();
         for change in changes.iter().filter(|change| !change.key.is_of_access_document()) {
             let name = self.name_of(&change.key).await;
             let name_in_database_0 = name_in_database_0(&change.key);
-            named_changes.push(NamedChange { change, name, name_in_database_0 });
+            let named = NamedChange { change, name, name_in_database_0 };
+
+            matches.add(self.table.lock().broadcasts(), named_changes.len(), &named);
+            named_changes.push(named);
+            consume_budget().await;
         }
 
-        for id in receivers {
+        for (id, prefixes) in self.broadcast_receivers(&matches).await {
+            let positions = matches.positions_for(&prefixes).into_iter();
+            let own_changes: Vec<_> = positions.filter_map(|at| named_changes.get(at)).collect();
+
             if let Some(client) = self.table.lock().client(id) {
-                for write in named_changes
+                for write in own_changes
                     .chunk_by(|a, b| a.change.skippable_write == b.change.skippable_write)
                 {
                     report_write(client, write);
                 }
             }
-            tokio::task::consume_budget().await;
+            consume_budget().await;
         }
     }
 
-    fn broadcast_receivers(&self) -> Vec<TrackerId> {
-        let mut table = self.table.lock();
-        let receivers = table.clients().filter(|(_, client)| client.options.prefixes().is_some());
-        receivers.map(|(id, _)| id).collect()
+    /// Returns the connections that a page concerns, each with its prefixes that have matched.
+    async fn broadcast_receivers<'a>(
+        &self,
+        matches: &'a PageMatches,
+    ) -> HashMap<TrackerId, Vec<&'a Bytes>> {
+        let mut receivers: HashMap<TrackerId, Vec<&Bytes>> = HashMap::default();
+        if !matches.unnamed.is_empty() {
+            let table = self.table.lock();
+            receivers.extend(table.broadcasts().all_clients().map(|id| (id, Vec::new())));
+        }
+
+        for prefix in matches.by_prefix.keys() {
+            for id in self.table.lock().broadcasts().clients_of(prefix) {
+                receivers.entry(id).or_default().push(prefix);
+            }
+            consume_budget().await;
+        }
+        receivers
     }
 
     async fn name_of(&self, key: &Key) -> Option<Bytes> {
@@ -65,6 +97,29 @@ impl Tracker {
     }
 }
 
+impl PageMatches {
+    fn add(&mut self, index: &BroadcastIndex, position: usize, change: &NamedChange<'_>) {
+        let Some(name) = &change.name else { return self.unnamed.push(position) };
+
+        for name in std::iter::once(name).chain(&change.name_in_database_0) {
+            for prefix in index.prefixes_of(name) {
+                self.by_prefix.entry(prefix.clone()).or_default().push(position);
+            }
+        }
+    }
+
+    /// Returns the changes that may concern a connection with these prefixes, in commit order.
+    fn positions_for(&self, prefixes: &[&Bytes]) -> Vec<usize> {
+        let matching = prefixes.iter().filter_map(|prefix| self.by_prefix.get(*prefix)).flatten();
+        let mut positions: Vec<usize> = matching.chain(&self.unnamed).copied().collect();
+
+        // Both names of a key can match.
+        positions.sort_unstable();
+        positions.dedup();
+        positions
+    }
+}
+
 fn name_in_database_0(key: &Key) -> Option<Bytes> {
     let database_0 = DatabaseNumber::default();
     let is_elsewhere = DatabaseNumber::containing(key.as_str()) != database_0;
@@ -72,7 +127,7 @@ fn name_in_database_0(key: &Key) -> Option<Bytes> {
 }
 
 /// Queues the keys of one write that a client may read and has asked for.
-fn report_write(client: &mut TrackingClient, changes: &[NamedChange<'_>]) {
+fn report_write(client: &mut TrackingClient, changes: &[&NamedChange<'_>]) {
     let Some(prefixes) = client.options.prefixes() else { return };
     let write: Option<Revision> = changes.first().and_then(|first| first.change.skippable_write);
 

@@ -2,8 +2,8 @@
 //! read, and sends an *invalidation* when one of them changes or expires.
 //!
 //! - `tracker` is the interface for connections, and `settings` and `options` have their choices.
-//! - `table` decides which connections get an invalidation. `tracked_keys`, `recent_changes` and
-//!   `tracking_client` are its parts.
+//! - `table` decides which connections get an invalidation. `tracked_keys`, `broadcast_index`,
+//!   `recent_changes` and `tracking_client` are its parts.
 //! - `task` passes the changes of all nodes from the change feed to the table and to `broadcast`.
 //! - `queue` and `outbox` hold invalidations until their connection sends them.
 //!
@@ -11,6 +11,7 @@
 //! is reached, it therefore invalidates the key or the client's whole cache.
 
 mod broadcast;
+mod broadcast_index;
 mod feed_progress;
 mod key_change;
 pub(crate) mod options;

@@ -10,6 +10,7 @@ use kvstore_types::{Key, Revision, Timestamp, redis_names};
 
 pub(crate) use super::tracked_keys::TrackerId;
 use super::{
+    broadcast_index::BroadcastIndex,
     key_change::KeyChange,
     options::TrackingOptions,
     queue::{Invalidation, NamedKey},
@@ -27,6 +28,7 @@ pub(crate) struct TrackingTable {
     clients: HashMap<TrackerId, TrackingClient>,
     last_id: TrackerId,
     keys: TrackedKeys,
+    broadcasts: BroadcastIndex,
     recent_changes: RecentChanges,
     /// Whether every change reaches the table. If not, clients must cache nothing.
     sees_changes: bool,
@@ -68,6 +70,7 @@ impl TrackingTable {
             clients: HashMap::default(),
             last_id: TrackerId::default(),
             keys: TrackedKeys::new(&shares.tracked_keys),
+            broadcasts: BroadcastIndex::new(shares.subscriptions.clone()),
             recent_changes: RecentChanges::default(),
             sees_changes: false,
             keys_max: TRACKED_KEYS_MAX,
@@ -83,13 +86,35 @@ impl TrackingTable {
         activity: Arc<ClientActivity>,
     ) -> TrackerId {
         self.last_id.0 += 1;
+        if let Some(prefixes) = options.prefixes() {
+            self.broadcasts.insert(self.last_id, prefixes);
+        }
+
         let budget = self.invalidations_budget.clone();
         self.clients.insert(self.last_id, TrackingClient::new(options, caller, activity, budget));
         self.last_id
     }
 
+    pub(super) fn set_options(&mut self, id: TrackerId, options: Arc<TrackingOptions>) {
+        let Some(client) = self.clients.get_mut(&id) else { return };
+        if Arc::ptr_eq(&client.options, &options) {
+            return;
+        }
+
+        match options.prefixes() {
+            Some(prefixes) => self.broadcasts.insert(id, prefixes),
+            None => self.broadcasts.remove(id),
+        }
+        client.options = options;
+    }
+
     pub(crate) fn remove_client(&mut self, id: TrackerId) {
         self.clients.remove(&id);
+        self.broadcasts.remove(id);
+    }
+
+    pub(super) const fn broadcasts(&self) -> &BroadcastIndex {
+        &self.broadcasts
     }
 
     pub(super) fn client(&mut self, id: TrackerId) -> Option<&mut TrackingClient> {

@@ -142,9 +142,9 @@ impl Registration {
     /// Applies the options and the token that the connection has now.
     pub(crate) fn update(&self, options: Arc<TrackingOptions>, caller: Option<Arc<Caller>>) {
         let mut table = self.tracker.table.lock();
-        let Some(client) = table.client(self.id) else { return };
+        table.set_options(self.id, options);
 
-        client.options = options;
+        let Some(client) = table.client(self.id) else { return };
         let Some(caller) = caller else { return };
 
         // The new permissions may not cover the keys that the client has cached.

@@ -144,6 +144,34 @@ fn broadcast_reports_its_prefixes(backend: Backend) {
 }
 
 #[test]
+fn each_broadcast_client_gets_its_own_keys_in_commit_order() {
+    let (server, _dir) = start(&[]);
+    let mut writer = RespClient::connect(&server);
+    let keys = ["b:2", "ab:1", "b:1:x", "c", "a", "b:1"];
+
+    let cases: [(&str, &[&str]); 6] = [
+        ("", &keys),
+        ("PREFIX a", &["ab:1", "a"]),
+        ("PREFIX a: PREFIX b:", &["b:2", "b:1:x", "b:1"]),
+        ("PREFIX a: PREFIX b:", &["b:2", "b:1:x", "b:1"]),
+        ("PREFIX a: PREFIX b:1: PREFIX ab PREFIX c", &["ab:1", "b:1:x", "c"]),
+        ("PREFIX a: PREFIX b:1:x:", &[]),
+    ];
+    let connect = |prefixes| CachingClient::connect(&server, &format!("BCAST {prefixes}"));
+    let mut clients = cases.map(|(prefixes, _)| connect(prefixes));
+
+    // A client that leaves must not take a shared prefix with it.
+    connect("PREFIX b:").query("CLIENT TRACKING OFF");
+
+    for key in keys.into_iter().chain(["a:last"]) {
+        writer.query(&format!("SET {key} 1"));
+    }
+    for (client, (prefixes, expected)) in clients.iter_mut().zip(cases) {
+        assert_eq!(client.wait_for("a:last"), expected, "{prefixes}");
+    }
+}
+
+#[test]
 fn key_is_invalidated_under_each_name_that_a_client_uses() {
     let (server, _dir) = start(&[]);
     let mut writer = RespClient::connect(&server);
