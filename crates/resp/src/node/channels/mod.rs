@@ -123,6 +123,10 @@ impl Channels {
         });
 
         let mut registry = self.registry.lock();
+        if kind == SubscriptionKind::Pattern {
+            registry.pattern_index.insert(&name);
+        }
+
         let by_id = registry.subscribers_mut(kind).entry(name.clone()).or_default();
         by_id.insert(subscription.id, Arc::clone(&subscription));
         if let Some(cluster) = &self.cluster {
@@ -146,6 +150,9 @@ impl Channels {
         }
         if by_id.is_empty() {
             subscribers.remove(name);
+            if *kind == SubscriptionKind::Pattern {
+                registry.pattern_index.remove(name);
+            }
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
     node::subscriber_counts::{SubscriberCounts, SubscriptionKind},
 };
 
-/// If matching all patterns against a channel name may take more steps than this, the matching runs
+/// If matching the patterns against a channel name may take more steps than this, the matching runs
 /// without the registry lock and outside the async workers.
 const INLINE_MATCH_STEPS_MAX: usize = 4 << 20;
 
@@ -62,10 +62,10 @@ impl Channels {
         deadline: &Deadline,
     ) -> Result<Vec<Arc<Subscription>>, CommandError> {
         let mut registry = self.registry.lock();
-        let patterns = if is_quick_to_match(registry.patterns.keys(), name) {
-            matching_patterns(registry.patterns.keys(), name, Some(deadline))?
+        let patterns = if is_quick_to_match(registry.pattern_index.candidates(name), name) {
+            matching_patterns(registry.pattern_index.candidates(name), name, Some(deadline))?
         } else {
-            match_without_lock(&mut registry, |patterns| {
+            match_without_lock(&mut registry, name, |patterns| {
                 matching_patterns(patterns.iter(), name, Some(deadline))
             })?
         };
@@ -75,11 +75,12 @@ impl Channels {
     /// Returns the subscriptions that match a channel and whose tokens may read `key`.
     pub(crate) fn receivers_for_delivery(&self, name: &[u8], key: &Key) -> Vec<Arc<Subscription>> {
         let mut registry = self.registry.lock();
-        let patterns = if is_quick_to_match(registry.patterns.keys(), name) {
+        let patterns = if is_quick_to_match(registry.pattern_index.candidates(name), name) {
             // This cannot fail, because there is no deadline and `PSUBSCRIBE` checks each pattern.
-            matching_patterns(registry.patterns.keys(), name, None).unwrap_or_default()
+            matching_patterns(registry.pattern_index.candidates(name), name, None)
+                .unwrap_or_default()
         } else {
-            match_without_lock(&mut registry, |mut patterns| {
+            match_without_lock(&mut registry, name, |mut patterns| {
                 patterns.retain(|pattern| self.matches_in_time(pattern, name));
                 patterns
             })
@@ -152,9 +153,10 @@ fn matching_patterns<'a>(
 /// Runs slow matching on a copy of the patterns, without the lock and outside the async workers.
 fn match_without_lock<T>(
     registry: &mut MutexGuard<'_, SubscriptionRegistry>,
+    name: &[u8],
     matching: impl FnOnce(Vec<Bytes>) -> T,
 ) -> T {
-    let patterns = registry.patterns.keys().cloned().collect();
+    let patterns = registry.pattern_index.candidates(name).cloned().collect();
     MutexGuard::unlocked(registry, || tokio::task::block_in_place(|| matching(patterns)))
 }
 
