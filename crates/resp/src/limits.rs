@@ -274,6 +274,9 @@ pub(crate) const TRACKING_PREFIXES_MAX: usize = 256;
 pub(crate) const TRACKING_PREFIX_BYTES_MAX: usize = 16 << 10;
 /// How often the deadlines of tracked keys are checked.
 pub(crate) const TRACKED_DEADLINE_INTERVAL: Duration = Duration::from_millis(50);
+/// The store clock counts as set back if it loses this much time. A node's estimate of another
+/// machine's clock varies by less, and a correction that revives keys is much larger.
+pub(crate) const CLOCK_REWIND_SECONDS_MIN: u64 = 60;
 /// How often a node checks that its change feed is current and that invalidations are sent.
 pub(crate) const FEED_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a command waits for the invalidations of other clients' earlier writes.

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     data::databases::DatabaseNumber,
-    limits::{TRACKED_KEYS_MAX, TRACKED_KEYS_PER_STEP},
+    limits::{CLOCK_REWIND_SECONDS_MIN, TRACKED_KEYS_MAX, TRACKED_KEYS_PER_STEP},
     node::{client_activity::ClientActivity, memory_shares::MemoryShares},
 };
 
@@ -32,6 +32,8 @@ pub(crate) struct TrackingTable {
     recent_changes: RecentChanges,
     /// Whether every change reaches the table. If not, clients must cache nothing.
     sees_changes: bool,
+    /// The previous reading of the store clock.
+    last_time: Timestamp,
     /// The setting `tracking-table-max-keys`, where 0 means that only memory limits the keys.
     pub(crate) keys_max: usize,
     keys_budget: Budget,
@@ -73,6 +75,7 @@ impl TrackingTable {
             broadcasts: BroadcastIndex::new(shares.subscriptions.clone()),
             recent_changes: RecentChanges::default(),
             sees_changes: false,
+            last_time: Timestamp::default(),
             keys_max: TRACKED_KEYS_MAX,
             keys_budget: shares.tracked_keys.clone(),
             invalidations_budget: shares.invalidations.clone(),
@@ -220,6 +223,8 @@ impl TrackingTable {
     /// Invalidates a limited number of keys that have expired or exceed `keys_max`. Returns whether
     /// any may be left.
     pub(super) fn forget_some_keys(&mut self, now: Timestamp) -> bool {
+        self.invalidate_after_rewind(now);
+
         for _ in 0..TRACKED_KEYS_PER_STEP {
             let Some(key) = self.keys.expired(now).or_else(|| self.excess_key()) else {
                 return false;
@@ -227,6 +232,15 @@ impl TrackingTable {
             self.forget(&key);
         }
         true
+    }
+
+    /// Expired keys and fields can return when the store clock moves back. The change feed does not
+    /// report them, and a client may have cached any of them as missing.
+    fn invalidate_after_rewind(&mut self, now: Timestamp) {
+        let previous = std::mem::replace(&mut self.last_time, now);
+        if now.plus_seconds(CLOCK_REWIND_SECONDS_MIN) <= previous {
+            self.invalidate_everything();
+        }
     }
 
     pub(crate) fn invalidate_whole_cache(&mut self, id: TrackerId) {

@@ -4,7 +4,7 @@
 //! - It checks that the feed is current. A cluster node that is cut off, or a feed that has stalled,
 //!   looks just like a store without writes.
 //! - It invalidates keys at their deadlines, because the feed reports an expiry only when the key is
-//!   removed.
+//!   removed. If the store clock moves back, it invalidates all keys.
 
 use std::{
     convert::Infallible,

@@ -3,6 +3,7 @@
 mod access;
 mod caching_client;
 mod causes;
+mod clock_corrections;
 mod failures;
 mod limits;
 mod modes;
