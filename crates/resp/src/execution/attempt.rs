@@ -116,6 +116,9 @@ impl TransactionPlan {
         if !context.state.has_added {
             context.view.mark_as_removal();
         }
+        for audit in std::mem::take(&mut context.state.library_audits) {
+            context.view.audit_on_commit(audit);
+        }
         if let Some(tracking) = &context.client.tracking
             && tracking.options.skips_own_writes
         {

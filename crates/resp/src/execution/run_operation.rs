@@ -60,9 +60,11 @@ fn run_exec(
     }
 
     let client_before = Arc::clone(context.client);
+    let audits_before = context.state.library_audits.len();
     let result = context.atomically(|context| run_queued_calls(context, calls, wire_bytes));
     if result.is_err() {
         context.state.hashes.discard();
+        context.state.library_audits.truncate(audits_before);
         *context.client = client_before;
     }
     result

@@ -1,5 +1,7 @@
 //! The state that commands share while they run together, in one transaction or in one read.
 
+use kvstore_service::DeletionAudit;
+
 use crate::{
     data::hash_cache::HashCache, handler::memory_meter::MemoryMeter,
     node::channels::CountedReceivers,
@@ -32,6 +34,8 @@ pub(crate) struct RunState {
     pub(crate) has_added: bool,
     /// Whether a script or a `MULTI` block has flushed any keys.
     pub(crate) has_flushed: bool,
+    /// The changes of function libraries that have not been rolled back.
+    pub(crate) library_audits: Vec<DeletionAudit>,
     /// The size of the replies to the commands and scripts that only read.
     pub(crate) read_reply_bytes: usize,
 }

@@ -1,5 +1,6 @@
-//! The audit lines of bulk deletes and of `kvstore undo --overwrite`. Each commit gets its own line,
-//! which has the arguments that `kvstore undo` needs to reverse it.
+//! The audit lines of bulk deletes, of `kvstore undo --overwrite` and of changes to function
+//! libraries. Each commit gets its own line, which has the arguments that `kvstore undo` needs to
+//! reverse it.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use kvstore_types::{
 
 use crate::{Caller, change_feed::messages, collections::is_part};
 
-/// Describes one operation that destroys many values.
+/// Describes one operation that destroys many values, or that changes the function libraries.
 #[derive(Debug, Clone)]
 pub struct DeletionAudit {
     by: String,
@@ -19,10 +20,17 @@ pub struct DeletionAudit {
     /// A prefix of all affected keys.
     prefix: Option<String>,
     database: Option<u8>,
-    /// Whether the operation overwrites the keys instead of deleting them.
-    replaces: bool,
+    effect: AuditedEffect,
     /// The keys of the operation, if it shares its commit with other writes.
     keys: Option<HashSet<Key>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum AuditedEffect {
+    DeletesKeys,
+    ReplacesKeys,
+    /// Adds, replaces or deletes the library with this name, or without a name all libraries.
+    ChangesLibrary(Option<String>),
 }
 
 impl DeletionAudit {
@@ -40,13 +48,25 @@ impl DeletionAudit {
             command,
             prefix: range.map(enclosing_prefix),
             database: None,
-            replaces: false,
+            effect: AuditedEffect::DeletesKeys,
             keys: None,
         }
     }
 
     pub(crate) fn of_undo(caller: &Caller, client: Option<SocketAddr>) -> Self {
-        Self { replaces: true, ..Self::new(caller, client, "undo", None) }
+        Self { effect: AuditedEffect::ReplacesKeys, ..Self::new(caller, client, "undo", None) }
+    }
+
+    /// Describes a change of one function library, or of all libraries if `library` is `None`.
+    #[must_use]
+    pub fn of_library(
+        caller: &Caller,
+        client: Option<SocketAddr>,
+        command: &'static str,
+        library: Option<String>,
+    ) -> Self {
+        let effect = AuditedEffect::ChangesLibrary(library);
+        Self { effect, ..Self::new(caller, client, command, None) }
     }
 
     /// Names the Redis database of the keys. The keys of database *n* start with `db<n>:`, but
@@ -68,6 +88,11 @@ impl DeletionAudit {
 
     /// Logs the keys that lost their values in a commit, if there are any, and returns their number.
     pub(crate) fn log_commit(&self, batch: &WriteBatch, applied: &Applied) -> usize {
+        if let AuditedEffect::ChangesLibrary(library) = &self.effect {
+            self.log_library(library.as_deref(), applied.revision);
+            return 0;
+        }
+
         let keys: Vec<&str> = (batch.items().iter().zip(&applied.items))
             .filter(|(item, outcome)| self.is_affected(&item.key, outcome.kind))
             .map(|(item, _)| item.key.as_str())
@@ -88,8 +113,12 @@ impl DeletionAudit {
             return matches!(kind, Kind::Deleted | Kind::Updated) && own_keys.contains(key);
         }
 
-        let destroying_kind = if self.replaces { Kind::Updated } else { Kind::Deleted };
+        let destroying_kind = if self.replaces() { Kind::Updated } else { Kind::Deleted };
         kind == destroying_kind
+    }
+
+    fn replaces(&self) -> bool {
+        self.effect == AuditedEffect::ReplacesKeys
     }
 
     /// Returns the longest prefix that the operation's range and all of `keys` share.
@@ -123,14 +152,25 @@ impl DeletionAudit {
             by = self.by,
             client = self.client.map(tracing::field::display),
             command = self.command,
-            deleted = (!self.replaces).then_some(keys.len()),
-            replaced = self.replaces.then_some(keys.len()),
+            deleted = (!self.replaces()).then_some(keys.len()),
+            replaced = self.replaces().then_some(keys.len()),
             prefix,
             database,
             undo_at,
-            deleted_at = if self.replaces { None } else { revision },
+            deleted_at = if self.replaces() { None } else { revision },
             "{} a range of keys",
-            if self.replaces { "replaced" } else { "deleted" }
+            if self.replaces() { "replaced" } else { "deleted" }
+        );
+    }
+
+    fn log_library(&self, library: Option<&str>, revision: Revision) {
+        tracing::info!(
+            by = self.by,
+            client = self.client.map(tracing::field::display),
+            command = self.command,
+            library,
+            undo_at = revision.0.saturating_sub(1),
+            "changed the function libraries"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What operators observe: health, the slow log and the audit of bulk deletes.
+//! What operators observe: health, the slow log and the audit lines of commits.
 
 pub(crate) mod deletion_audit;
 pub(crate) mod health;

@@ -9,6 +9,7 @@ mod entry_cache;
 mod extremes;
 mod field_ttl_commands;
 mod flush;
+mod function_audit;
 mod functions;
 mod geo;
 mod hashes;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use foldhash::HashSet;
-use kvstore_service::{FunctionLibraries, FunctionLibrary, Permission};
+use kvstore_service::{DeletionAudit, FunctionLibraries, FunctionLibrary, Permission};
 
 use crate::{
     commands::flush::is_flush_mode,
@@ -42,7 +42,7 @@ pub(super) fn load(
     check_may_change(context, "FUNCTION LOAD of a new or changed library")?;
 
     let library = evaluate(context, &name, code)?;
-    replace(context, stored, vec![library])?;
+    replace(context, "function load", stored, vec![library])?;
     Ok(Reply::bulk(name))
 }
 
@@ -66,7 +66,7 @@ pub(super) fn import(context: &mut CommandContext<'_>, codes: &[Bytes]) -> Comma
     }
 
     if !changed.is_empty() {
-        replace(context, stored, changed)?;
+        replace(context, "function import", stored, changed)?;
     }
     Ok(Reply::OK)
 }
@@ -89,11 +89,12 @@ fn evaluate(
 /// Stores new libraries in place of those with the same names.
 fn replace(
     context: &mut CommandContext<'_>,
+    command: &'static str,
     mut stored: FunctionLibraries,
     new_libraries: Vec<FunctionLibrary>,
 ) -> Result<(), CommandError> {
-    let names: HashSet<&str> = new_libraries.iter().map(|library| &*library.name).collect();
-    stored.libraries.retain(|old| !names.contains(&*old.name));
+    let names: HashSet<String> = new_libraries.iter().map(|library| library.name.clone()).collect();
+    stored.libraries.retain(|old| !names.contains(&old.name));
 
     for library in new_libraries {
         context.check_deadline()?;
@@ -106,6 +107,10 @@ fn replace(
 
     write(context, &stored)?;
     context.state.has_added = true;
+
+    for library in stored.libraries.into_iter().filter(|library| names.contains(&library.name)) {
+        audit(context, command, Some(library.name));
+    }
     Ok(())
 }
 
@@ -114,9 +119,11 @@ pub(super) fn delete(context: &mut CommandContext<'_>, name: &[u8]) -> CommandRe
 
     let mut stored = context.view.libraries_for_update()?;
     let index = stored.libraries.iter().position(|library| library.name.as_bytes() == name);
-    stored.libraries.remove(index.ok_or(CommandError::text("ERR Library not found"))?);
+    let index = index.ok_or(CommandError::text("ERR Library not found"))?;
+    let deleted = stored.libraries.remove(index);
 
     write(context, &stored)?;
+    audit(context, "function delete", Some(deleted.name));
     Ok(Reply::OK)
 }
 
@@ -139,6 +146,7 @@ pub(super) fn flush(
 
     // The old libraries are not read, so this also removes a corrupt entry.
     write(context, &FunctionLibraries::default())?;
+    audit(context, "function flush", None);
     Ok(Reply::OK)
 }
 
@@ -205,4 +213,11 @@ fn write(
     // A command of the kind `Script` is not counted as a write by itself.
     context.state.writes += 1;
     Ok(())
+}
+
+/// Logs a change once it has been committed, because a library outlives its author's token.
+fn audit(context: &mut CommandContext<'_>, command: &'static str, library: Option<String>) {
+    let caller = context.view.caller();
+    let audit = DeletionAudit::of_library(caller, context.client.peer, command, library);
+    context.state.library_audits.push(audit);
 }
