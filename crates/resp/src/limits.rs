@@ -144,6 +144,8 @@ pub(crate) const INLINE_SORT_VALUES_MAX: u64 = 1_000;
 /// The number of keys that a pattern of `SORT` reads at once. If all of them are paged hashes, their
 /// pages still fit into a transaction's cache.
 pub(crate) const SORT_LOOKUP_KEYS: usize = 256;
+/// A `SORT` reads the weights of fewer elements at once if those elements reach this size.
+pub(crate) const SORT_BATCH_BYTES: usize = 256 << 10;
 /// The number of entries that `XADD` and `XTRIM` remove at most with `~` and without `LIMIT`.
 pub(crate) const APPROXIMATE_TRIM_LIMIT: u64 = 10_000;
 /// The number of elements in each batch of a removal that is too large for one transaction.

@@ -185,13 +185,73 @@ fn result_that_cannot_fit_into_memory_is_an_error() {
     assert_starts_with(&reply, "-ERR the elements and the keys that SORT reads");
 
     // These weights are missing, but each of their keys needs memory.
-    for start in (0..100_000).step_by(10_000) {
+    for start in (0..200_000).step_by(10_000) {
         succeed(&mut wire, &add("list", "long", start..start + 10_000));
     }
     for command in ["SORT_RO long BY w:* LIMIT 0 1", "SORT long BY w:* STORE d"] {
         assert_starts_with(&wire.query(command), "-ERR the elements and the keys that SORT reads");
     }
     assert_eq!(wire.query("EXISTS d; SORT l LIMIT 0 1"), ":0; [1]");
+}
+
+#[test]
+fn limit_selects_the_same_elements_as_a_full_sort() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+
+    // The numbers are scrambled, and many of them have the same weight.
+    let numbers = Vec::from_iter((0..1_500).map(|number| number * 7_919 % 1_500));
+    let each = |format: fn(&usize) -> String| String::from_iter(numbers.iter().map(format));
+    let elements = each(|number| format!(" {number}"));
+    let weights = each(|number| format!(" w:{number} {}", number % 13));
+    succeed(&mut wire, &format!("RPUSH l{elements}{elements}; SADD s{elements}; MSET{weights}"));
+
+    let mut sort = |options: String| {
+        let words = Vec::from_iter(["SORT_RO"].into_iter().chain(options.split(' ')));
+        let reply = wire.call(&Vec::from_iter(words.into_iter().map(str::as_bytes)));
+        Vec::from_iter(items(reply).iter().map(ToString::to_string))
+    };
+    for options in ["l", "l ALPHA DESC", "s DESC", "s BY w:*", "l BY w:* ALPHA DESC"] {
+        let all = sort(options.into());
+        for (offset, count) in [(0, 0), (0, 1), (5, 10), (127, 1), (0, 256), (700, 50), (1_490, 20)]
+        {
+            let expected = Vec::from_iter(all.iter().skip(offset).take(count).cloned());
+            let limited = sort(format!("{options} LIMIT {offset} {count}"));
+            assert_eq!(limited, expected, "{options} LIMIT {offset} {count}");
+        }
+    }
+
+    // An element that the limit does not select must still be a number.
+    let replies = wire.query("RPUSH l x; SORT l LIMIT 0 1; SORT l LIMIT 0 0");
+    assert_eq!(replies.matches("-ERR One or more scores").count(), 2, "{replies}");
+}
+
+#[test]
+fn limit_needs_no_memory_for_the_other_elements() {
+    let (server, _dir) = start(&["--memory-mb", "64"]);
+    let mut wire = RespClient::connect(&server);
+
+    for (key, batches, batch_length, digits) in [("many", 15, 10_000, 1), ("large", 20, 10, 60_000)]
+    {
+        let number = |number: usize| "0".repeat(digits) + &number.to_string();
+        for batch in 0..batches {
+            let elements = (batch * batch_length..(batch + 1) * batch_length).map(number);
+            succeed(&mut wire, &format!("RPUSH {key} {}", Vec::from_iter(elements).join(" ")));
+        }
+
+        let reply = wire.query(&format!("SORT_RO {key} ALPHA"));
+        assert_starts_with(&reply, "-ERR the elements and the keys that SORT reads");
+
+        let last = batches * batch_length - 1;
+        for (options, expected) in [
+            ("ALPHA LIMIT 0 1", format!("[{}]", number(0))),
+            ("DESC LIMIT 1 2", format!("[{} {}]", number(last - 1), number(last - 2))),
+            ("LIMIT 5 3 STORE result", ":3".into()),
+        ] {
+            let reply = wire.query(&format!("SORT {key} {options}"));
+            assert!(reply == expected, "{key} {options}: {reply:.100}");
+        }
+    }
 }
 
 #[test]

@@ -139,8 +139,7 @@ fn select(
     }
 
     if let Some(order) = order {
-        let elements = read_elements(context, &source, 0..length, Forward)?;
-        return order.sort(context, elements, selected);
+        return order.sort(context, &source, selected);
     }
 
     // A set has no order that `DESC` could reverse.
