@@ -1,20 +1,26 @@
 //! Removes unfinished files, either when their owner drops them or when a signal ends the process.
 //!
 //! Much of the work on such files cannot be canceled, so another thread must be able to remove them.
-//! One lock ensures that files are never published while they are being removed.
+//! One lock ensures that files are never published while they are being removed. That work also
+//! continues until the process exits, so a second lock keeps it from creating a removed directory
+//! again.
 
 use std::{
     collections::BTreeMap,
     fs, io,
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
-use crate::limits::REMOVAL_ATTEMPTS_MAX;
+use crate::limits::{CREATION_WAIT_MAX, REMOVAL_ATTEMPTS_MAX};
 
 static PENDING: Mutex<BTreeMap<u64, Box<dyn FnOnce() + Send>>> = Mutex::new(BTreeMap::new());
+/// Each call of [`creating_directories`] holds this lock for reading.
+static CREATING: RwLock<()> = RwLock::new(());
+static IS_EXITING: AtomicBool = AtomicBool::new(false);
 
 /// A removal that runs when this value is dropped, unless the files have been published.
 #[derive(Debug)]
@@ -43,6 +49,10 @@ impl Cleanup {
     /// Runs all pending removals, starting with the newest. The process must exit afterward, because
     /// every later use of a `Cleanup` blocks forever.
     pub fn run_all_before_exit() {
+        // A step creates its directories first, so one that takes long has already created them.
+        IS_EXITING.store(true, Ordering::SeqCst);
+        drop(CREATING.try_write_for(CREATION_WAIT_MAX));
+
         let mut pending = PENDING.lock();
         while let Some((_, remove)) = pending.pop_last() {
             remove();
@@ -60,6 +70,20 @@ impl Drop for Cleanup {
         if let Some(remove) = pending.remove(&self.0) {
             remove();
         }
+    }
+}
+
+/// Runs a step that begins by creating directories, and that may register a [`Cleanup`] for them.
+/// [`Cleanup::run_all_before_exit`] waits for such a step, and later steps block forever.
+pub fn creating_directories<T>(step: impl FnOnce() -> T) -> T {
+    let creating = CREATING.read_recursive();
+    if !IS_EXITING.load(Ordering::SeqCst) {
+        return step();
+    }
+
+    drop(creating);
+    loop {
+        thread::park();
     }
 }
 

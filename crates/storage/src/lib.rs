@@ -64,7 +64,7 @@ pub use backup::{
 };
 pub use budget::{Budget, Reservation, ReservedRead};
 pub use bulk_order::BulkRank;
-pub use cleanup::{Cleanup, remove_busy_dir};
+pub use cleanup::{Cleanup, creating_directories, remove_busy_dir};
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use cluster::{ClusterStatus, MemberRole, MemberStatus, MembershipChange};
 pub use cluster_node::ClusterNode;

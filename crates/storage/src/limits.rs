@@ -44,3 +44,5 @@ pub const CLOCK_TOLERANCE_MICROS: i64 = 5_000_000;
 pub(crate) const NAMES_SHOWN_MAX: usize = 3;
 /// How often a directory is emptied if new files keep appearing in it.
 pub(crate) const REMOVAL_ATTEMPTS_MAX: usize = 100;
+/// How long the cleanup after a signal waits for a step that creates directories.
+pub(crate) const CREATION_WAIT_MAX: Duration = Duration::from_millis(500);

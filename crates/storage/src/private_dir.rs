@@ -7,6 +7,8 @@ use std::{
     path::Path,
 };
 
+use crate::cleanup::creating_directories;
+
 /// The permission bits for users other than the owner and the group.
 const OTHERS: u32 = 0o007;
 /// The bits of a mode that are permissions, as opposed to the file type.
@@ -15,7 +17,7 @@ const PERMISSION_BITS: u32 = 0o7777;
 /// Creates a directory and any missing parents with access for the owner only. Existing directories
 /// are left unchanged.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
+    creating_directories(|| DirBuilder::new().recursive(true).mode(0o700).create(dir))
 }
 
 /// Removes the permissions of other users from an existing directory. Group permissions are kept,

@@ -11,6 +11,7 @@ use std::{
     path::Path,
 };
 
+use kvstore_storage::creating_directories;
 use rustix::{
     fs::{FallocateFlags, StatVfs, fallocate, statvfs},
     io::Errno,
@@ -98,7 +99,7 @@ fn reserve_inodes(dir: &Path) -> io::Result<()> {
         return Ok(());
     }
 
-    fs::create_dir_all(dir)?;
+    creating_directories(|| fs::create_dir_all(dir))?;
     for number in 0..RESERVED_INODE_COUNT {
         File::create(dir.join(number.to_string()))?;
     }

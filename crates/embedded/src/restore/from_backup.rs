@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    Cleanup, OpenError, Position, create_private_dir,
+    Cleanup, OpenError, Position, create_private_dir, creating_directories,
     permissions::{AccessPurpose, chown_to_dir_owner},
     remove_busy_dir, remove_world_access,
 };
@@ -75,6 +75,11 @@ impl RestoreDestination {
 
         let identity = identity::new_identity(DirectoryOwner::Standalone)
             .map_err(|error| unusable(root, error))?;
+        creating_directories(|| Self::claim::<T>(root, identity))
+    }
+
+    /// Creates, locks and marks the directory, and arranges for the removal of an unfinished restore.
+    fn claim<T: StorageEngine>(root: &Path, identity: NewIdentity) -> Result<Self, OpenError> {
         let created_root = !root.exists();
         create_private_dir(root).map_err(|error| unusable(root, error))?;
         let lock = lock::lock(root)?;
@@ -188,7 +193,10 @@ fn remove_restored_files(root: &Path, created_root: bool) {
     if !database_removed {
         return;
     }
-    let marker_removed = fs::remove_file(root.join(RESTORING)).is_ok();
+
+    // The marker may still be being written.
+    let _ = fs::remove_file(root.join(RESTORING).with_extension("new"));
+    let marker_removed = remove_if_exists(&root.join(RESTORING)).is_ok();
     if !marker_removed {
         return;
     }

@@ -104,8 +104,7 @@ fn is_format_1_line(line: &str) -> bool {
 fn untrack_missing_logs(database: &Path, resources: &SharedResources) -> Result<(), OpenError> {
     let mut options = resources.options.clone();
     options.set_track_and_verify_wals_in_manifest(false);
-    let families = resources.column_family_descriptors();
-    let Err(error) = DB::open_cf_descriptors(&options, database, families) else { return Ok(()) };
+    let Err(error) = resources.open(&options, database) else { return Ok(()) };
 
     // A corrupt SST file is handled when the database is opened normally.
     let is_about_data_file = data_file_in_error(error.as_ref()).is_some();

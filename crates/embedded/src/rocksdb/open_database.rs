@@ -64,14 +64,12 @@ fn open_db(
     resources: &SharedResources,
     corruption: &CorruptionState,
 ) -> Result<DB, OpenError> {
-    let families = resources.column_family_descriptors();
-    let mut opened = DB::open_cf_descriptors(&resources.options, path, families);
+    let mut opened = resources.open(&resources.options, path);
     if let Err(error) = &opened
         && is_corrupt_data_file(error, path)
     {
         corruption.record(error);
-        let families = resources.column_family_descriptors();
-        opened = DB::open_cf_descriptors(&resources.lenient(), path, families);
+        opened = resources.open(&resources.lenient(), path);
     }
 
     let db = opened.map_err(open_error)?;

@@ -11,7 +11,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use kvstore_storage::MemoryPlan;
+use kvstore_storage::{MemoryPlan, creating_directories};
 use rocksdb::{
     ColumnFamilyDescriptor, DB, Env, LogLevel, Options, WriteBufferManager, WriteOptions,
     statistics::StatsLevel,
@@ -101,11 +101,19 @@ impl SharedResources {
         options
     }
 
+    /// Opens a database for writing. RocksDB first creates its directory with all missing parents.
+    pub(super) fn open(&self, options: &Options, path: &Path) -> Result<DB, rocksdb::Error> {
+        let families = self.column_family_descriptors();
+        creating_directories(|| DB::open_cf_descriptors(options, path, families))
+    }
+
     /// Opens a database without changing its files, even if it has a RocksDB log to replay.
     pub(super) fn open_read_only(&self, path: &Path) -> Result<DB, rocksdb::Error> {
         const FAIL_IF_LOG_EXISTS: bool = false;
         let families = self.column_family_descriptors();
-        DB::open_cf_descriptors_read_only(&self.options, path, families, FAIL_IF_LOG_EXISTS)
+        creating_directories(|| {
+            DB::open_cf_descriptors_read_only(&self.options, path, families, FAIL_IF_LOG_EXISTS)
+        })
     }
 
     pub(crate) fn column_family_descriptors(&self) -> Vec<ColumnFamilyDescriptor> {

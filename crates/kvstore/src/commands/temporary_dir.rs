@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kvstore_storage::{Cleanup, remove_busy_dir};
+use kvstore_storage::{Cleanup, creating_directories, remove_busy_dir};
 
 use crate::{error::FatalError, exit::Exit, resources::keep_files_private};
 
@@ -21,24 +21,28 @@ impl TemporaryDir {
         let mut builder = tempfile::Builder::new();
         builder.prefix(prefix);
 
-        let created = match parent {
-            Some(parent) => builder.tempdir_in(parent),
-            None => builder.tempdir(),
-        };
-        match created {
+        let created = Self::create_with(|| {
+            let dir = match parent {
+                Some(parent) => builder.tempdir_in(parent)?,
+                None => builder.tempdir()?,
+            };
             // `Cleanup` replaces the removal by `tempfile`, which would not run after a signal.
-            Ok(dir) => Ok(Self::adopt(dir.keep())),
-            Err(error) => {
-                let message = format!("cannot create a directory: {error}; set --temp-dir");
-                Err(FatalError::new(Exit::DataDir, message))
-            }
-        }
+            Ok(dir.keep())
+        });
+
+        created.map_err(|error| {
+            let message = format!("cannot create a directory: {error}; set --temp-dir");
+            FatalError::new(Exit::DataDir, message)
+        })
     }
 
-    /// Takes over a directory that this process has just created.
-    pub(super) fn adopt(path: PathBuf) -> Self {
-        let removed = path.clone();
-        Self { path, cleanup: Cleanup::new(move || remove(&removed)) }
+    /// Takes over the directory that `create` creates. A signal cannot fall between those two steps.
+    pub(super) fn create_with(create: impl FnOnce() -> io::Result<PathBuf>) -> io::Result<Self> {
+        creating_directories(|| {
+            let path = create()?;
+            let removed = path.clone();
+            Ok(Self { path, cleanup: Cleanup::new(move || remove(&removed)) })
+        })
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -84,8 +84,10 @@ impl PartialBackupDir {
         let partial = dir.with_file_name(name);
 
         // Restrict access to the owner, because the backup contains all of the store's data.
-        match fs::DirBuilder::new().mode(0o700).create(&partial) {
-            Ok(()) => Ok(Self(TemporaryDir::adopt(partial))),
+        let create =
+            || fs::DirBuilder::new().mode(0o700).create(&partial).map(|()| partial.clone());
+        match TemporaryDir::create_with(create) {
+            Ok(dir) => Ok(Self(dir)),
             Err(error) => Err(Self::creation_error(&partial, &error)),
         }
     }

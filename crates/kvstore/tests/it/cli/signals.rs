@@ -2,17 +2,20 @@
 
 use std::{
     fs,
-    io::Read as _,
+    io::{Read as _, Write as _},
     net::TcpListener,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     process::{Child, Command, Stdio},
+    thread,
+    time::Instant,
 };
 
 use kvstore_testkit::Faults;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::running::{ServerProcess, eventually, expect_exit, kvstore, text};
+use crate::support::running::{DEADLINE, ServerProcess, eventually, expect_exit, kvstore, text};
 
 const SIGNALS: [Signal; 2] = [Signal::INT, Signal::TERM];
 
@@ -36,8 +39,23 @@ fn contains_table_file(dir: &Path) -> bool {
     paths.any(|path| path.extension().is_some_and(|it| it == "sst") || contains_table_file(&path))
 }
 
-#[test]
-fn commands_that_wait_for_the_disk_remove_their_files() {
+fn count_files(dir: &Path) -> usize {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| 1 + count_files(&entry.path())).sum()
+}
+
+/// Returns a stream that accepts no more output, and its other end.
+fn full_stream() -> (UnixStream, UnixStream) {
+    let (mut stream, reader) = UnixStream::pair().expect("a socket pair");
+    stream.set_nonblocking(true).expect("a mode");
+    while stream.write(&[0; 1_024]).is_ok() {}
+    stream.set_nonblocking(false).expect("a mode");
+    (stream, reader)
+}
+
+/// Runs `interrupt` for each command that creates files in a directory, and checks that it leaves
+/// nothing there. The commands never finish, because their first table file stalls.
+fn check_cleanup(variations: usize, interrupt: impl Fn(Command, &Path, usize)) {
     let dir = TempDir::new().expect("a directory");
     let [archive, backup, scratch, target] = ["archive", "backup", "scratch", "scratch/target"]
         .map(|name| dir.path().join(name).display().to_string());
@@ -60,18 +78,47 @@ fn commands_that_wait_for_the_disk_remove_their_files() {
         &["restore", &backup, "--data-dir", &target],
         &["backup", &target],
     ] {
-        for signal in SIGNALS {
+        for variation in 0..variations {
             let mut command = kvstore(arguments);
             command.env("KVSTORE_URL", &server.url);
             command.envs(faults.environment().expect("the fault library"));
-            let child = spawn(command);
-            eventually(&arguments.join(" "), || contains_table_file(scratch.as_ref()));
 
-            let message = interrupt(child, signal, 130);
-            assert!(message.contains("was interrupted by SIG"), "{arguments:?}: {message}");
-            assert_eq!(fs::read_dir(&scratch).expect("a directory").count(), 0, "{arguments:?}");
+            interrupt(command, scratch.as_ref(), variation);
+            assert_eq!(count_files(scratch.as_ref()), 0, "{arguments:?}, variation {variation}");
         }
     }
+}
+
+#[test]
+fn commands_that_wait_for_the_disk_remove_their_files() {
+    check_cleanup(SIGNALS.len(), |command, scratch, variation| {
+        let description = format!("{command:?}");
+        let child = spawn(command);
+        eventually(&description, || contains_table_file(scratch));
+
+        let message = interrupt(child, SIGNALS[variation], 130);
+        assert!(message.contains("was interrupted by SIG"), "{description}: {message}");
+    });
+}
+
+/// The command's work continues after the cleanup, while the last message waits for stderr.
+#[test]
+fn commands_that_have_just_started_do_not_create_their_files_again() {
+    check_cleanup(5, |mut command, scratch, files_before| {
+        let (stderr, _reader) = full_stream();
+        let mut child = command.stderr(OwnedFd::from(stderr)).spawn().expect("the command starts");
+
+        // `eventually` would pause for longer than these steps take.
+        let deadline = Instant::now() + DEADLINE;
+        while count_files(scratch) <= files_before && !contains_table_file(scratch) {
+            assert!(Instant::now() < deadline, "{command:?} creates no files");
+            thread::yield_now();
+        }
+
+        kill_process(Pid::from_child(&child), Signal::INT).expect("the command is running");
+        eventually("the command exits", || child.try_wait().expect("a status").is_some());
+        assert_eq!(child.wait().expect("a status").code(), Some(130), "{command:?}");
+    });
 }
 
 #[test]
