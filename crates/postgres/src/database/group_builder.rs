@@ -12,7 +12,10 @@ use kvstore_storage::{
 };
 use kvstore_types::WriteBatch;
 
-use super::{key_set::KeySet, limits::DATABASE_QUEUE_SCAN_MAX};
+use super::{
+    key_set::KeySet,
+    limits::{DATABASE_QUEUE_SCAN_MAX, DATABASE_SKIPPED_KEYS_MAX},
+};
 use crate::queued_write::WriteClaim;
 
 pub(super) trait QueuedWrite {
@@ -86,7 +89,8 @@ struct GroupBuilder<W> {
     skipped: VecDeque<WaitingWrite<W>>,
     /// The keys for which later writes must wait behind a skipped write.
     skipped_keys: KeySet,
-    has_skipped_large: bool,
+    /// The total number of keys in the large writes that were skipped.
+    skipped_large_keys: usize,
 }
 
 impl<W: QueuedWrite> GroupBuilder<W> {
@@ -97,7 +101,7 @@ impl<W: QueuedWrite> GroupBuilder<W> {
             bytes: 0,
             skipped: VecDeque::new(),
             skipped_keys: KeySet::default(),
-            has_skipped_large: false,
+            skipped_large_keys: 0,
         }
     }
 
@@ -118,13 +122,13 @@ impl<W: QueuedWrite> GroupBuilder<W> {
         let batch = next.write.batch();
         let is_blocked = busy_keys.has_any_of(batch) || self.skipped_keys.has_any_of(batch);
         if !is_blocked {
-            Placement::Join
-        } else if next.size == WriteSize::Large {
-            // Large writes start in order, so no later one may pass a blocked one.
-            Placement::EndGroup
-        } else {
-            Placement::Skip
+            return Placement::Join;
         }
+
+        let skipped_keys = self.skipped_large_keys + batch.items().len();
+        let has_compared_enough =
+            next.size == WriteSize::Large && skipped_keys > DATABASE_SKIPPED_KEYS_MAX;
+        if has_compared_enough { Placement::EndGroup } else { Placement::Skip }
     }
 
     /// Adds a write to the group, unless its caller has just withdrawn it.
@@ -140,12 +144,14 @@ impl<W: QueuedWrite> GroupBuilder<W> {
     /// because comparing the keys of a large write takes a while.
     fn skip(&mut self, next: WaitingWrite<W>) {
         let is_large = next.size == WriteSize::Large;
-        let is_later_large = is_large && self.has_skipped_large;
+        let is_later_large = is_large && self.skipped_large_keys > 0;
         if !is_later_large {
             self.skipped_keys.add(next.write.batch());
         }
 
-        self.has_skipped_large |= is_large;
+        if is_large {
+            self.skipped_large_keys += next.write.batch().items().len();
+        }
         self.skipped.push_back(next);
     }
 }

@@ -58,6 +58,9 @@ pub(crate) const DATABASE_SMALL_BATCH_GROUPS_MAX: usize = 2;
 /// The maximum number of queued batches examined when forming a group, including those that are
 /// skipped because a key is in use.
 pub(crate) const DATABASE_QUEUE_SCAN_MAX: usize = 4_096;
+/// A large write can pass waiting large writes that have at most this many keys in total. Their keys
+/// are compared again whenever a group is formed, which delays all other writes.
+pub(crate) const DATABASE_SKIPPED_KEYS_MAX: usize = 30_000;
 /// The maximum number of rows written by one statement.
 pub(crate) const DATABASE_STATEMENT_ROWS_MAX: usize = 1_000;
 /// A commit group with more keys than this does not use cached query plans to read its rows.

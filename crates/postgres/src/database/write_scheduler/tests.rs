@@ -104,3 +104,37 @@ fn large_value_passes_the_backlog_of_a_load() {
         assert_eq!(first_keys(&start_all(&mut scheduler)), [["job"]], "{value_bytes} bytes");
     }
 }
+
+#[test]
+fn write_that_waits_for_its_key_holds_up_no_other_key() {
+    let shapes = [&[SMALL, (1, 400_000), (1, 600_000)][..], &BULK_SHAPES].concat();
+    for (blocked, other) in shapes.iter().flat_map(|a| shapes.iter().map(|b| (*a, *b))) {
+        for waiting in 1..=3 {
+            let mut scheduler = WriteScheduler::new(16);
+            scheduler.push(write("locked", blocked));
+            let running = start_all(&mut scheduler);
+            for _ in 0..waiting {
+                scheduler.push(write("locked", blocked));
+            }
+
+            scheduler.push(write("other", other));
+            let started = start_all(&mut scheduler);
+            assert_eq!(first_keys(&started), [["other"]], "{other:?} after {waiting} {blocked:?}");
+
+            scheduler.finish(&running[0]);
+            assert_eq!(first_keys(&start_all(&mut scheduler))[0][0], "locked");
+        }
+    }
+}
+
+#[test]
+fn large_write_is_not_passed_by_writes_to_its_other_keys() {
+    const LARGE: Shape = (1, 1_200_000);
+    let mut scheduler = WriteScheduler::new(16);
+    scheduler.push(write("locked", LARGE));
+    let _running = start_all(&mut scheduler);
+
+    scheduler.push(write("locked", (2, 600_000)));
+    scheduler.push(write("locked/1", LARGE));
+    assert!(start_all(&mut scheduler).is_empty());
+}
