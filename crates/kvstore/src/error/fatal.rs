@@ -1,9 +1,15 @@
 //! An error with a specific exit code, and the exit codes for the errors of the storage crates.
 
+use std::io;
+
 use kvstore_archive::ArchiveError;
 use kvstore_storage::{BackupError, OpenError};
+use rustix::io::Errno;
 
 use crate::exit::Exit;
+
+const THREAD_LIMIT: &str = "cannot start another thread; raise the thread limit, which is set by \
+    `ulimit -u`, by TasksMax= in a systemd unit, or by the PID limit of a container";
 
 /// An error with a specific exit code.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +42,10 @@ impl From<OpenError> for FatalError {
             OpenError::Cache(_) | OpenError::Database(_) => Exit::Error,
             OpenError::DiskFull(_) | OpenError::Other(_) => Exit::DataDir,
         };
+
+        if is_thread_limit(&error) {
+            return Self::new(exit, THREAD_LIMIT);
+        }
 
         let mut text = error.to_string();
         if matches!(error, OpenError::Unusable { .. }) && text.contains("Read-only file system") {
@@ -82,9 +92,40 @@ impl From<ArchiveError> for FatalError {
     }
 }
 
+/// Opening a store starts threads in many places. Nothing else in it fails with `EAGAIN`, except for
+/// locks, which have their own errors.
+fn is_thread_limit(error: &OpenError) -> bool {
+    let (OpenError::Other(reason) | OpenError::Unusable { reason, .. }) = error else {
+        return false;
+    };
+    reason.ends_with(&io::Error::from(Errno::AGAIN).to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failure_to_start_a_thread_names_the_thread_limit() {
+        let reason = std::io::Error::from_raw_os_error(11).to_string();
+        for error in [
+            OpenError::Other(reason.clone()),
+            OpenError::Other(format!("the log in /data/wal: {reason}")),
+            OpenError::Unusable { path: "/data".into(), reason },
+        ] {
+            let error = FatalError::from(error);
+            let message = error.to_string();
+            assert!(
+                message.contains("thread limit") && !message.contains("directory"),
+                "{message}"
+            );
+            assert_eq!(error.exit(), Exit::DataDir);
+        }
+
+        // RocksDB reports a held lock with the same system error, but without its number.
+        let locked = OpenError::Other("While lock file: Resource temporarily unavailable".into());
+        assert!(!FatalError::from(locked).to_string().contains("thread"));
+    }
 
     /// If the data directory is moved outside the paths that the systemd unit allows, the error
     /// must explain why it is read-only.
