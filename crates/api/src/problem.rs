@@ -124,7 +124,7 @@ impl ApiProblem {
         self
     }
 
-    fn cause(mut self, cause: impl ToString) -> Self {
+    pub(crate) fn cause(mut self, cause: impl ToString) -> Self {
         self.0.cause = Some(cause.to_string());
         self
     }
