@@ -156,7 +156,7 @@ pub enum BatchError {
     #[error("the batch is empty; it must have 1 to {BATCH_ITEMS_MAX} items")]
     Empty,
     /// The list has too many items.
-    #[error("the batch has {items} items; the limit is {BATCH_ITEMS_MAX}")]
+    #[error("the batch has {items} items; the limit is {}", exceeded_limits(*items))]
     TooLong {
         /// The number of items in the list.
         items: usize,
@@ -377,6 +377,16 @@ fn keep_last_item_of_each_key(items: &mut Vec<Item>) {
     items.retain(|_| is_last_reversed.pop().unwrap_or_default());
 }
 
+/// Names each limit that a batch of this length may have exceeded, because
+/// [`WriteBatch::last_of_each`] accepts more items than [`WriteBatch::new`].
+fn exceeded_limits(items: usize) -> String {
+    if items > TRANSACTION_KEYS_MAX {
+        format!("{BATCH_ITEMS_MAX}, or {TRANSACTION_KEYS_MAX} for a transaction")
+    } else {
+        BATCH_ITEMS_MAX.to_string()
+    }
+}
+
 /// Returns the pairs for [`BatchError::DuplicateKeys`].
 fn duplicate_keys(items: &[Item]) -> Vec<(usize, usize)> {
     let mut first_indexes = HashMap::with_capacity(items.len());
@@ -388,4 +398,21 @@ fn duplicate_keys(items: &[Item]) -> Vec<(usize, usize)> {
         }
     }
     duplicates
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_for_too_many_items_names_the_limit_that_applies() {
+        for (items, limits) in [
+            (BATCH_ITEMS_MAX + 1, "10000"),
+            (TRANSACTION_KEYS_MAX, "10000"),
+            (TRANSACTION_KEYS_MAX + 1, "10000, or 1000000 for a transaction"),
+        ] {
+            let expected = format!("the batch has {items} items; the limit is {limits}");
+            assert_eq!(BatchError::TooLong { items }.to_string(), expected);
+        }
+    }
 }
