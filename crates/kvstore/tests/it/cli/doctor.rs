@@ -121,6 +121,18 @@ fn port_used_by_another_program_is_a_problem() {
 }
 
 #[test]
+fn files_of_an_interrupted_startup_or_restore_are_ignored() {
+    for name in ["LOCK", "IDENTITY.new", "RESTORING.new"] {
+        let dir = TempDir::new().expect("a directory");
+        fs::write(dir.path().join(name), "").expect("a file");
+
+        let output = doctor(dir.path(), &["--listen", &free_address(), "-o", "json"]);
+        let (level, detail, _) = check_result(&output, 0, "data");
+        assert!(level == "ok" && detail.contains("is empty"), "{name}: {detail}");
+    }
+}
+
+#[test]
 fn unusable_data_directory_is_reported_with_advice() {
     let dir = TempDir::new().expect("a directory");
     let address = free_address();
