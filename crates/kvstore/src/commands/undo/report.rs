@@ -58,6 +58,10 @@ impl UndoReport {
     }
 
     pub(super) fn print_json(&self, source: Position, mode: UndoMode) -> anyhow::Result<()> {
+        output::print_json_line(&self.to_json(source, mode))
+    }
+
+    fn to_json(&self, source: Position, mode: UndoMode) -> serde_json::Value {
         let mut report = json!({
             "revision": source.revision.0,
             "time": format_time(source.stamp),
@@ -67,12 +71,13 @@ impl UndoReport {
             "overwritten": self.overwritten,
             "failed": self.failed,
             "kept_keys": Vec::from_iter(self.kept_keys.iter().map(Key::as_str)),
+            "kept_keys_omitted": self.omitted_kept_keys(),
         });
 
         if let (Some(libraries), Some(fields)) = (&self.libraries, report.as_object_mut()) {
             fields.insert("libraries".into(), json!(libraries));
         }
-        output::print_json_line(&report)
+        report
     }
 
     pub(super) fn print_text(&self, source: Position, mode: UndoMode) -> io::Result<()> {
@@ -96,15 +101,29 @@ impl UndoReport {
         Ok(())
     }
 
-    fn warn_about_kept_keys(&self) -> io::Result<()> {
+    /// Returns the number of kept keys that the JSON output does not list.
+    fn omitted_kept_keys(&self) -> u64 {
+        self.kept - self.kept_keys.len() as u64
+    }
+
+    fn describe_kept_keys(&self) -> String {
         let shown = self.kept_keys.iter().take(UNDO_KEPT_KEYS_SHOWN_MAX);
         let not_shown = self.kept - shown.len() as u64;
         let more = match not_shown {
             0 => String::new(),
-            count => format!(" and {count} more, which -o json lists"),
+            count if self.omitted_kept_keys() == 0 => {
+                format!(" and {count} more, which -o json lists")
+            }
+            count => {
+                format!(" and {count} more; -o json lists only the first {UNDO_KEPT_KEYS_MAX}")
+            }
         };
         let names = Vec::from_iter(shown.map(|key| format!("{key:?}"))).join(", ");
-        warn(&format!("these keys exist and keep their current values: {names}{more}"))?;
+        format!("these keys exist and keep their current values: {names}{more}")
+    }
+
+    fn warn_about_kept_keys(&self) -> io::Result<()> {
+        warn(&self.describe_kept_keys())?;
 
         if self.kept_collections > 0 {
             warn(
@@ -113,5 +132,29 @@ impl UndoReport {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_says_how_many_kept_keys_it_does_not_list() {
+        for (kept, omitted, text_end) in [
+            (20, 0, "\"k\""),
+            (21, 0, "and 1 more, which -o json lists"),
+            (100_000, 0, "and 99980 more, which -o json lists"),
+            (100_001, 1, "and 99981 more; -o json lists only the first 100000"),
+        ] {
+            let kept_keys = vec![Key::new("k").unwrap(); UNDO_KEPT_KEYS_MAX.min(kept)].into();
+            let report = UndoReport { kept: kept as u64, kept_keys, ..UndoReport::default() };
+
+            let text = report.describe_kept_keys();
+            assert!(text.ends_with(text_end), "{text}");
+
+            let mode = UndoMode { is_dry_run: false, overwrites: false };
+            assert_eq!(report.to_json(Position::default(), mode)["kept_keys_omitted"], omitted);
+        }
     }
 }
