@@ -150,11 +150,29 @@ impl ClientActivity {
     /// Ends a blocking command. Returns `false` if there is none, or if it is already being ended.
     fn unblock(&self, interruption: Interruption) -> bool {
         let mut state = self.state.lock();
-        if !state.is_blocked {
+        if !state.is_blocked || state.unblocked.is_some() {
             return false;
         }
 
-        let earlier = state.unblocked.replace(interruption);
-        earlier.is_none()
+        state.unblocked = Some(interruption);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Interruption::*, *};
+
+    #[test]
+    fn first_unblock_decides_how_a_command_ends() {
+        for first in [UnblockWithTimeout, UnblockWithError] {
+            for second in [UnblockWithTimeout, UnblockWithError] {
+                let activity = ClientActivity::default();
+                activity.set_blocked(true);
+
+                assert_eq!([first, second].map(|mode| activity.interrupt(mode)), [true, false]);
+                assert_eq!(activity.unblocked(), Some(first), "followed by {second:?}");
+            }
+        }
     }
 }
