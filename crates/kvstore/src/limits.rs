@@ -1,5 +1,7 @@
 //! Limits for the server settings, certificates, peer health checks and client commands.
 
+use std::time::Duration;
+
 /// The minimum memory budget, in MiB.
 pub(crate) const MEMORY_MB_MIN: u64 = 64;
 /// The maximum number of connections per MiB of the memory budget, regardless of
@@ -25,6 +27,10 @@ pub(crate) const OTHER_NODES_MAX: usize = 64;
 pub(crate) const OTHER_NODE_PROBE_INTERVAL_MS: u64 = 2_000;
 /// The timeout for a readiness check of another node.
 pub(crate) const OTHER_NODE_PROBE_TIMEOUT_MS: u64 = 1_000;
+
+/// How long `kvstore cluster add` waits for a responding node whose lag does not shrink. The lag does
+/// not shrink while the node receives a snapshot.
+pub(crate) const NEW_NODE_SAME_LAG_MAX: Duration = Duration::from_hours(1);
 
 /// The maximum number of kept keys that `kvstore undo` names in its text output. A kept key is one
 /// that was not copied because it already exists on the server.

@@ -1,6 +1,7 @@
 //! `kvstore cluster`: shows and changes the cluster membership, and creates a cluster from the data
 //! of one node.
 
+mod addition;
 mod contact;
 mod offline;
 mod status;
@@ -13,6 +14,7 @@ use kvstore_client::{Client, MemberHealth};
 use kvstore_text::escape;
 
 use self::{
+    addition::{add_member, address_of},
     offline::{init, recover},
     status::ClusterStatusCommand,
 };
@@ -113,7 +115,7 @@ impl ClusterAddCommand {
     async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let replaced_id = None;
-        client.add_member(&self.node, replaced_id).await.map_err(explain)?;
+        add_member(&client, &self.node, replaced_id).await.map_err(explain)?;
         warn_about_unreachable_members(&client).await?;
         print_result(&format!("{} is a part of the cluster", self.node))
     }
@@ -123,7 +125,7 @@ impl ClusterReplaceCommand {
     async fn run(self) -> anyhow::Result<Exit> {
         let client = self.server.client()?;
         let lost_id = resolve_member_id(&client, &self.lost).await?;
-        client.add_member(&self.node, Some(&lost_id)).await.map_err(explain)?;
+        add_member(&client, &self.node, Some(&lost_id)).await.map_err(explain)?;
         print_result(&format!("{} has taken the place of {}", self.node, self.lost))
     }
 }
@@ -161,12 +163,6 @@ async fn resolve_member_id(client: &Client, name: &str) -> anyhow::Result<String
         format!("no member has the URL {name}; run `kvstore cluster status` to list the members")
     })?;
     Ok(member.id)
-}
-
-/// Removes the scheme and the API path from a URL.
-fn address_of(url: &str) -> &str {
-    let without_scheme = url.rsplit("://").next().unwrap_or(url);
-    without_scheme.trim_end_matches('/').trim_end_matches("/kv-store/v1")
 }
 
 /// Warns about unreachable members, because a lost voter increases the quorum size without

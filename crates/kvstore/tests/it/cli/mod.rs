@@ -2,6 +2,7 @@
 
 mod access;
 mod bench;
+mod cluster_add;
 mod config;
 mod doctor;
 mod encrypted;
