@@ -42,11 +42,10 @@ pub(crate) const CALLS_MAX: usize = 128;
 /// The maximum body size of `POST /calls/`, unless the limit for all bodies is lower. Each call also
 /// has the usual limit for its own body.
 pub(crate) const CALLS_BODY_BYTES_MAX: usize = 4 << 20;
-/// All calls together may use the memory budget divided by this number, apart from their bodies. A
-/// short list creates much work at once, so a burst could otherwise outrun the shrinking of the caches.
-pub(crate) const CALLS_BUDGET_DIVISOR: u64 = 2;
-/// That share always has room for the longest list.
-pub(crate) const CALLS_BUDGET_BYTES_MIN: u64 = 4 << 20;
+/// The maximum number of calls, in all lists, that are being parsed or have not begun yet.
+pub(crate) const STARTING_CALLS_MAX: usize = 4 * CALLS_MAX;
+/// The length of the shortest call in a list, which is `{"method":"GET","path":"/"}`.
+pub(crate) const CALL_TEXT_BYTES_MIN: usize = 27;
 /// The memory that a list holds for each call until it responds. The parsed request or its response
 /// takes about 1.7 KiB of resident memory, and the rest covers the copy in the list's response.
 pub(crate) const CALL_MEMORY_BYTES: u64 = 3 << 10;

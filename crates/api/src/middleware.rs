@@ -94,12 +94,6 @@ async fn check_and_dispatch(
     };
     trace.set_caller(&caller);
 
-    // A direct request runs in the memory of its connection.
-    let _call_memory = match delivery {
-        Delivery::Direct => None,
-        Delivery::InList { .. } => Some(api.reserve_for_calls(RUNNING_CALL_BYTES)?),
-    };
-
     // A routing error is reported only after authentication and admission have succeeded.
     let session = admit(api, &caller, trace.operation, delivery)?;
     let operation = route.map_err(|no_route| no_route_problem(no_route, &request))?;
@@ -135,9 +129,11 @@ fn admit<'a>(
     operation: Operation,
     delivery: Delivery,
 ) -> Result<Session<'a>, ApiProblem> {
-    // Memory for the body is reserved later, as the body arrives.
+    // A direct request runs in the memory of its connection. Memory for the body is reserved later,
+    // as the body arrives.
+    let bytes = if delivery == Delivery::Direct { 0 } else { RUNNING_CALL_BYTES };
     let demand = if operation.can_be_shed() {
-        ResourceDemand::Entries { bytes: 0 }
+        ResourceDemand::Entries { bytes }
     } else {
         ResourceDemand::Control
     };

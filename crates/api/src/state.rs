@@ -9,17 +9,13 @@ use std::{
 
 use axum_core::extract::Request;
 use futures_util::future::BoxFuture;
-use kvstore_service::{Budget, Caller, RejectionReason, Reservation, Service, Session};
+use kvstore_service::{Caller, Service, Session};
 use kvstore_types::Key;
+use tokio::sync::Semaphore;
 
 use crate::{
-    allowed_hosts::AllowedHosts,
-    limits::{CALLS_BUDGET_BYTES_MIN, CALLS_BUDGET_DIVISOR},
-    metrics::RequestMetrics,
-    options::ApiOptions,
-    origins::AllowedOrigins,
-    readiness::ReadinessTracker,
-    response::Response,
+    allowed_hosts::AllowedHosts, limits::STARTING_CALLS_MAX, metrics::RequestMetrics,
+    options::ApiOptions, origins::AllowedOrigins, readiness::ReadinessTracker, response::Response,
 };
 
 /// Passes a *call*, which is one of the requests in a `POST /calls/`, through the middleware until
@@ -92,8 +88,8 @@ pub(crate) struct ApiState {
     pub(crate) readiness: ReadinessTracker,
     /// Whether the server has a root token and therefore requires authentication.
     pub(crate) needs_token: bool,
-    /// The share of the memory budget for the calls of all lists.
-    calls_budget: Budget,
+    /// Has one permit for each call that may be starting (`views/calls/tasks.rs`).
+    pub(crate) starting_calls: Arc<Semaphore>,
     call_handler: CallHandler,
 }
 
@@ -117,18 +113,10 @@ impl ApiState {
         }
     }
 
-    /// Reserves memory from the share for calls.
-    pub(crate) fn reserve_for_calls(&self, bytes: u64) -> Result<Reservation, RejectionReason> {
-        self.calls_budget.reserve(bytes).ok_or(RejectionReason::MemoryFull)
-    }
-
     pub(crate) fn new(service: Service, options: ApiOptions, call_handler: CallHandler) -> Self {
         let needs_token = service.token_cache().has_root();
-
-        let budget = service.budget();
-        let calls_bytes = (budget.limit() / CALLS_BUDGET_DIVISOR).max(CALLS_BUDGET_BYTES_MIN);
         Self {
-            calls_budget: budget.sub_budget(calls_bytes),
+            starting_calls: Arc::new(Semaphore::new(STARTING_CALLS_MAX)),
             service,
             hosts: AllowedHosts::new(&options, needs_token),
             origins: AllowedOrigins::new(&options.cors_origins),

@@ -4,8 +4,9 @@ mod tasks;
 
 use axum_core::extract::Request;
 use http::{HeaderMap, HeaderName, StatusCode, header, request::Parts};
+use kvstore_service::RejectionReason;
 
-use self::tasks::run_calls;
+use self::tasks::{StartTurn, run_calls};
 #[cfg(test)]
 use crate::serializers::{examples, schemas};
 use crate::{
@@ -75,24 +76,22 @@ pub(crate) async fn calls(
     check_headers(&outer.headers)?;
 
     let received = body::receive(api, &outer.headers, body, body_limit(api)).await?;
-    let mut calls = parse_calls(&received.bytes)?;
-    let calls_memory = api.reserve_for_calls(memory_of(&calls))?;
-
-    // The calls have a copy of the text, so its reservation stays.
     let (text, mut reservation) = received.into_parts();
-    let _ = reservation.resize(text.len() as u64);
+
+    // This request only waits for its calls, so it must not take an in-flight slot from them.
+    let _pause = api.session.pause();
+    let turn = StartTurn::wait(api, &text).await;
+    let mut calls = parse_calls(&text)?;
+    if !reservation.resize(memory_of(&calls, &text)) {
+        return Err(RejectionReason::MemoryFull.into());
+    }
     drop(text);
 
     for call in &mut calls {
         inherit_sender(call, &outer);
     }
+    let responses = run_calls(api, calls, turn).await?;
 
-    // This request only waits for its calls, so it must not take an in-flight slot from them.
-    let _pause = api.session.pause();
-    let responses = run_calls(api, calls).await?;
-
-    // The response takes over the memory of the calls, so that a full budget does not lose it.
-    drop(calls_memory);
     let body = results_body(responses, reservation).await?;
     let mut response = headers::kv_json(StatusCode::OK, body);
     headers::no_store(response.headers_mut());
@@ -120,10 +119,10 @@ fn body_limit(api: &RequestContext<'_>) -> BodyLimit {
     }
 }
 
-/// Returns the memory that the list needs for its calls, apart from their text.
-fn memory_of(calls: &[Request]) -> u64 {
+/// Returns the memory that a list holds until it responds. The calls have a copy of its text.
+fn memory_of(calls: &[Request], text: &[u8]) -> u64 {
     let headers: usize = calls.iter().map(|call| call.headers().len()).sum();
-    calls.len() as u64 * CALL_MEMORY_BYTES + headers as u64 * CALL_HEADER_BYTES
+    text.len() as u64 + calls.len() as u64 * CALL_MEMORY_BYTES + headers as u64 * CALL_HEADER_BYTES
 }
 
 fn inherit_sender(call: &mut Request, outer: &Parts) {
