@@ -216,7 +216,7 @@ export interface StoreOptions extends Omit<CallOptions, "signal"> {
   fetch?: (url: string, init: any) => Promise<any>;
   /** Return every value that is not a JSON document as bytes, even if it is valid text. */
   asBytes?: boolean;
-  /** Sends concurrent gets in one request, and in `@kvstore/client/node` other calls too. It is on there by default, unless `fetch` is set. */
+  /** Sends concurrent gets in one request, and in `@kvstore/client/node` small writes too. It is on there by default, unless `fetch` is set. */
   combineGets?: boolean;
 }
 

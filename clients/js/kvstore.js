@@ -22,7 +22,7 @@ const RANGE = ["prefix", "contains", "start", "end"];
 const LIST = [...RANGE, "reverse", "keysOnly", "limit", ...CALL];
 const STORE = ["token", "timeoutMs", "retries", "fetch", "asBytes", "combineGets"];
 const absent = "key-not-found";
-const GETS = { isWrite: false, expects: "results", travelsAlone: true };
+const GETS = { isWrite: false, expects: "results" };
 const CONDITION = ["ifRevision", "ifAbsent", "ifPresent"];
 /** `node.js` replaces these defaults through a static property. Next.js ties each `fetch` to one page, so its gets must stay separate. */
 const RUNTIME = Symbol.for("kvstore.runtime");
@@ -100,6 +100,7 @@ export class KvStore {
       value instanceof Uint8Array
         ? { headers, query: { raw: true, ttl }, body: value.slice(), type: contentType ?? "application/octet-stream" }
         : { headers, body: toJson({ value: wireValue(value).value, content_type: contentType, ttl }) };
+    request.mayShare = true;
     const answer = await this.#write("PUT", key, request, options);
     return Object.assign(entryAt(key, answer), { value });
   }
@@ -128,7 +129,7 @@ export class KvStore {
 
   async delete(key, options = {}) {
     options = check(options, [...CONDITION, ...CALL]);
-    return (await this.#write("DELETE", key, { absent }, options)) !== null;
+    return (await this.#write("DELETE", key, { absent, mayShare: true }, options)) !== null;
   }
 
   async increment(key, by = 1, options = {}) {
@@ -270,7 +271,7 @@ export class KvStore {
 
   /** @type {(key: string, options: object) => Promise<unknown>} */
   #read(key, options) {
-    return this.#transport.send("GET", pathOf(key), { absent, travelsAlone: true }, options);
+    return this.#transport.send("GET", pathOf(key), { absent }, options);
   }
 
   async #sign(path, options) {
@@ -311,7 +312,8 @@ export class KvStore {
   }
 
   async #patch(key, patch, options) {
-    const answer = await this.#write("PATCH", key, { body: toJson(patch), absent }, options);
+    // The response contains the whole value, which is known to be short only after an increment.
+    const answer = await this.#write("PATCH", key, { body: toJson(patch), absent, mayShare: "increment" in patch }, options);
     // The answer to a repeat has no value, unless it counts.
     const isWhole = !answer || "value" in answer;
     const entry = entryAt(key, answer, this.#transport.asBytes);

@@ -17,9 +17,8 @@ const LOOPBACK = /^https?:\/\/(([^/]+\.)?localhost|127(\.\d+){3}|0\.0\.0\.0|\[::
 /** An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network. */
 const URGENT_ATTEMPTS = 3;
 const URGENT_ATTEMPT_MS_MIN = 500;
-/** A call with a longer body, or for more keys of a range, would hold up the others in a shared request. */
+/** A call with a longer body would hold up the others in a shared request. */
 const SHARED_BODY_CHARS_MAX = 8 << 10;
-const SHARED_RANGE_KEYS_MAX = 100;
 
 export class Transport {
   #url;
@@ -52,14 +51,15 @@ export class Transport {
   /**
    * The answer to a request, or null where the problem is its `absent`. Transient errors are retried until the time is up; a write has
    * an idempotency key, so that a retry gets the first answer. If the route's `idempotency` is "ignored" or "refused", the write is retried
-   * only if it was not applied.
+   * only if it was not applied. A request with `mayShare` writes one key and gets a short response, so it may join a list of calls.
    */
   async send(method, path, request, { signal, timeoutMs = this.timeoutMs, retries = this.retries, [URGENT]: isUrgent } = {}) {
     const url = this.base + BASE + withQuery(path, request.query);
     const isWrite = request.isWrite ?? method !== "GET";
     const init = { method, headers: this.#headers(request, isWrite), body: request.body };
-    // Reads do not wait for the syncs of writes, and a short timeout does not hurry other calls.
-    const kind = this.#calls?.isAvailable && !isUrgent && canShare(path, request) ? `${isWrite} ${timeoutMs}` : undefined;
+    const isSmall = request.mayShare && (request.body?.length ?? 0) <= SHARED_BODY_CHARS_MAX;
+    // Only calls with the same timeout share a list, so that a short timeout does not hurry other calls.
+    const kind = this.#calls?.isAvailable && !isUrgent && isSmall ? `${timeoutMs}` : undefined;
     const end = performance.now() + timeoutMs;
     const shareMs = isUrgent ? Math.max(timeoutMs / URGENT_ATTEMPTS, URGENT_ATTEMPT_MS_MIN) : Infinity;
     const bypassesPool = isUrgent || request.isLongPoll;
@@ -178,16 +178,6 @@ export class Transport {
     if (isWrite && idempotency !== "refused") all["Idempotency-Key"] = randomId();
     return all;
   }
-}
-
-/**
- * Returns whether a request is small and safe to repeat, and goes to a route that a list of calls accepts.
- * @type {(path: string, request: object) => boolean}
- */
-function canShare(path, { body, query, idempotency, travelsAlone }) {
-  if (travelsAlone || idempotency || !(path.startsWith("kv/") || path === "read/")) return false;
-  const isLongRange = query?.limit > SHARED_RANGE_KEYS_MAX && !(query.start && query.start === query.end);
-  return !isLongRange && (body?.length ?? 0) <= SHARED_BODY_CHARS_MAX;
 }
 
 /**

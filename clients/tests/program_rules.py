@@ -57,7 +57,7 @@ def has_serial_order(calls, value, final):
 
 async def start_combining(test):
     """A client stops combining if its first lists all fail."""
-    await asyncio.gather(*test.start(*[step("exists", "r/none")] * 2))
+    await asyncio.gather(*test.start(*[step("delete", "r/none")] * 2))
 
 
 class Programs:

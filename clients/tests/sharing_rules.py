@@ -1,4 +1,4 @@
-"""Concurrent calls other than gets share requests, but each has the result that it has alone."""
+"""Small concurrent writes share requests, but each has the result that it has alone."""
 
 import asyncio
 import json
@@ -46,21 +46,29 @@ class Sharing:
         self.assertEqual(targets, ["kv/r/count/", "read/?snapshot=false"])
 
     async def test_each_method_has_the_result_that_it_has_alone(self):
-        others = step("put", "s/other", 1), step("exists", "s/none")
+        other = step("put", "s/other", 1)
+        alone = step("exists", "s/none")
         for method in RULES["methods"]:
             with self.subTest(method["call"]):
                 results = []
                 for combines in False, True:
                     await self.reset()
                     self.options = {"combineGets": combines}
-                    calls = self.start(method, *others)
-                    results.append([await self.gives(call) for call in calls[1:]])
-                    result = await self.gives(calls[0])
+                    calls = self.start(alone, method, other)
+                    before, result, after = [await self.gives(call) for call in calls]
                     # A listing may or may not see the concurrent put.
                     is_listing = method["call"] in ("list", "page", "count", "watch")
-                    results[-1] += [is_listing or result, await self.state()]
+                    results.append([before, is_listing or result, after, await self.state()])
                 self.assertEqual(*results)
                 self.assertEqual(bool(self.lists_seen()), "shares" in method)
+
+    async def test_a_list_has_its_calls_in_the_order_in_which_they_were_made(self):
+        calls = [("put", 1), ("delete",), ("increment", 1), ("put", {"$bytes": "/w=="})] * 15
+        steps = [step(name, f"r/{number}", *args) for number, (name, *args) in enumerate(calls)]
+        await asyncio.gather(*self.start(*steps))
+
+        lists = [[int(call["path"].split("/")[5]) for call in each] for each in self.lists_seen()]
+        self.assertEqual(sorted(lists), [[*range(25)], [*range(25, 50)], [*range(50, 60)]])
 
     async def test_a_call_fails_alone(self):
         rights = {"name": "new", "rights": ["read", "write"], "prefixes": ["r/"]}
@@ -71,7 +79,7 @@ class Sharing:
             step("put", "r/" * 200, 1),
             step("put", "r/../%2F ü", {"$bytes": "/w=="}, contentType="not a type"),
             step("increment", "r/text", 1),
-            step("batch", [{"key": "r/a", "value": 0, "delete": True}]),
+            step("delete", "r/text", ifAbsent=True),
         ]:
             with self.subTest(call):
                 await self.reset_entries()

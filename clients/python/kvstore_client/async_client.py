@@ -299,7 +299,7 @@ class AsyncKvStore(BaseClient):
         pool = await self._connections.async_pool()
         server = self._options.server
         try:
-            if attempt.kind and self._combines_gets and time.monotonic() >= server.combines_calls_after:
+            if attempt.kind is not None and self._combines_gets and time.monotonic() >= server.combines_calls_after:
                 return await pool.send_shared(server, attempt)
             return await pool.send(attempt, has_had_turn)
         except NoResponse as error:

@@ -42,7 +42,7 @@ Condition = Mapping[str, Union[int, str]]
 
 def read(options: Options, key: str) -> Flow[Any]:
     """Returns an entry in the wire format, or None."""
-    return send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False, travels_alone=True))
+    return send(options, Request("GET", path_of(key), absent=ABSENT, is_write=False))
 
 
 def get(options: Options, key: str) -> Flow[Entry[Any] | None]:
@@ -87,8 +87,11 @@ def put_request(key: str, value: Value, ttl: Duration | str | None, content_type
     if isinstance(value, BYTES):
         headers["Content-Type"] = content_type or "application/octet-stream"
         check_header("content type", headers["Content-Type"])
-        return Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, bytes(value))
-    return json_request("PUT", path_of(key), {"value": value, **given(content_type=content_type, ttl=wire_ttl(ttl))}, headers=headers)
+        return Request("PUT", path_of(key), {"raw": "true", "ttl": wire_ttl(ttl)}, headers, bytes(value), may_share=True)
+
+    path = path_of(key)
+    body = {"value": value, **given(content_type=content_type, ttl=wire_ttl(ttl))}
+    return json_request("PUT", path, body, headers=headers, may_share=True)
 
 
 def fill_cache(options: Options, key: str, value: Value, ttl: Duration | None) -> Flow[Value]:
@@ -152,12 +155,13 @@ def redis(options: Options, command: Iterable[str | float]) -> Flow[Any]:
 
 
 def delete(options: Options, key: str, condition: Condition) -> Flow[bool]:
-    request = Request("DELETE", path_of(key), headers=_headers(condition), absent=ABSENT)
+    request = Request("DELETE", path_of(key), headers=_headers(condition), absent=ABSENT, may_share=True)
     return (yield from _write(options, key, request)) is not None
 
 
 def patch(options: Options, key: str, body: Mapping[str, Any], condition: Condition) -> Flow[Entry[Any] | None]:
-    request = json_request("PATCH", path_of(key), body, headers=_headers(condition), absent=ABSENT)
+    # The response contains the whole value, which is known to be short only after an increment.
+    request = json_request("PATCH", path_of(key), body, headers=_headers(condition), absent=ABSENT, may_share="increment" in body)
     wire = yield from _write(options, key, request)
     if wire is not None and "value" not in wire:
         # The answer to a repeat has no value, unless it counts.

@@ -35,9 +35,8 @@ SECONDS_MAX = 2_000_000
 #: An urgent request divides its time among this many attempts, unless they would be too short to cross a slow network.
 URGENT_ATTEMPTS = 3
 URGENT_ATTEMPT_SECONDS_MIN = 0.5
-#: A call with a longer body, or for more keys of a range, would hold up the others in a shared request.
+#: A call with a longer body would hold up the others in a shared request.
 SHARED_BODY_BYTES_MAX = 8 << 10
-SHARED_RANGE_KEYS_MAX = 100
 
 log = logging.getLogger("kvstore_client")
 
@@ -85,8 +84,8 @@ class Request(NamedTuple):
     is_long_poll: bool = False
     #: A field that tells the server's response, or its first item, from a proxy's own JSON.
     expects: str = "key"
-    #: Whether the request stays out of lists of calls, although its route could be in one.
-    travels_alone: bool = False
+    #: Whether the request writes one key and gets a short response, so that it may join a list of calls.
+    may_share: bool = False
 
 
 Answer = Union[Response, NoResponse]
@@ -141,8 +140,7 @@ def _first_attempt(options: Options, request: Request) -> Attempt:
     if request.is_write and request.idempotency != "refused":
         headers = {"Idempotency-Key": os.urandom(16).hex(), **headers}
 
-    # Reads do not wait for the syncs of writes, and a short timeout does not hurry other calls.
-    may_share = not options.is_urgent and _can_share(request)
+    is_small = request.may_share and len(request.body or b"") <= SHARED_BODY_BYTES_MAX
     return Attempt(
         request.method,
         target_of(request.path, request.query),
@@ -152,20 +150,10 @@ def _first_attempt(options: Options, request: Request) -> Attempt:
         bypasses_pool=options.is_urgent or request.is_long_poll,
         needs_new_connection=False,
         is_urgent=options.is_urgent,
-        kind=(request.is_write, options.timeout) if may_share else None,
+        # Only calls with the same timeout share a list, so that a short timeout does not hurry other calls.
+        kind=options.timeout if is_small and not options.is_urgent else None,
         has_raw_body="raw" in request.query,
     )
-
-
-def _can_share(request: Request) -> bool:
-    """Returns whether a request is small and safe to repeat, and goes to a route that a list of calls accepts."""
-    if request.travels_alone or request.idempotency != "honored" or not (request.path.startswith("kv/") or request.path == "read/"):
-        return False
-
-    query = request.query
-    is_one_key = query.get("start") and query["start"] == query.get("end")
-    is_long_range = query.get("limit", 0) > SHARED_RANGE_KEYS_MAX and not is_one_key
-    return not is_long_range and len(request.body or b"") <= SHARED_BODY_BYTES_MAX
 
 
 def _warn_if_unreached(server: Server, error: KvError) -> None:

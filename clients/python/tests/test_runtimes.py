@@ -123,7 +123,7 @@ class Runtimes(WithServer):
             self.assertEqual(sent[1:], [("ada", "kv/ada/"), ("bob", "kv/bob/")])
 
     async def test_the_other_calls_go_ahead_if_the_first_is_canceled_at_any_step(self):
-        for call in self.async_kv.get, self.async_kv.exists:
+        for call in self.async_kv.get, self.async_kv.exists, self.async_kv.delete:
             for steps in range(8):
                 first, *others = [asyncio.ensure_future(call("none")) for _ in range(3)]
                 for _ in range(steps):
