@@ -1,6 +1,7 @@
 /**
  * Sends the first attempts of concurrent calls in one request to `calls/`. It works below the retry loop, so each call keeps its own
- * timeout, signal and idempotency key. If the shared request fails or is slow, each call is repeated alone.
+ * timeout, signal and idempotency key. If the shared request fails or is slow, each call is repeated alone. A 429 is instead passed to
+ * each call, so that it waits before its retry.
  */
 
 import { Buffer } from "node:buffer";
@@ -16,7 +17,7 @@ const LIST_CALLS_MAX = 25;
 /** How long calls stay separate after an older server or a proxy has refused the route. */
 const REFUSAL_MS = 60_000;
 /** Any other failure with a status counts as a refusal. */
-const PASSING_STATUSES = [408, 429, 502, 503, 504];
+const PASSING_STATUSES = [408, 502, 503, 504];
 /** So do this many failures of any kind before the first success, because a proxy may block the route by resetting or stalling it. */
 const FIRST_FAILURES_MAX = 3;
 
@@ -27,7 +28,7 @@ const FIRST_FAILURES_MAX = 3;
  * @typedef {import("./kvstore.js").KvError} Failure
  * @typedef {{ status: number, headers: Record<string, string>, body?: unknown }} CallResult
  * @typedef {{ path: string, init: Init, end: number, startAlone: () => Started }} Attempt
- * @typedef {(body: string, signal: Cancellation, timeoutMs: number) => Promise<{ responses: CallResult[] }>} SendList
+ * @typedef {(body: string, signal: Cancellation, timeoutMs: number) => Promise<{ responses: CallResult[], rejection?: Received }>} SendList
  */
 
 /** What a client has learned about the route. */
@@ -163,13 +164,15 @@ class CallGroup {
 
   /**
    * @param {number} timeoutMs
-   * @returns {Promise<Received[] | undefined>} The response to each call, unless the request failed.
+   * @returns {Promise<Received[] | undefined>} The response to each call, unless the calls must be repeated alone.
    */
   async #exchange(timeoutMs) {
     this.#mayHaveRun = true;
     try {
       const body = `{"calls":[${this.#calls.map(({ attempt }) => serializeCall(attempt))}]}`;
-      const { responses } = await this.#sendList(body, this.#unneeded, timeoutMs);
+      const { responses, rejection } = await this.#sendList(body, this.#unneeded, timeoutMs);
+      if (rejection) return this.#calls.map(() => rejection);
+
       const received = this.#calls.map((_, at) => receivedOf(responses[at]));
       this.#route.recordSuccess();
       return received;

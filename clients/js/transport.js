@@ -87,13 +87,14 @@ export class Transport {
   }
 
   /**
-   * Sends a list of calls once. Each of them has had its turn and holds a slot.
+   * Sends a list of calls once. Each of them has had its turn and holds a slot. A 429 for the whole list is returned as `rejection`.
    * @type {(body: string, signal: import("./abort.js").Cancellation, ms: number) => Promise<unknown>}
    */
   async #sendList(body, signal, ms) {
     const url = `${this.base}${BASE}calls/`;
     const init = { method: "POST", headers: this.#headers({ body }, false), body };
     const { response, failure } = await this.#attempt(url, init, { signal, ms, bypassesPool: true, connection: {}, isList: true });
+    if (response?.status === 429) return { rejection: response };
 
     const { answer, error } = failure ? { error: failure } : this.#read(url, "POST", response, "responses");
     if (error) throw error;

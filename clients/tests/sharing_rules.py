@@ -124,6 +124,36 @@ class Sharing:
             await self.write_pair()
         self.assertEqual(len(self.lists_seen()), 5)
 
+    async def test_a_429_for_a_list_is_a_429_for_each_call_and_keeps_combining_on(self):
+        def limited(retry_after):
+            response = problem(429, "rate-limited")
+            response.headers["Retry-After"] = retry_after
+            return response
+
+        # In each case, a call that gets the 429 alone must not retry.
+        for name, retries, fault in [
+            ("no retries", 0, lambda: limited("0")),
+            ("a pause beyond the timeout", None, lambda: limited("3600")),
+            ("the page of a proxy", 0, lambda: 429),
+        ]:
+            with self.subTest(name):
+                self.use_new_client()
+                self.options["retries"] = retries
+                self.proxy.before = lambda seen, fault=fault: fault()
+                alone = await self.fails(PAIR[0], status=429, outcome="not_applied")
+                alone.pop("message")
+
+                for _ in range(4):
+                    for call in self.start(*PAIR):
+                        await self.fails(call, **alone)
+                self.assertEqual([is_list(seen) for seen in self.proxy.seen[1:]], [True] * 4)
+
+    async def test_calls_are_retried_after_a_429_for_their_list(self):
+        self.proxy.before = for_lists(429)
+        for _ in range(4):
+            await self.write_pair()
+        self.assertEqual((len(self.lists_seen()), len(self.proxy.seen)), (4, 12))
+
     async def test_the_outcome_covers_the_shared_request(self):
         self.options["retries"] = 0
         for fault, outcome in ("drop", "unknown"), (403, "not_applied"):

@@ -1,7 +1,7 @@
 """Sends the first attempts of concurrent calls in one request to `calls/`.
 
 This works below the retry loop, so each call keeps its own timeout and idempotency key. If the shared request fails or is slow, each call
-is repeated alone.
+is repeated alone. A 429 is instead passed to each call, so that it waits before its retry.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ LIST_CALLS_MAX = 25
 #: How long calls stay separate after an older server or a proxy has refused the route.
 REFUSAL_SECONDS = 60
 #: Any other failure with a status counts as a refusal.
-PASSING_STATUSES = (408, 429, 502, 503, 504)
+PASSING_STATUSES = (408, 502, 503, 504)
 #: So do this many failures of any kind before the first success, because a proxy may block the route by resetting or stalling it.
 FIRST_FAILURES_MAX = 3
 LIST = Request("POST", "calls/", headers={"Content-Type": "application/json"}, expects="responses")
@@ -105,14 +105,18 @@ class _Calls(Group[Attempt]):
         finally:
             slow.cancel()
 
+        if isinstance(answer, Response) and answer.status == 429:
+            self._deliver(calls, [answer] * len(calls))
+            return
+
         read = interpret(self._server, LIST.path, LIST, answer)
         if isinstance(read, KvError):
             self._handle_failure(read)
         elif len(read["responses"]) == len(calls):
+            self._server.has_combined_calls = True
             self._deliver(calls, [_response_of(result) for result in read["responses"]])
 
     def _deliver(self, calls: list[Member[Attempt]], responses: list[Response]) -> None:
-        self._server.has_combined_calls = True
         for call, response in zip(calls, responses):
             if response.status < 300 or not call.repeat:
                 call.finish(response)
