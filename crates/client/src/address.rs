@@ -130,6 +130,10 @@ impl ServerAddress {
         self.api_url("slowlog")
     }
 
+    pub(crate) fn calls(&self) -> String {
+        self.api_url("calls")
+    }
+
     pub(crate) fn batch(&self) -> String {
         self.api_url("kv/batch")
     }

@@ -2,7 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use crate::{
     limits::{CLIENT_CONNECT_MS_MAX, CLIENT_IDLE_MS_MAX},
     proxy::HttpsProxy,
     retries::Retries,
+    write_queue::WriteQueue,
 };
 
 /// A client for one server. Cloning is cheap, and clones share their connections.
@@ -34,6 +35,8 @@ pub struct Client {
     pub(crate) has_responded: Arc<AtomicBool>,
     /// Whether a response has come from kvstore itself, which shows that the URL is correct.
     pub(crate) is_url_confirmed: Arc<AtomicBool>,
+    /// The queue for small writes, if this is a client for bulk writes.
+    pub(crate) write_queue: Option<Arc<Mutex<WriteQueue>>>,
 }
 
 /// Connection options for a [`Client`].
@@ -162,6 +165,7 @@ impl Client {
             retries: Retries::default(),
             has_responded: Arc::default(),
             is_url_confirmed: Arc::default(),
+            write_queue: None,
         })
     }
 

@@ -8,6 +8,8 @@ mod append;
 mod archive;
 mod backup;
 mod batch;
+mod bulk_writes;
+mod call_list;
 mod changes;
 mod client;
 mod compaction;
@@ -42,6 +44,7 @@ mod slow_log;
 mod tokens;
 mod transport;
 mod usage;
+mod write_queue;
 
 pub use address::AddressError;
 pub use append::{AppendOptions, AppendResponse};

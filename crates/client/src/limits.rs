@@ -20,3 +20,16 @@ pub(crate) const CLIENT_CONNECT_MS_MAX: u64 = 5_000;
 pub(crate) const CLIENT_IDLE_MS_MAX: u64 = 15_000;
 /// The longest long-poll wait for changes. This is shorter than the timeouts of most proxies.
 pub(crate) const CLIENT_CHANGES_WAIT_SECONDS_MAX: u64 = 20;
+/// The largest body of a bulk write that may be part of a list of calls.
+pub(crate) const CLIENT_CALL_BYTES_MAX: usize = 32 << 10;
+/// The maximum number of calls in a list, which is as many as the server accepts.
+pub(crate) const CLIENT_LIST_CALLS_MAX: usize = 128;
+/// The maximum size of the calls in a list. This is below the 1 MiB that nginx accepts by default.
+pub(crate) const CLIENT_LIST_BYTES_MAX: usize = 512 << 10;
+/// The maximum number of lists in flight. With several, the client prepares one list while the
+/// server commits another.
+pub(crate) const CLIENT_LISTS_MAX: usize = 8;
+/// The maximum number of small bulk writes in flight if each needs its own connection.
+pub(crate) const CLIENT_SEPARATE_WRITES_MAX: usize = 32;
+/// The maximum number of small bulk writes in progress if they share lists.
+pub(crate) const CLIENT_WRITE_WINDOW_MAX: usize = CLIENT_LISTS_MAX * CLIENT_LIST_CALLS_MAX;

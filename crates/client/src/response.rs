@@ -24,6 +24,7 @@ pub(crate) enum AcceptedStatus {
 }
 
 /// A response whose body has been read completely.
+#[derive(Debug)]
 pub(crate) struct BufferedResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,

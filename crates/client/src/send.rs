@@ -26,8 +26,7 @@ impl Client {
         build: impl Fn() -> RequestBuilder,
     ) -> Result<BufferedResponse, ClientError> {
         self.send_with_retries(safety, || async {
-            let response = self.send_once(build()).await?;
-            self.buffer_response(response, accepted).await?.check_status(accepted)
+            self.attempt(build(), accepted).await?.check_status(accepted)
         })
         .await
     }

@@ -16,10 +16,8 @@ pub const IMPORT_BATCH_ITEMS_MAX: usize = 1_000;
 pub const IMPORT_BATCH_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of import batches in flight, unless they are small.
 pub(crate) const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// The maximum number of import batches in flight, including the small ones. Each hash with field
-/// TTLs needs its own request, and the server commits concurrent requests together.
-pub(crate) const IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX: usize = 32;
-/// The size up to which an import batch is small. A full batch of items is always larger.
+/// The size up to which an import batch is small. A full batch of items is always larger. Small
+/// batches share requests, and `Client::write_window` limits their number.
 pub(crate) const IMPORT_SMALL_BATCH_BYTES_MAX: usize = 16 << 10;
 /// The latest deadline that the server accepts for a hash's field, in Unix milliseconds.
 pub(crate) const FIELD_DEADLINE_MILLIS_MAX: i64 = (1 << 46) - 1;

@@ -189,6 +189,7 @@ impl UndoCommand {
 
         let mut report = UndoReport::default();
         if self.copies_keys() {
+            let target = &target.clone().for_bulk_writes();
             let copy = PrefixCopy { source: &source, target, selection, mode: self.mode() };
             report = self.copy_keys(copy).await?;
         }

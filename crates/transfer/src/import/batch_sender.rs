@@ -88,7 +88,7 @@ impl BatchSender {
     ) -> Self {
         let restores_metadata = state.restores_metadata();
         let sender = RetryingSender::new(
-            client,
+            client.for_bulk_writes(),
             outage,
             on_invalid,
             state.idempotency_prefix.clone(),
@@ -156,8 +156,9 @@ impl BatchSender {
     }
 
     fn start_waiting_batch(&mut self) {
+        let window = self.sender.client.write_window();
         match self.take_reader_state() {
-            ReaderState::BatchWaiting(batch) if self.in_flight.can_start(&batch) => {
+            ReaderState::BatchWaiting(batch) if self.in_flight.can_start(&batch, window) => {
                 self.in_flight.add(&batch);
                 let sequence = self.next_sequence;
                 self.next_sequence += 1;

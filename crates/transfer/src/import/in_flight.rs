@@ -4,8 +4,7 @@ use foldhash::HashSet;
 
 use super::batch::ImportBatch;
 use crate::limits::{
-    IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_SMALL_BATCH_BYTES_MAX, IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX,
-    REQUEST_JSON_BYTES_MAX,
+    IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_SMALL_BATCH_BYTES_MAX, REQUEST_JSON_BYTES_MAX,
 };
 
 #[derive(Default)]
@@ -24,7 +23,8 @@ impl InFlightBatches {
         Self { restores_metadata, ..Self::default() }
     }
 
-    pub(super) fn can_start(&self, batch: &ImportBatch) -> bool {
+    /// `window` is the maximum number of batches in flight, including the small ones.
+    pub(super) fn can_start(&self, batch: &ImportBatch, window: usize) -> bool {
         // A restore must include the revision from the previous response.
         let needs_revision = self.has_restore || self.is_restore(batch);
         // Several large values at once could displace each other from the server's memory.
@@ -34,7 +34,7 @@ impl InFlightBatches {
             return self.count == 0;
         }
 
-        if self.count >= IMPORT_SMALL_BATCHES_IN_FLIGHT_MAX {
+        if self.count >= window {
             return false;
         }
         if is_large(batch) && self.large_count >= IMPORT_BATCHES_IN_FLIGHT_MAX {

@@ -10,6 +10,7 @@
 use futures_util::future::join_all;
 use kvstore_client::{Client, ClientError};
 use kvstore_service::Session;
+use kvstore_transfer::IMPORT_BATCH_BYTES_MAX;
 
 use super::{
     batch::BatchWriter,
@@ -20,9 +21,6 @@ use super::{
     mode::UndoMode,
     report::UndoReport,
 };
-
-/// The number of hashes with field TTLs that are copied at once. Each one needs its own requests.
-const CONCURRENT_HASHES_MAX: usize = 16;
 
 pub(super) struct PageWriter<'a> {
     pub(super) source: &'a Session<'a>,
@@ -63,15 +61,32 @@ impl PageWriter<'_> {
         self.record_collection(copy, result)
     }
 
-    /// Copies small hashes with field TTLs, which a batch cannot store.
-    async fn copy_small_hashes(&mut self, hashes: &[&KeyCopy]) -> anyhow::Result<()> {
-        for chunk in hashes.chunks(CONCURRENT_HASHES_MAX) {
-            let results = join_all(chunk.iter().map(|copy| self.hash_copy(copy).run())).await;
-            for (copy, result) in chunk.iter().zip(results) {
-                self.record_collection(copy, result)?;
+    /// Copies small hashes with field TTLs, which a batch cannot store. The appends of one round
+    /// are concurrent, so they share requests.
+    async fn copy_small_hashes(&mut self, mut remaining: &[&KeyCopy]) -> anyhow::Result<()> {
+        while !remaining.is_empty() {
+            let (round, rest) = remaining.split_at(self.round_length(remaining));
+            remaining = rest;
+            let results = join_all(round.iter().map(|copy| self.hash_copy(copy).run())).await;
+
+            // Even after an error, the report must count the keys that were copied.
+            let mut outcome = Ok(());
+            for (copy, result) in round.iter().zip(results) {
+                outcome = outcome.and(self.record_collection(copy, result));
             }
+            outcome?;
         }
         Ok(())
+    }
+
+    /// Returns how many of these hashes to copy at once. They hold no more data than a batch.
+    fn round_length(&self, hashes: &[&KeyCopy]) -> usize {
+        let mut bytes = 0;
+        let fitting = hashes.iter().take(self.target.write_window()).take_while(|copy| {
+            bytes += copy.value().len();
+            bytes <= IMPORT_BATCH_BYTES_MAX
+        });
+        fitting.count().max(1)
     }
 
     const fn hash_copy<'c>(&'c self, copy: &'c KeyCopy) -> HashCopy<'c> {

@@ -6,6 +6,7 @@ pub(crate) mod cluster_nodes;
 pub(crate) mod collections;
 pub(crate) mod expiring_hashes;
 pub(crate) mod libraries;
+pub(crate) mod list_proxy;
 pub(crate) mod noise;
 pub(crate) mod resp_client;
 pub(crate) mod running;

@@ -1,9 +1,6 @@
 //! Tests that an import keeps the TTLs of hash fields from every source, or fails.
 
-use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-};
+use std::{io::Write, net::TcpListener};
 
 use kvstore_testkit::RedisServer;
 use serde_json::{Value, json};
@@ -13,6 +10,7 @@ use super::{
     redis_migration::import,
 };
 use crate::support::{
+    list_proxy::read_request,
     resp_client::{RespClient, port, start},
     running::{ServerProcess, eventually, expect_exit, kvstore, run, text},
 };
@@ -248,24 +246,13 @@ fn mock_server(status: u16, problem: &Value, concurrent: usize) -> String {
         for (count, response) in rounds {
             let waiting: Vec<_> = listener.incoming().map_while(Result::ok).take(count).collect();
             for mut stream in waiting {
-                skip_request(&stream)?;
+                read_request(&stream)?;
                 stream.write_all(response.as_bytes()).ok()?;
             }
         }
         Some(())
     });
     url
-}
-
-fn skip_request(stream: &TcpStream) -> Option<()> {
-    let mut reader = BufReader::new(stream);
-    let mut length = 0;
-    for header in (&mut reader).lines().map_while(Result::ok).take_while(|line| !line.is_empty()) {
-        if let Some(digits) = header.to_lowercase().strip_prefix("content-length: ") {
-            length = digits.parse().ok()?;
-        }
-    }
-    reader.read_exact(&mut vec![0; length]).ok()
 }
 
 /// The mock server responds only if the import sends all appends at the same time.

@@ -19,4 +19,5 @@ mod interrupted;
 mod redis_exact_imports;
 mod redis_import_reports;
 mod redis_migration;
+mod shared_requests;
 mod spreadsheet;
