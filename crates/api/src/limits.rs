@@ -6,6 +6,10 @@
 /// The maximum number of copies of a request body that exist at once. A body is charged to the
 /// memory budget at this multiple of its size.
 pub(crate) const BODY_COPIES: u64 = 2;
+/// The resident memory of an idle connection, which was measured with thousands of them.
+pub(crate) const CONNECTION_BYTES: u64 = 18 << 10;
+/// The additional memory of a connection while the hyper library serves it.
+pub(crate) const HYPER_CONNECTION_BYTES: u64 = 22 << 10;
 /// The timeout for receiving the request headers, which is also the idle timeout.
 ///
 /// It must be longer than the idle timeout of a proxy, or the proxy could send a write on a

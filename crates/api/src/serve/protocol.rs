@@ -22,7 +22,9 @@ use crate::{
     app::HttpApp,
     fast_path::{self, FastPath, FastPathExit, IdleTimeout},
     hyper_fallback::{HyperExit, HyperFallback, LastStep},
-    limits::{EVENTS_UNREAD_SECONDS_MAX, HEADER_BYTES_MAX},
+    limits::{
+        CONNECTION_BYTES, EVENTS_UNREAD_SECONDS_MAX, HEADER_BYTES_MAX, HYPER_CONNECTION_BYTES,
+    },
     peer_upgrade::PeerUpgrade,
     problem::ApiProblem,
 };
@@ -39,6 +41,9 @@ pub(super) struct HttpProtocol {
     http_once: http1::Builder,
     /// The memory budget for connection buffers.
     buffers: Budget,
+    /// Counts the memory that every connection has, so that the caches make room for it. The limit
+    /// on connections bounds that memory.
+    connections: Budget,
     app: HttpApp,
     timeouts: SendTimeouts,
     idle_timeout: Duration,
@@ -61,6 +66,7 @@ impl HttpProtocol {
             // Buffers have a separate budget so that unauthenticated clients cannot exhaust the
             // memory for authenticated requests by sending headers.
             buffers: Budget::new(app.budget().limit() / 8),
+            connections: app.budget().separate_share(u64::MAX),
             app,
             idle_timeout: options.header_timeout,
             timeouts: SendTimeouts {
@@ -86,6 +92,7 @@ impl ListenerProtocol for HttpProtocol {
         allowed_requests: AllowedRequests,
         closer: &ConnectionCloser,
     ) {
+        let _memory = self.connections.reserve(CONNECTION_BYTES);
         let app = &self.app.with_peer(stream.peer_addr().ok());
         let tracker = Arc::new(RequestTracker::new(&permit));
         let mut buffers = self.buffers.empty_reservation();
@@ -120,6 +127,7 @@ impl ListenerProtocol for HttpProtocol {
                 }
             };
 
+            let _hyper_memory = self.connections.reserve(HYPER_CONNECTION_BYTES);
             let http = self.hyper_config(allowed_requests);
             let fallback = HyperFallback { http, app, allowed_requests, response };
             match fallback.serve(io, &tracker, &permit, closer).await {

@@ -393,3 +393,22 @@ async fn the_endpoint_can_be_turned_off() {
     send(&server, &[], &[put("a")]).await.problem(404, "unknown-path");
     assert_eq!(server.list_all().await["count"], 0);
 }
+
+#[tokio::test]
+async fn the_caches_make_room_for_the_connection_of_a_list() {
+    let server = ApiTestServer::start().await;
+    let before = server.budget.separately_used();
+
+    let mut connection = server.connect().await;
+    connection.send(&request("POST", CALLS, &[], br#"{"calls":[]}"#)).await;
+    assert_eq!(connection.response("POST").await.status, 200);
+    assert!(server.budget.separately_used() >= before + (36 << 10));
+
+    drop(connection);
+    within(async {
+        while server.budget.separately_used() > before {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}

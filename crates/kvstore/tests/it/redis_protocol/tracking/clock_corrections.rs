@@ -55,6 +55,6 @@ fn caches_are_emptied_when_the_store_clock_moves_back() {
     faults.shift_clock(0);
     for client in &mut clients {
         client.wait_for(EVERYTHING);
-        assert_eq!(client.query("GET key; LLEN list"), "1; :1");
+        assert_eq!(client.query("GET key; LLEN list; HGET hash field"), "1; :1; 1");
     }
 }
