@@ -19,6 +19,10 @@ pub(crate) const IMPORT_BATCHES_IN_FLIGHT_MAX: usize = 4;
 /// The size up to which an import batch is small. A full batch of items is always larger. Small
 /// batches share requests, and `Client::write_window` limits their number.
 pub(crate) const IMPORT_SMALL_BATCH_BYTES_MAX: usize = 16 << 10;
+/// A batch with more records of a stream's consumer groups is not small either.
+pub(crate) const IMPORT_SMALL_BATCH_GROUP_RECORDS_MAX: usize = 16;
+/// The maximum number of messages that the reader thread of an import may be ahead of the sender.
+pub(crate) const IMPORT_QUEUED_MESSAGES_MAX: usize = 256;
 /// The latest deadline that the server accepts for a hash's field, in Unix milliseconds.
 pub(crate) const FIELD_DEADLINE_MILLIS_MAX: i64 = (1 << 46) - 1;
 /// The maximum number of invalid lines that an import prints. The rest are only counted.

@@ -6,6 +6,7 @@ use super::{
     append::AppendRequest,
     state::{ImportTotals, InputRange},
 };
+use crate::limits::{IMPORT_SMALL_BATCH_BYTES_MAX, IMPORT_SMALL_BATCH_GROUP_RECORDS_MAX};
 
 /// A group of items that is sent in one request.
 #[derive(Debug)]
@@ -37,6 +38,14 @@ impl ImportBatch {
             Some(append) => append.arrays.iter().map(|array| array.get().len()).sum(),
             None => self.items.bytes(),
         }
+    }
+
+    /// Returns whether only a few such batches may be queued or in flight.
+    pub(super) fn is_large(&self) -> bool {
+        let group_records = self.append.as_ref().map_or(0, |append| append.options.groups.len());
+        !self.libraries.is_empty()
+            || group_records > IMPORT_SMALL_BATCH_GROUP_RECORDS_MAX
+            || self.bytes() > IMPORT_SMALL_BATCH_BYTES_MAX
     }
 }
 

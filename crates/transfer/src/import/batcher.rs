@@ -12,7 +12,6 @@
 //! therefore have no items, and only carry its range of the input and the updated totals.
 
 use kvstore_types::Key;
-use tokio::sync::mpsc::Sender;
 
 use super::{
     append::AppendRequest,
@@ -23,16 +22,12 @@ use super::{
     key_prefix::KeyPrefix,
     losses::{DataLosses, KEY_REPEATED, KEY_REPLACED},
     pending_batch::PendingBatch,
+    reader_queue::ReaderQueue,
     record::{PLACEHOLDER_BYTES, ParsedLine, SourceRecord},
     repeated_keys::{RepeatedKeys, hash},
     send_library::describe_library,
     state::{ImportTotals, InputRange},
 };
-
-/// The receiver of the batches was dropped, so the source should stop reading.
-#[derive(Debug, thiserror::Error)]
-#[error("the import was stopped")]
-pub(super) struct ImportStopped;
 
 pub(super) struct BatcherSettings {
     pub(super) on_invalid: OnInvalid,
@@ -49,7 +44,7 @@ pub(super) struct BatcherSettings {
 
 /// Builds batches from the lines of a source.
 pub(super) struct Batcher {
-    sender: Sender<ReaderMessage>,
+    sender: ReaderQueue,
     settings: BatcherSettings,
     /// What messages call a line: "line", "item" or "row".
     unit: &'static str,
@@ -72,7 +67,7 @@ pub(super) struct Batcher {
 
 impl Batcher {
     pub(super) fn new(
-        sender: Sender<ReaderMessage>,
+        sender: ReaderQueue,
         settings: BatcherSettings,
         bytes_read: Box<dyn Fn() -> u64 + Send>,
     ) -> Self {
@@ -288,7 +283,7 @@ impl Batcher {
     }
 
     fn send(&self, message: ReaderMessage) -> anyhow::Result<()> {
-        self.sender.blocking_send(message).map_err(|_| ImportStopped.into())
+        Ok(self.sender.send(message)?)
     }
 }
 

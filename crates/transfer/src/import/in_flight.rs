@@ -3,9 +3,7 @@
 use foldhash::HashSet;
 
 use super::batch::ImportBatch;
-use crate::limits::{
-    IMPORT_BATCHES_IN_FLIGHT_MAX, IMPORT_SMALL_BATCH_BYTES_MAX, REQUEST_JSON_BYTES_MAX,
-};
+use crate::limits::{IMPORT_BATCHES_IN_FLIGHT_MAX, REQUEST_JSON_BYTES_MAX};
 
 #[derive(Default)]
 pub(super) struct InFlightBatches {
@@ -37,7 +35,7 @@ impl InFlightBatches {
         if self.count >= window {
             return false;
         }
-        if is_large(batch) && self.large_count >= IMPORT_BATCHES_IN_FLIGHT_MAX {
+        if batch.is_large() && self.large_count >= IMPORT_BATCHES_IN_FLIGHT_MAX {
             return false;
         }
 
@@ -47,7 +45,7 @@ impl InFlightBatches {
 
     pub(super) fn add(&mut self, batch: &ImportBatch) {
         self.count += 1;
-        if is_large(batch) {
+        if batch.is_large() {
             self.large_count += 1;
         }
         self.has_restore = self.is_restore(batch);
@@ -56,7 +54,7 @@ impl InFlightBatches {
 
     pub(super) fn remove(&mut self, batch: &ImportBatch) {
         self.count -= 1;
-        if is_large(batch) {
+        if batch.is_large() {
             self.large_count -= 1;
         }
         self.has_restore = false;
@@ -69,8 +67,4 @@ impl InFlightBatches {
     const fn is_restore(&self, batch: &ImportBatch) -> bool {
         self.restores_metadata && batch.append.is_none()
     }
-}
-
-fn is_large(batch: &ImportBatch) -> bool {
-    batch.bytes() > IMPORT_SMALL_BATCH_BYTES_MAX
 }

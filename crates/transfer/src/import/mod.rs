@@ -39,6 +39,7 @@ mod other_items;
 mod outline;
 mod paged_hash_line;
 mod pending_batch;
+mod reader_queue;
 mod readers;
 mod record;
 mod record_splitter;
@@ -66,14 +67,14 @@ mod wrapped_map;
 use std::sync::atomic::Ordering;
 
 use kvstore_client::Client;
-use tokio::sync::mpsc;
 
 pub(crate) use self::losses::DataLosses;
 use self::{
-    batch::{OnInvalid, ReaderMessage},
+    batch::OnInvalid,
     batch_sender::BatchSender,
     batcher::{Batcher, BatcherSettings},
     key_prefix::KeyPrefix,
+    reader_queue::ReaderQueue,
     source::ImportSource,
     starting_point::StartingPoint,
 };
@@ -86,9 +87,6 @@ pub use self::{
     state::ImportTotals,
 };
 use crate::{amount::ProgressAmount, frontend::Frontend, retry::OutageTracker};
-
-/// The number of messages that the reader thread can send before it has to wait for the receiver.
-const READER_QUEUE_MESSAGES: usize = 2;
 
 /// The result of an import that started sending.
 pub struct ImportReport {
@@ -116,7 +114,7 @@ impl ImportOptions {
         }
 
         let total = source.total();
-        let (sender, receiver) = mpsc::channel(READER_QUEUE_MESSAGES);
+        let (sender, receiver) = ReaderQueue::new();
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Report };
         let batcher = self.batcher(sender, on_invalid, &source);
         source.start(self.with_metadata, self.rows.clone(), batcher)?;
@@ -154,7 +152,7 @@ impl ImportOptions {
         }
         let StartingPoint { state, file, is_resumed } = start;
 
-        let (sender, receiver) = mpsc::channel(READER_QUEUE_MESSAGES);
+        let (sender, receiver) = ReaderQueue::new();
         let on_invalid = if self.skip_invalid { OnInvalid::Skip } else { OnInvalid::Stop };
         let mut batcher = self.batcher(sender, on_invalid, &source);
         batcher.resume(state.offset(), state.input_totals());
@@ -177,7 +175,7 @@ impl ImportOptions {
 
     fn batcher(
         &self,
-        sender: mpsc::Sender<ReaderMessage>,
+        sender: ReaderQueue,
         on_invalid: OnInvalid,
         source: &ImportSource,
     ) -> Batcher {

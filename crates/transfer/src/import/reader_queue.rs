@@ -1,0 +1,48 @@
+//! The queue through which the reader thread of an import passes its messages to the sender.
+//!
+//! Each small collection is a batch of its own. The queue holds many small batches, because the two
+//! threads would otherwise wake each other for every one of them. It holds only two large batches.
+
+use tokio::{
+    runtime::Handle,
+    sync::mpsc::{self, Receiver, Sender},
+};
+
+use super::batch::ReaderMessage;
+use crate::limits::IMPORT_QUEUED_MESSAGES_MAX;
+
+/// The receiver of the batches was dropped, so the source should stop reading.
+#[derive(Debug, thiserror::Error)]
+#[error("the import was stopped")]
+pub(super) struct ImportStopped;
+
+/// The reader thread's end of the queue.
+pub(super) struct ReaderQueue {
+    sender: Sender<ReaderMessage>,
+    runtime: Handle,
+}
+
+impl ReaderQueue {
+    /// Must be called within a Tokio runtime.
+    pub(super) fn new() -> (Self, Receiver<ReaderMessage>) {
+        let (sender, receiver) = mpsc::channel(IMPORT_QUEUED_MESSAGES_MAX);
+        (Self { sender, runtime: Handle::current() }, receiver)
+    }
+
+    /// Blocks until the queue has room for the message.
+    pub(super) fn send(&self, message: ReaderMessage) -> Result<(), ImportStopped> {
+        let is_large = matches!(&message, ReaderMessage::ImportBatch(batch) if batch.is_large());
+        if is_large {
+            self.wait_for_room(IMPORT_QUEUED_MESSAGES_MAX - 1)?;
+        } else if self.sender.capacity() == 0 {
+            self.wait_for_room(IMPORT_QUEUED_MESSAGES_MAX / 2)?;
+        }
+
+        self.sender.blocking_send(message).map_err(|_| ImportStopped)
+    }
+
+    fn wait_for_room(&self, messages: usize) -> Result<(), ImportStopped> {
+        let room = self.runtime.block_on(self.sender.reserve_many(messages));
+        room.map(drop).map_err(|_| ImportStopped)
+    }
+}
