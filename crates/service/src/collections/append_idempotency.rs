@@ -45,13 +45,17 @@ pub(super) fn identify_attempt(
         IdempotencyRecord::OtherRequest => return Err(ServiceError::IdempotencyMismatch.into()),
     }
 
-    // Earlier versions name the record after the idempotency key alone. That record is also
-    // read and written, for retries during an upgrade. All collections share it, so a different
-    // request in that record is not a mismatch.
+    // Earlier versions name the record after the idempotency key alone. That record is also read,
+    // for retries during an upgrade. All collections share it, so a different request in that record
+    // is not a mismatch. It is written only while a node of such a version may use the store, which
+    // ends when field TTLs are enabled.
+    let may_have_earlier_nodes = view.check_field_ttls().is_err();
     match read_record(view, idempotency_key, request_hash)? {
-        IdempotencyRecord::Unused(record_key) => record_keys.push(record_key),
+        IdempotencyRecord::Unused(record_key) if may_have_earlier_nodes => {
+            record_keys.push(record_key);
+        }
         IdempotencyRecord::SameRequest { length } => return Ok(Attempt::Retry { length }),
-        IdempotencyRecord::OtherRequest => {}
+        IdempotencyRecord::Unused(_) | IdempotencyRecord::OtherRequest => {}
     }
     Ok(Attempt::First { record_keys })
 }
@@ -83,4 +87,33 @@ pub(super) fn write_record(
     let stored = Bytes::from([request_hash, &length.to_le_bytes()].concat());
     let ttl = Ttl::from_seconds(IDEMPOTENCY_KEPT_SECONDS).ok();
     view.write_part(record_key, Some(stored), ttl)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kvstore_storage::{Budget, SystemClock, TimeLimits};
+
+    use super::*;
+    use crate::{Caller, Service, ServiceLimits};
+
+    #[tokio::test]
+    async fn record_of_earlier_versions_is_recognized_but_no_longer_written() {
+        let store = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
+        let limits = ServiceLimits { time: TimeLimits::LONG, ..ServiceLimits::default() };
+        let service = Service::new(store, Budget::default(), limits);
+
+        let key = Key::new("list").unwrap();
+        let caller = Arc::clone(Caller::unrestricted());
+        let attempts = service.transact_on_key(caller, key.clone(), 1, move |view| {
+            let first = identify_attempt(view, &key, "once", b"hash")?;
+            write_record(view, &idempotency_record_key("once"), b"hash", 7)?;
+            Ok((first, identify_attempt(view, &key, "once", b"hash")?))
+        });
+
+        let (first, retry) = attempts.await.unwrap();
+        assert!(matches!(first, Attempt::First { record_keys } if record_keys.len() == 1));
+        assert!(matches!(retry, Attempt::Retry { length: 7 }));
+    }
 }
