@@ -162,8 +162,8 @@ pub(crate) const RECLAIM_OVERLAP_MS: u64 = 2_000;
 pub(crate) const REMINDERS_PER_PAGE_MIN: usize = 1_024;
 /// That number grows by this much for each deadline that was set during the previous page.
 pub(crate) const REMINDERS_PER_DEADLINE: usize = 2;
-/// With more reminders at once, their reads could fill a store's read queue.
-pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 4_096;
+/// With more reminders at once, their transactions would delay those of the clients too much.
+pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 8_192;
 /// The number of reminders that one task handles. Their transactions fit into one bundle.
 pub(crate) const REMINDERS_PER_TASK: usize = COMBINED_STEPS_MAX;
 /// The memory that is reserved for the transaction of a reminder. It covers an inline head of the

@@ -11,7 +11,10 @@ use kvstore_storage::{ConfirmedTime, job_health};
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::reclaim_round::{EXPIRED_FIELDS, reclaimed_fields};
+use super::{
+    reclaim_pace::take_passed_deadline,
+    reclaim_round::{EXPIRED_FIELDS, reclaimed_fields},
+};
 use crate::{
     Service,
     limits::{RECLAIM_BUSY_INTERVALS_MAX, RECLAIM_BUSY_WRITES_MIN, RECLAIM_INTERVAL_MS},
@@ -142,14 +145,15 @@ impl Service {
 
     /// Sleeps until the next round. A round lists the reminders, which makes the embedded store
     /// search its recent writes and write them back early. If the last round has found nothing, a
-    /// store that is busy with writes therefore gets a longer pause.
+    /// store that is busy with writes therefore gets a longer pause, until a new deadline passes.
     async fn wait_for_next_round(&self, has_found_fields: bool) {
         for _ in 0..RECLAIM_BUSY_INTERVALS_MAX {
             let revision_before = self.store.applied_revision().0;
             sleep(INTERVAL).await;
 
             let writes = self.store.applied_revision().0.saturating_sub(revision_before);
-            if has_found_fields || writes < RECLAIM_BUSY_WRITES_MIN {
+            let has_deadline_passed = take_passed_deadline(self.store_clock());
+            if has_found_fields || has_deadline_passed || writes < RECLAIM_BUSY_WRITES_MIN {
                 return;
             }
         }

@@ -14,7 +14,7 @@ use super::{
     field_deadline::{FIRST_EXPIRING_KEY, FieldDeadline},
     head::HeadBody,
     part_keys::hash,
-    reclaim_pace::count_new_deadline,
+    reclaim_pace::record_new_deadline,
 };
 use crate::{TransactionView, ViewError};
 
@@ -101,7 +101,7 @@ impl Collection {
 
         // The head records when the next field expires, and this deadline may be earlier.
         self.head.reminder.admit(deadline);
-        count_new_deadline();
+        record_new_deadline(deadline);
 
         let Some(&head) = self.head.paged() else {
             // An inline field follows the other fields with the same deadline.

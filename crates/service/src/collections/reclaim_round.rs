@@ -95,6 +95,7 @@ fn millis(time: Timestamp) -> u64 {
 struct Round<'a> {
     service: &'a Service,
     pace: ReclaimPace,
+    tasks: JoinSet<Vec<Result<Reclaimed, ServiceError>>>,
     is_in_skipped_time: bool,
     needs_another_pass: bool,
     /// An error in one hash does not keep the others from being handled, and causes no further pass.
@@ -106,6 +107,7 @@ impl<'a> Round<'a> {
         Self {
             service,
             pace: ReclaimPace::start(),
+            tasks: JoinSet::new(),
             is_in_skipped_time: false,
             needs_another_pass: true,
             first_error: None,
@@ -126,31 +128,34 @@ impl<'a> Round<'a> {
 
         loop {
             // Each transaction reads its hash again, so an outdated reminder is harmless.
-            query.limit = self.pace.next_page_length();
+            query.limit = self.pace.next_page_length(self.service.budget());
             let page = self.service.store.read_range(&query, Consistency::Stale).await?;
-            self.handle_page(&page.value.entries).await;
+            self.start_page(&page.value.entries, query.limit / REMINDERS_PER_TASK).await;
 
             let has_next_page = page.value.next.is_some() && page.value.next > query.after;
             if !has_next_page {
+                self.wait_for_tasks(0).await;
                 return Ok(());
             }
             query.after = page.value.next;
         }
     }
 
-    /// Runs the transactions concurrently, so that they share commits. One task would get too
-    /// little time on a busy node, so the page is divided among several.
-    async fn handle_page(&mut self, reminders: &[Entry]) {
+    /// Starts the transactions, which run concurrently so that they share commits. One task would get
+    /// too little time on a busy node, so the page is divided among several. The next page is listed
+    /// while they run.
+    async fn start_page(&mut self, reminders: &[Entry], tasks_max: usize) {
         let count = reminders.len().max(1) as u64;
         let fields_max = (RECLAIMED_FIELDS_PER_PAGE_MAX / count).min(RECLAIMED_FIELDS_MAX);
 
-        let mut tasks = JoinSet::new();
         for reminders in reminders.chunks(REMINDERS_PER_TASK) {
+            self.wait_for_tasks(tasks_max - 1).await;
+
             // If memory is short, the tasks run one at a time.
             let memory_bytes = reminders.len() as u64 * RECLAIM_MEMORY_BYTES;
             let memory = self.service.budget().reserve(memory_bytes);
             if memory.is_none() {
-                self.finish(&mut tasks).await;
+                self.wait_for_tasks(0).await;
             }
 
             let task = ReclaimTask {
@@ -159,21 +164,22 @@ impl<'a> Round<'a> {
                 fields_max,
             };
             let reminders = reminders.to_vec();
-            tasks.spawn(async move {
+            self.tasks.spawn(async move {
                 let _memory = memory;
                 task.run(reminders).await
             });
         }
-
-        self.finish(&mut tasks).await;
     }
 
-    async fn finish(&mut self, tasks: &mut JoinSet<Vec<Result<Reclaimed, ServiceError>>>) {
-        while let Some(ended) = tasks.join_next().await {
+    /// Records the results of tasks until at most this many are running.
+    async fn wait_for_tasks(&mut self, running_max: usize) {
+        while self.tasks.len() > running_max
+            && let Some(ended) = self.tasks.join_next().await
+        {
             match ended {
                 Ok(results) => results.into_iter().for_each(|result| self.record(result)),
                 Err(panic) => {
-                    self.record(Err(RejectionReason::StoreFailed.caused_by(panic).into()))
+                    self.record(Err(RejectionReason::StoreFailed.caused_by(panic).into()));
                 }
             }
         }
