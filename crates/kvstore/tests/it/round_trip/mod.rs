@@ -215,6 +215,8 @@ fn import_adds_its_prefix_to_the_original_names() {
 fn hash_that_does_not_fit_into_memory_as_json_is_exported() {
     let mut trip = RoundTrip::new(SMALL_MEMORY, 100_000, 0);
     for (field, bytes) in [(b"f", 10 << 20), (b"g", 5 << 20)] {
+        // The write needs most of the budget, of which the archiver uses a part until it is done.
+        wait_until_archived(&trip.source);
         let reply =
             RespClient::connect(&trip.source).call(&[b"HSET", b"h", field, &vec![b'v'; bytes]]);
         assert_eq!(reply.to_string(), ":1");
