@@ -157,3 +157,55 @@ fn report_write(client: &mut TrackingClient, changes: &[&NamedChange<'_>]) {
         client.invalidate(Invalidation { keys, write });
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, pin::pin, sync::Arc};
+
+    use kvstore_service::{Budget, Caller, CommitRevisions, Service, ServiceLimits};
+    use kvstore_storage::SystemClock;
+
+    use super::*;
+    use crate::node::{
+        memory_shares::MemoryShares,
+        tracking::options::{Prefixes, TrackingMode, TrackingOptions},
+    };
+
+    /// Counts the time slices that a write of `key:1` takes, which grow with the visited clients.
+    async fn time_slices(clients: usize, prefix: fn(usize) -> String) -> usize {
+        let store = kvstore_embedded::open_memory(Arc::new(SystemClock::default()), None).unwrap();
+        let service = Service::new(store, Budget::default(), ServiceLimits::default());
+        let tracker = Tracker::new(service, &MemoryShares::new(&Budget::new(1 << 30)));
+
+        for number in 0..clients {
+            let mut prefixes = Prefixes::default();
+            prefixes.insert(prefix(number).as_bytes());
+            let options = Arc::new(TrackingOptions {
+                mode: TrackingMode::Broadcast(prefixes),
+                skips_own_writes: false,
+                own_commits: CommitRevisions::default(),
+                redirect: None,
+            });
+            let caller = Arc::clone(Caller::anonymous());
+            tracker.table.lock().add_client(options, caller, Arc::default());
+        }
+
+        let key = Key::new("key:1").unwrap();
+        let changes = [KeyChange { key, stored: None, skippable_write: None, expires_at: None }];
+        let mut broadcast = pin!(tracker.broadcast(&changes));
+        let mut slices = 0;
+        poll_fn(|context| {
+            slices += 1;
+            broadcast.as_mut().poll(context)
+        })
+        .await;
+        slices
+    }
+
+    #[tokio::test]
+    async fn write_takes_time_only_for_the_clients_that_match() {
+        assert_eq!(time_slices(1_000, |_| "config:".into()).await, 1);
+        assert_eq!(time_slices(1_000, |number| format!("key:{number}:")).await, 1);
+        assert!(time_slices(1_000, |_| "key:".into()).await > 1);
+    }
+}
