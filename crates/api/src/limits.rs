@@ -57,7 +57,7 @@ pub(crate) const CALL_MEMORY_BYTES: u64 = 3 << 10;
 pub(crate) const CALL_RESPONSE_BYTES: u64 = 512;
 /// The memory of one header of a call, apart from its text.
 pub(crate) const CALL_HEADER_BYTES: u64 = 128;
-/// The additional memory of a call while it runs, for its future, its task and its place in the
+/// The additional memory of a call while it runs, for its future, its task and its entry in the
 /// store's queue. While syncs are stalled, the resident memory grows by 14 KiB for each put, and by
 /// 19 KiB for each Redis command.
 pub(crate) const RUNNING_CALL_BYTES: u64 = 16 << 10;

@@ -23,7 +23,7 @@ use crate::{
 pub(crate) type CallHandler =
     fn(Arc<ApiState>, Option<SocketAddr>, Delivery, Request) -> CallAdmission;
 
-/// A call that holds its place and its memory. It begins when it is polled.
+/// A call that counts as in flight and holds its memory. It begins when it is polled.
 pub(crate) type AdmittedCall = BoxFuture<'static, Response>;
 
 pub(crate) enum CallAdmission {

@@ -41,7 +41,7 @@ pub(super) struct HttpProtocol {
     http_once: http1::Builder,
     /// The memory budget for connection buffers.
     buffers: Budget,
-    /// Counts the memory that every connection has, so that the caches make room for it. The limit
+    /// Counts the memory that every connection has, so that the caches shrink by it. The limit
     /// on connections bounds that memory.
     connections: Budget,
     app: HttpApp,

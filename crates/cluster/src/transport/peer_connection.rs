@@ -18,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_storage::{Reservation, long_work};
+use kvstore_storage::{Reservation, StartOrder, long_work};
 use parking_lot::Mutex;
 use tokio::{
     io::{BufReader, ReadHalf},
@@ -184,7 +184,7 @@ impl PeerConnectionState {
         endpoint: &PeerEndpoint,
     ) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
-        let mut calls = JoinSet::new();
+        let mut calls = IncomingCalls::default();
 
         loop {
             let FrameHeader { length, call, kind } = read_header(&mut reader).await?;
@@ -240,17 +240,17 @@ impl PeerConnectionState {
     /// `reservation` until then.
     fn spawn_handler(
         &self,
-        calls: &mut JoinSet<()>,
+        calls: &mut IncomingCalls,
         handler: Option<Arc<dyn PeerRequestHandler>>,
         reservation: Option<Reservation>,
         PeerFrame { call, kind, body }: PeerFrame,
     ) {
+        // A large forwarded request must not stall the other tasks of this worker thread.
+        let is_long = body.len() >= long_work::BYTES_MIN && is_forwarded(kind);
         let frames = self.frames.clone();
-        calls.spawn(async move {
+        let handling = async move {
             let _reservation = reservation;
             let result = if let Some(handler) = handler {
-                // A large forwarded request must not stall the other tasks of this worker thread.
-                let is_long = body.len() >= long_work::BYTES_MIN && is_forwarded(kind);
                 long_work::run(|| is_long, handler.handle(kind, body)).await
             } else {
                 Err("the node is starting".into())
@@ -262,11 +262,26 @@ impl PeerConnectionState {
             };
             // The connection may have closed.
             let _ = frames.send(reply).await;
-        });
+        };
+
+        // Raft messages and long requests can block in their first step, so nothing waits for them.
+        if is_forwarded(kind) && !is_long {
+            calls.tasks.spawn(calls.forwarded_order.add(handling));
+        } else {
+            calls.tasks.spawn(handling);
+        }
 
         // A finished task stays in the set until it is joined.
-        while calls.try_join_next().is_some() {}
+        while calls.tasks.try_join_next().is_some() {}
     }
+}
+
+/// The requests of the peer that this node is handling. Dropping this cancels all of them.
+#[derive(Default)]
+struct IncomingCalls {
+    tasks: JoinSet<()>,
+    /// Keeps the writes of a follower's client in the order in which they were sent.
+    forwarded_order: StartOrder<()>,
 }
 
 #[cfg(test)]

@@ -1,25 +1,21 @@
-//! Admits the calls of a list, and runs each admitted call in a task of its own.
+//! Admits the calls of a list, and runs each admitted call in a separate task. The calls begin in
+//! the order of the list.
 //!
-//! The scheduler starts tasks in any order, and often the newest one first. A task therefore is not
-//! bound to a call, but takes the first call that has not begun. The next call begins as soon as
-//! that one has to wait, so writes reach the store in the order of the list and still share a sync.
-//!
-//! The scheduler would also parse every list of a burst before it starts any of their tasks. A list
+//! The scheduler would parse every list of a burst before it starts any of their tasks. A list
 //! therefore waits for a [`StartTurn`] while it is still only text.
 
-use std::{collections::VecDeque, sync::Arc, task::Poll};
+use std::sync::Arc;
 
 use axum_core::extract::Request;
-use futures_util::poll;
-use kvstore_service::{Budget, long_work};
-use tokio::sync::{Mutex, OwnedSemaphorePermit};
+use kvstore_service::{StartOrder, long_work};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     limits::{CALL_TEXT_BYTES_MIN, CALLS_MAX},
     problem::ApiProblem,
     serializers::call_results::CallResponse,
-    state::{AdmittedCall, CallAdmission, RequestContext},
+    state::{CallAdmission, RequestContext},
 };
 
 /// The right to create the calls of a list, which is held until the last of them has begun. Nothing
@@ -43,22 +39,6 @@ impl StartTurn {
     }
 }
 
-/// The admitted calls of a list that have not begun, each with its index in the list.
-struct WaitingCalls {
-    calls: VecDeque<(usize, AdmittedCall)>,
-    turn: Option<StartTurn>,
-}
-
-impl WaitingCalls {
-    fn take_next(&mut self) -> Option<(usize, AdmittedCall)> {
-        let next = self.calls.pop_front();
-        if self.calls.is_empty() {
-            self.turn = None;
-        }
-        next
-    }
-}
-
 /// Returns the responses in the order of the calls. Dropping the future cancels the calls, as
 /// closing their own connections would.
 pub(super) async fn run_calls(
@@ -67,48 +47,36 @@ pub(super) async fn run_calls(
     turn: StartTurn,
 ) -> Result<Vec<CallResponse>, ApiProblem> {
     let budget = api.session.budget();
+    let turn = Arc::new(turn);
+    let order = StartOrder::default();
     let mut responses = Vec::with_capacity(calls.len());
-    let mut admitted = VecDeque::with_capacity(calls.len());
-    for (index, call) in calls.into_iter().enumerate() {
-        responses.push(match api.admit_call(index, call) {
-            CallAdmission::Rejected(response) => CallResponse::keep(response, budget),
-            CallAdmission::Admitted(call) => {
-                admitted.push_back((index, call));
-                None
-            }
-        });
-    }
+    let mut tasks = Vec::with_capacity(calls.len());
 
-    let admitted_count = admitted.len();
-    let waiting = Arc::new(Mutex::new(WaitingCalls { calls: admitted, turn: Some(turn) }));
-    let spawn = |_| tokio::spawn(run_next_call(Arc::clone(&waiting), budget.clone()));
-    let tasks: Vec<_> = (0..admitted_count).map(spawn).map(AbortOnDropHandle::new).collect();
+    for (index, call) in calls.into_iter().enumerate() {
+        let call = match api.admit_call(index, call) {
+            CallAdmission::Admitted(call) => call,
+            CallAdmission::Rejected(response) => {
+                responses.push((index, CallResponse::keep(response, budget)));
+                continue;
+            }
+        };
+
+        let turn = Arc::clone(&turn);
+        let budget = budget.clone();
+        let task = order.add(async move {
+            drop(turn);
+            (index, CallResponse::keep(call.await, &budget))
+        });
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(task)));
+    }
+    drop(turn);
 
     for task in tasks {
-        let finished = task.await.map_err(|error| ApiProblem::panicked(&error.to_string()))?;
-        if let Some((index, response)) = finished
-            && let Some(slot) = responses.get_mut(index)
-        {
-            *slot = Some(response);
-        }
+        responses.push(task.await.map_err(|error| ApiProblem::panicked(&error.to_string()))?);
     }
 
     // A response is missing if there was no memory to keep it.
-    responses.into_iter().collect::<Option<_>>().ok_or_else(ApiProblem::responses_lost)
-}
-
-async fn run_next_call(
-    waiting: Arc<Mutex<WaitingCalls>>,
-    budget: Budget,
-) -> Option<(usize, CallResponse)> {
-    let mut waiting = waiting.lock().await;
-    let (index, mut call) = waiting.take_next()?;
-    let first_step = poll!(&mut call);
-    drop(waiting);
-
-    let response = match first_step {
-        Poll::Ready(response) => response,
-        Poll::Pending => call.await,
-    };
-    Some((index, CallResponse::keep(response, &budget)?))
+    responses.sort_by_key(|(index, _)| *index);
+    let responses = responses.into_iter().map(|(_, response)| response);
+    responses.collect::<Option<_>>().ok_or_else(ApiProblem::responses_lost)
 }

@@ -1,5 +1,6 @@
 //! Raft clusters of real server processes.
 
+mod call_order;
 mod faults;
 mod feed;
 mod growth;
