@@ -122,7 +122,7 @@ impl Service {
     }
 
     /// Reviews the skipped reminders after each jump of the clock. That can take long, so it runs
-    /// beside the rounds.
+    /// concurrently with the rounds.
     async fn review_each_jump(&self) {
         let mut reviewed_until = None;
         loop {

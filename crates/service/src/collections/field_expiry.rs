@@ -166,6 +166,13 @@ impl Collection {
         if deadline.has_passed(written_at) && written_at <= view.now() {
             return Ok(());
         }
+
+        // A jump that may be wrong must not cause a write, after which the key would count as written
+        // under the new clock and lose its own protection. The field may come back in any case.
+        let skipped = view.confirmed_time().skipped();
+        if skipped.is_some_and(|skipped| deadline.has_passed(skipped.until)) {
+            return Ok(());
+        }
         view.fence_earlier_writes(&self.key)
     }
 

@@ -82,6 +82,8 @@ mod patches;
 mod pending_entries;
 mod positions;
 mod prefetch;
+#[cfg(test)]
+mod probation_tests;
 mod reclaim;
 mod reclaim_pace;
 mod reclaim_round;

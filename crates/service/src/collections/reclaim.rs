@@ -14,7 +14,7 @@ use crate::{TransactionView, ViewError};
 pub(super) struct Reclaim {
     pub(super) reminder: Key,
     pub(super) hash_key: Key,
-    /// Whether the reminder lies in the skipped time, so that no further pass will list it.
+    /// Whether the reminder is in the skipped time, so that no further pass will list it.
     pub(super) is_skipped: bool,
     /// Whether a key that appears to be missing could return if the clock moves back.
     pub(super) may_be_hidden: bool,

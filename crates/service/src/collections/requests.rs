@@ -71,7 +71,9 @@ impl Session<'_> {
         if let Expiry::Set(ttl) = append.expiry {
             self.check_ttl(ttl, None)?;
         }
-        self.check_field_deadlines(&append)?;
+        if let Err(error) = self.check_field_deadlines(&append) {
+            return Ok(AppendOutcome::Invalid(format!("in a field of the hash, {error}")));
+        }
 
         // A forwarded request does not include its caller, so the variant tells the leader about
         // the `reserve` permission. Consumer groups have their own variant so that an older leader,

@@ -246,6 +246,24 @@ fn deadlines_after_the_jump_are_deleted_while_the_others_are_retained() {
     });
 }
 
+/// An entry that has been written under the wrong clock would be deleted at its expiry.
+#[test]
+fn read_does_not_end_the_protection_of_a_key_that_expires_after_the_jump() {
+    let node = ShiftedNode::start(0, &[]);
+    for length in LENGTHS {
+        let key = format!("h{length}");
+        node.query(&format!("{}; EXPIRE {key} {}", expiring(&key, length), DAY + TTL));
+    }
+
+    let node = node.restart(DAY);
+    assert_eq!(node.query("HLEN h2; HLEN h300"), ":0; :0");
+    node.shift(DAY + SMALL_JUMP);
+    assert_eq!(node.query("EXISTS h2 h300"), ":0");
+    node.wait_for_a_round();
+
+    assert_eq!(node.restart(0).query("HLEN h2; HLEN h300"), ":2; :300");
+}
+
 #[test]
 fn new_field_does_not_inherit_the_ttl_of_a_hash_with_only_retained_fields() {
     let node = ShiftedNode::start(0, &[]);
