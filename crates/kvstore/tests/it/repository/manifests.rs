@@ -67,6 +67,7 @@ const ALLOWED_DEV_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("kvstore-archive", &["kvstore-embedded", "kvstore-testkit"]),
     ("kvstore-service", &["kvstore-embedded"]),
     ("kvstore-api", &["kvstore-embedded", "kvstore-storage"]),
+    ("kvstore-resp", &["kvstore-embedded", "kvstore-storage"]),
     ("kvstore", &["kvstore-testkit"]),
 ];
 
