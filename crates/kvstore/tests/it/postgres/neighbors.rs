@@ -40,6 +40,8 @@ fn requests_wait_if_a_full_pooler_does_not_respond() {
     let (_postgres, proxy, database) = distant_database();
     let pooler = PgBouncer::start(proxy.port(), PoolMode::Session, 4).expect("PgBouncer starts");
     let node = serve(&pooler.url(&database), &[]);
+    // On a busy machine, the node can start before it has been able to read the tokens.
+    eventually("the node is ready", || http_status(&node.http_get("/readyz")) == 200);
 
     list_concurrently(&node);
     assert!(!node.log().contains("unreachable"), "{}", node.log());
