@@ -100,7 +100,7 @@ impl Client {
         let calls: Vec<&str> = writes.iter().map(|write| write.call.as_str()).collect();
         let response = self.send_list(&calls).await;
 
-        // For example, a proxy may limit the size of a body, or another node may have answered.
+        // For example, a proxy may limit the size of a body, or another node may have responded.
         if response.as_ref().is_ok_and(is_refusal) {
             lock(queue).set_support(ListSupport::Refused);
             lock(queue).finish(writes.len(), ServerLoad::Normal);

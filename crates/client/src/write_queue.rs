@@ -34,7 +34,7 @@ pub(crate) struct QueuedWrite {
     pub(crate) reply: oneshot::Sender<Result<BufferedResponse, ClientError>>,
 }
 
-/// What the client knows about the server's route for lists of calls.
+/// Whether the server accepts lists of calls, as far as the client knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListSupport {
     Unknown,

@@ -167,7 +167,7 @@ pub(crate) const REMINDERS_PER_PAGE_MAX: usize = 8_192;
 /// The number of reminders that one task handles. Their transactions fit into one bundle.
 pub(crate) const REMINDERS_PER_TASK: usize = COMBINED_STEPS_MAX;
 /// The memory that is reserved for the transaction of a reminder. It covers an inline head of the
-/// usual size, and a larger head has a reservation of its own.
+/// usual size, and a larger head has a separate reservation.
 pub(crate) const RECLAIM_MEMORY_BYTES: u64 = INLINE_HEAD_BYTES_DEFAULT as u64;
 /// The number of expired fields that the paged hashes of one page of reminders share.
 pub(crate) const RECLAIMED_FIELDS_PER_PAGE_MAX: u64 = 128_000;

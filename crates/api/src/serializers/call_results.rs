@@ -30,7 +30,7 @@ const HEAD_BYTES: u64 = 1 << 10;
 pub(crate) struct CallResponse {
     response: Response,
     /// The memory of a body that exceeds the list's estimate, but is too small to have a
-    /// reservation of its own.
+    /// separate reservation.
     _memory: Option<Reservation>,
 }
 

@@ -61,7 +61,7 @@ impl Service {
     }
 
     /// Handles the reminders in the skipped time once. They are not due, but their hashes can have
-    /// fields that expire after the jump, which then get reminders of their own.
+    /// fields that expire after the jump, which then get separate reminders.
     pub(super) async fn review_skipped_reminders(
         &self,
         skipped: SkippedTime,

@@ -1,6 +1,6 @@
 //! The queue through which the reader thread of an import passes its messages to the sender.
 //!
-//! Each small collection is a batch of its own. The queue holds many small batches, because the two
+//! Each small collection is a separate batch. The queue holds many small batches, because the two
 //! threads would otherwise wake each other for every one of them. It holds only two large batches.
 
 use tokio::{
@@ -29,7 +29,7 @@ impl ReaderQueue {
         (Self { sender, runtime: Handle::current() }, receiver)
     }
 
-    /// Blocks until the queue has room for the message.
+    /// Blocks until the queue has capacity for the message.
     pub(super) fn send(&self, message: ReaderMessage) -> Result<(), ImportStopped> {
         let is_large = matches!(&message, ReaderMessage::ImportBatch(batch) if batch.is_large());
         if is_large {
