@@ -8,6 +8,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io,
+    os::unix::fs::MetadataExt as _,
     path::Path,
 };
 
@@ -33,6 +34,8 @@ pub const STARTUP_BYTES: u64 = 16 << 20;
 pub const RUNNING_BYTES: u64 = LOG_BYTES_MAX + STARTUP_BYTES;
 /// Roughly the number of files that startup creates before it deletes any.
 const RESERVED_INODE_COUNT: u64 = 32;
+/// The unit in which `stat` reports the allocated size, on every file system.
+const STAT_BLOCK_BYTES: u64 = 512;
 
 fn free_bytes(disk: &StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
@@ -61,7 +64,9 @@ fn grow(root: &Path, wanted_bytes: u64) -> io::Result<()> {
     }
 
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(root.join(FILE))?;
-    let reserved = file.metadata()?.len();
+    // The length proves nothing, because a tool that has copied the file may have made it sparse.
+    let metadata = file.metadata()?;
+    let reserved = metadata.len().min(metadata.blocks() * STAT_BLOCK_BYTES);
 
     let free = free_bytes(&disk);
     let size_with_half_of_free = reserved + free / 2;
@@ -134,4 +139,24 @@ pub(crate) fn release_if_full(root: &Path) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sparse_reserve_is_allocated_again() {
+        for length in [1, STARTUP_BYTES, RUNNING_BYTES] {
+            let dir = tempfile::TempDir::new().unwrap();
+            let path = dir.path().join(FILE);
+            File::create(&path).unwrap().set_len(length).unwrap();
+
+            for wanted in [STARTUP_BYTES, RUNNING_BYTES] {
+                ensure(dir.path(), wanted);
+                let allocated = fs::metadata(&path).unwrap().blocks() * STAT_BLOCK_BYTES;
+                assert!(allocated >= wanted, "{allocated} of {wanted} bytes, length {length}");
+            }
+        }
+    }
 }
