@@ -44,6 +44,19 @@ pub(crate) const fn recommended_budget_max(limit: u64) -> u64 {
     limit / 4 * 3
 }
 
+/// Says how to make the budget fit under the memory limit `limit`.
+pub(crate) fn budget_advice(limit: u64) -> String {
+    let budget_mb_max = recommended_budget_max(limit) >> 20;
+    if budget_mb_max >= MEMORY_MB_MIN {
+        return format!("set --memory-mb to at most {budget_mb_max}");
+    }
+    format!(
+        "provide at least {} MiB of memory, which is twice the smallest --memory-mb of \
+         {MEMORY_MB_MIN}",
+        2 * MEMORY_MB_MIN
+    )
+}
+
 /// Returns a field of `/proc/meminfo`, converted to bytes.
 pub(crate) fn meminfo_bytes(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
@@ -69,10 +82,11 @@ fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
     let controllers = parts.next().unwrap_or_default();
     let path = parts.next().unwrap_or_default();
 
-    let (base, file) = if controllers.is_empty() {
-        (root.to_owned(), "memory.max")
+    // Above `memory.high`, the kernel does not kill a process, but throttles it until it is useless.
+    let (base, files): (_, &[&str]) = if controllers.is_empty() {
+        (root.to_owned(), &["memory.max", "memory.high"])
     } else if controllers.split(',').any(|name| name == "memory") {
-        (root.join("memory"), "memory.limit_in_bytes")
+        (root.join("memory"), &["memory.limit_in_bytes"])
     } else {
         return None;
     };
@@ -81,7 +95,8 @@ fn hierarchy_limit(root: &Path, line: &str) -> Option<u64> {
     // because in a container, `path` may name a cgroup that is only visible on the host.
     let innermost = base.join(path.trim_start_matches('/'));
     let directories = innermost.ancestors().take_while(|dir| dir.starts_with(&base));
-    directories.filter_map(|dir| limit(&dir.join(file))).min()
+    let paths = directories.flat_map(|dir| files.iter().map(|file| dir.join(file)));
+    paths.filter_map(|path| limit(&path)).min()
 }
 
 /// Reads a limit file. Returns `None` for `max` and for the very large number that cgroup v1 uses
@@ -113,5 +128,10 @@ mod tests {
             Some(500)
         );
         assert_eq!(cgroup_limit(root.path(), "0::/elsewhere\n"), None);
+
+        for (high, expected) in [("max\n", 1_000), ("2000\n", 1_000), ("700\n", 700)] {
+            write("system.slice/kv.service/memory.high", high);
+            assert_eq!(cgroup_limit(root.path(), "0::/system.slice/kv.service\n"), Some(expected));
+        }
     }
 }

@@ -7,7 +7,7 @@ use kvstore_types::limits::{CONNECTIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 
 use super::{ServerSettings, StorageBackend, archive::aws_variable_warnings, listen::RedisListen};
 use crate::{
-    memory_limit::{MemoryLimit, recommended_budget_max},
+    memory_limit::{MemoryLimit, budget_advice, recommended_budget_max},
     processor,
 };
 
@@ -49,9 +49,10 @@ impl ServerSettings {
         let name = if limit.is_cgroup { "the cgroup limit" } else { "this machine's memory" };
         Some(format!(
             "the memory budget of {} MiB is too large for {name} of {} MiB, so the kernel may \
-             kill the server; lower --memory-mb, or provide twice as much memory as the budget",
+             kill or throttle the server; {}",
             self.memory_mb,
-            limit.bytes >> 20
+            limit.bytes >> 20,
+            budget_advice(limit.bytes)
         ))
     }
 

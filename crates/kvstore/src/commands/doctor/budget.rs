@@ -6,7 +6,7 @@ use std::fs;
 use indicatif::BinaryBytes;
 
 use super::diagnosis::Diagnosis;
-use crate::memory_limit::{MemoryLimit, meminfo_bytes, recommended_budget_max};
+use crate::memory_limit::{MemoryLimit, budget_advice, meminfo_bytes, recommended_budget_max};
 
 const MEMORY_CHECK: &str = "memory";
 const SWAP_CHECK: &str = "swap";
@@ -38,8 +38,7 @@ fn evaluate_budget(budget: u64, limit: Option<MemoryLimit>) -> Diagnosis {
     );
 
     let recommended_max = recommended_budget_max(limit);
-    let recommended_max_mb = (recommended_max / MIB).max(1);
-    let advice = format!("set --memory-mb to at most {recommended_max_mb}");
+    let advice = budget_advice(limit);
     if budget > limit {
         Diagnosis::problem(MEMORY_CHECK, detail, advice)
     } else if budget > recommended_max {
@@ -80,6 +79,21 @@ mod tests {
         assert_eq!(level(512, 4_096, Some(600)), DiagnosisLevel::Warning);
         assert_eq!(level(512, 4_096, Some(500)), DiagnosisLevel::Problem);
         assert_eq!(level(5_000, 4_096, Some(9_000)), DiagnosisLevel::Problem);
+    }
+
+    #[test]
+    fn advice_never_names_a_budget_that_the_server_rejects() {
+        for (limit_mb, expected) in [
+            (32, "provide at least 128 MiB"),
+            (64, "provide at least 128 MiB"),
+            (85, "provide at least 128 MiB"),
+            (86, "set --memory-mb to at most 64"),
+            (512, "set --memory-mb to at most 384"),
+        ] {
+            let limit = MemoryLimit::lower_of(None, Some(limit_mb * MIB));
+            let diagnosis = format!("{:?}", evaluate_budget(512 * MIB, limit));
+            assert!(diagnosis.contains(expected), "{limit_mb} MiB: {diagnosis}");
+        }
     }
 
     #[test]
