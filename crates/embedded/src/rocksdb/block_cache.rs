@@ -70,7 +70,8 @@ impl BlockCache {
         let key_filter_bytes = self.size.lock().key_filter_bytes;
         // The write buffers count as pinned.
         let pinned_bytes = self.cache.get_pinned_usage() as u64;
-        // RocksDB protects indexes and filters from data blocks in only half of the cache.
+        // Indexes and filters enter the high-priority half of the cache, which blocks that are read
+        // only once cannot displace. They share that half with every data block that has had a hit.
         let metadata_bytes = 2 * self.metadata.bytes();
 
         key_filter_bytes + pinned_bytes + metadata_bytes + self.data_block_bytes_min()
@@ -140,13 +141,14 @@ impl BlockCache {
         peak_bytes.saturating_sub(block_bytes)
     }
 
-    /// Evicts all data blocks, to return their memory to the operating system. Evicting only some
-    /// blocks leaves holes in the allocator's pages, which only other blocks can use.
+    /// Evicts most blocks, to return their memory to the operating system. Evicting only a few of
+    /// them leaves holes in the allocator's pages, which only other blocks can use.
     fn drop_data_blocks(&self) {
         let size = self.size.lock();
         let kept_bytes = self.cache.get_pinned_usage() as u64 + self.metadata.bytes();
-        // Shrinking the cache for a moment forces the eviction. Indexes and filters are evicted
-        // last.
+        // Shrinking the cache for a moment forces the eviction. It keeps the most recently used
+        // blocks of high priority. Those are indexes and filters, but also data blocks that have had
+        // a hit, so later lookups may have to load some indexes and filters again.
         self.set_capacity(kept_bytes.min(size.capacity()));
         self.set_capacity(size.capacity());
 

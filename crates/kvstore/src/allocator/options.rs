@@ -76,6 +76,9 @@ pub(super) fn release_empty_pages_early() {
 }
 
 /// Restores the default, with which each thread keeps its empty pages for a long time.
+///
+/// mimalloc copies `OPTION_RECLAIM_ON_FREE` when a thread creates its heap. Changing that option
+/// therefore affects only new threads, and a thread keeps its setting for as long as it runs.
 pub(super) fn keep_empty_pages() {
     mi_option_set_default(OPTION_COLLECT_INTERVAL, COLLECT_INTERVAL_NORMAL);
     mi_option_set_default(OPTION_RECLAIM_ON_FREE, RECLAIM_OWN_PAGES);
