@@ -24,7 +24,7 @@ use serde_json::value::RawValue;
 pub use self::error::ImportLineError;
 use self::{
     error::{invalid_item, line_error},
-    expiry::PutExpiry,
+    expiry::{PutExpiry, parse_expiry_time},
     fields::{LineFields, line_text},
     metadata::entry_to_restore,
     scalars::{parse_string, parse_timestamp},
@@ -55,6 +55,7 @@ pub struct ImportLine<'a> {
     /// Whether unknown fields from a newer version were ignored. They are allowed only in a line
     /// that has a `revision`, as exported lines do.
     pub has_later_members: bool,
+    has_long_ttl: bool,
     redis_name: Option<&'a RawValue>,
     /// The document as base64, followed by an `encoding` field. This is sent in place of a document
     /// that the server would otherwise normalize.
@@ -92,12 +93,11 @@ impl<'a> ImportLine<'a> {
         check_value(value, encoding.as_deref())
             .map_err(|reason| line_error(format!("the value: {reason}")))?;
         let exact_value = if encoding.is_none() { exact_document(text, value) } else { None };
-        let expires_at =
-            entry.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
 
         let mut expiry = PutExpiry::default();
         let contents = match lines {
             Lines::Puts(now) => {
+                let expires_at = entry.expires_at.map(parse_expiry_time).transpose()?;
                 expiry = PutExpiry::resolve(ttl, expires_at, now)?;
                 LineContents::Put {
                     key: raw_key,
@@ -108,7 +108,10 @@ impl<'a> ImportLine<'a> {
                     expires_at: expiry.expires_at,
                 }
             }
-            Lines::Entries => LineContents::Entry(entry_to_restore(entry, ttl)?),
+            Lines::Entries => {
+                entry.expires_at.map(|raw| parse_timestamp("expires_at", raw)).transpose()?;
+                LineContents::Entry(entry_to_restore(entry, ttl)?)
+            }
         };
 
         Ok(Self {
@@ -116,10 +119,18 @@ impl<'a> ImportLine<'a> {
             has_expired: expiry.has_expired,
             expires_earlier: expiry.expires_earlier,
             has_later_members,
+            has_long_ttl: expiry.has_long_ttl,
             redis_name,
             exact_value,
             contents,
         })
+    }
+
+    /// Returns whether the line's `ttl` exceeds ten years. It is read as a duration, but such a
+    /// number is often a Unix time.
+    #[must_use]
+    pub const fn has_long_ttl(&self) -> bool {
+        self.has_long_ttl
     }
 
     /// Appends the item as JSON.

@@ -1,11 +1,12 @@
 //! Converts the `ttl` and `expires_at` of a line into an expiry that the server accepts for a put.
 
+use jiff::fmt::temporal::Pieces;
 use kvstore_types::{Timestamp, Ttl, limits::TTL_SECONDS_MAX};
 use serde_json::value::RawValue;
 
 use super::{
     error::{ImportLineError, line_error},
-    scalars::parse_integer,
+    scalars::{parse_integer, parse_string, parse_timestamp},
 };
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
@@ -19,6 +20,8 @@ pub(super) struct PutExpiry {
     pub(super) has_expired: bool,
     /// Whether the expiry time was reduced to the latest one that the server supports.
     pub(super) expires_earlier: bool,
+    /// Whether the line has a `ttl` of more than ten years.
+    pub(super) has_long_ttl: bool,
 }
 
 impl PutExpiry {
@@ -27,7 +30,7 @@ impl PutExpiry {
         expires_at: Option<Timestamp>,
         now: Timestamp,
     ) -> Result<Self, ImportLineError> {
-        let seconds = ttl.map(|raw| parse_integer("ttl", raw)).transpose()?;
+        let seconds = ttl.map(parse_ttl).transpose()?;
         let has_expired = expires_at.is_some_and(|at| at <= now);
         let future_expiry = if has_expired { None } else { expires_at };
 
@@ -49,7 +52,7 @@ impl PutExpiry {
         if seconds > TTL_SECONDS_MAX {
             let micros = seconds.saturating_mul(MICROS_PER_SECOND);
             let deadline = Timestamp::from_micros(now.as_micros().saturating_add_unsigned(micros));
-            return Ok(Self::at(deadline));
+            return Ok(Self { has_long_ttl: true, ..Self::at(deadline) });
         }
 
         let ttl = Ttl::from_seconds(seconds).map_err(|error| line_error(error.to_string()))?;
@@ -66,4 +69,29 @@ impl PutExpiry {
             ..Self::default()
         }
     }
+}
+
+fn parse_ttl(raw: &RawValue) -> Result<u64, ImportLineError> {
+    // Redis reports -1 for a key without an expiry, and other systems use 0.
+    let number = raw.get().trim_matches('"').trim().parse::<f64>();
+    if number.is_ok_and(|seconds| seconds <= 0.0) {
+        return Err(line_error(format!(
+            "ttl must be a positive number of seconds, or be empty for no expiry; got {}",
+            raw.get()
+        )));
+    }
+    parse_integer("ttl", raw)
+}
+
+/// Parses the `expires_at` of a put. SQL tables use the end of the year 9999 for "never", which is
+/// beyond the range of a timestamp.
+pub(super) fn parse_expiry_time(raw: &RawValue) -> Result<Timestamp, ImportLineError> {
+    parse_timestamp("expires_at", raw).or_else(|error| {
+        let text = parse_string(raw).unwrap_or_default();
+        let is_in_last_year = Pieces::parse(&*text).is_ok_and(|time| {
+            time.date().year() == jiff::civil::Date::MAX.year() && time.offset().is_some()
+        });
+        let latest = Timestamp::from_micros(jiff::Timestamp::MAX.as_microsecond());
+        if is_in_last_year { Ok(latest) } else { Err(error) }
+    })
 }

@@ -23,7 +23,7 @@ use serde_json::value::RawValue;
 use super::{
     append::{is_append_line, parse_append_line},
     line_errors::explain_unknown_line,
-    losses::{TTL_CLAMPED, UNKNOWN_FIELDS},
+    losses::{LONG_TTL, TTL_CLAMPED, UNKNOWN_FIELDS},
     other_items::{TranslateError, TranslatedItem, translate},
     paged_hash_line::parse_paged_hash,
     record::ParsedLine,
@@ -67,15 +67,19 @@ pub(super) fn parse_line<'a>(
         return ParsedLine::Invalid(reason);
     }
 
-    let data_loss = if item.expires_earlier {
+    // Unknown fields come from a newer version of kvstore.
+    let data_loss = expiry_warning(&item).or(item.has_later_members.then_some(UNKNOWN_FIELDS));
+    ParsedLine::Item { key: item.key, json, data_loss }
+}
+
+const fn expiry_warning(item: &ImportLine<'_>) -> Option<&'static str> {
+    if item.expires_earlier {
         Some(TTL_CLAMPED)
-    } else if item.has_later_members {
-        // The line has fields from a newer version of kvstore.
-        Some(UNKNOWN_FIELDS)
+    } else if item.has_long_ttl() {
+        Some(LONG_TTL)
     } else {
         None
-    };
-    ParsedLine::Item { key: item.key, json, data_loss }
+    }
 }
 
 /// Parses a line that appends to a collection.
@@ -131,7 +135,7 @@ fn parse_foreign_line<'a>(
         Ok(item) if item.has_expired => ParsedLine::Expired { key: item.key },
         Ok(item) => {
             item.write_to(json);
-            let ttl_warning = item.expires_earlier.then_some(TTL_CLAMPED);
+            let ttl_warning = expiry_warning(&item);
             ParsedLine::Item { key: item.key, json, data_loss }.or_warning(ttl_warning)
         }
         Err(error) => ParsedLine::Invalid(error.to_string()),

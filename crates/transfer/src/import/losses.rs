@@ -11,6 +11,9 @@ use crate::limits::IMPORT_LOSSES_SHOWN_MAX;
 /// The warning for an expiry time that was reduced to the maximum.
 pub(super) const TTL_CLAMPED: &str =
     "had an expiry time after 9999-01-01, and will expire on that day";
+/// The warning for a `ttl` that is probably meant as a Unix time, as in DynamoDB.
+pub(super) const LONG_TTL: &str = "had a ttl of more than ten years, which was read as a duration \
+    in seconds (if it is a Unix time, convert it to a date in expires_at)";
 /// The warning for an entry that was exported by a newer server.
 pub(super) const UNKNOWN_FIELDS: &str = "had fields unknown to this version, which were dropped";
 /// The warning for a row that overwrites an earlier row with the same key.

@@ -30,7 +30,10 @@ fn invalid_line_is_reported_and_earlier_lines_are_stored() {
         (b"[]", "line 3: it is an array instead of an item"),
         (b"{\"key\":\"\",\"value\":\"\"}", "line 3: the key is empty"),
         (b"{\"key\":\"k\"}", "line 3: it is not a valid item: missing field `value`"),
-        (b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}", "line 3: ttl must be an integer; got -1"),
+        (
+            b"{\"key\":\"k\",\"value\":\"v\",\"ttl\":-1}",
+            "line 3: ttl must be a positive number of seconds, or be empty for no expiry; got -1",
+        ),
         (b"{\"key\":\"k\",\"valeu\":\"v\"}", "valeu"),
         (b"{\"key\":\"k\",\"value\":\"\xff\"}", "line 3: it is not valid UTF-8 at byte 21"),
         (b"{\"key\":\"k\",\"value\":\"\\ud800\"}", "line 3: the value: "),

@@ -29,6 +29,37 @@ fn ttl_above_the_maximum_is_capped_with_a_warning() {
     server.stop();
 }
 
+#[test]
+fn expiry_conventions_of_other_systems_are_recognized() {
+    const CAPPED: &str = "after 9999-01-01, and will expire on that day";
+    const NOT_POSITIVE: &str = "ttl must be a positive number of seconds, or be empty";
+    let (server, _dir) = server();
+
+    for (column, cell, exit_code, message) in [
+        ("ttl", "1930384800", 0, "if it is a Unix time"),
+        ("ttl", "-1", 2, NOT_POSITIVE),
+        ("ttl", "-2", 2, NOT_POSITIVE),
+        ("ttl", "0", 2, NOT_POSITIVE),
+        ("expires_at", "9999-12-31T23:59:59Z", 0, CAPPED),
+        ("expires_at", "9999-12-31T23:59:59.9999999+02:00", 0, CAPPED),
+    ] {
+        let csv = format!("key,value,{column}\nk,v,{cell}\n");
+        let ndjson = format!("{{\"key\":\"k\",\"value\":\"v\",\"{column}\":\"{cell}\"}}\n");
+        for (format, input) in [("--format=csv", csv), ("--format=ndjson", ndjson)] {
+            let output = server.client(&["import", format, "-"], input.as_bytes());
+            expect_exit(&output, exit_code);
+            assert!(text(&output.stderr).contains(message), "{input}: {output:?}");
+        }
+    }
+
+    for cell in ["9999-12-31", "9999-12-31 23:59:59", "9999-12-31 23:59:59.997", "infinity"] {
+        let csv = format!("key,value,expires_at\nk,v,{cell}\n");
+        let output = server.client(&["import", "--format=csv", "-"], csv.as_bytes());
+        expect_exit(&output, 0);
+        assert!(text(&output.stderr).contains(CAPPED), "{cell}: {output:?}");
+    }
+}
+
 /// An item without a value must not overwrite an existing entry with an empty value.
 #[test]
 fn incomplete_etcd_export_is_reported() {

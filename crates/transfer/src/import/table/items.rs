@@ -1,6 +1,11 @@
 //! Converts a CSV row to an item, which consists of a key, a value and an optional expiry.
 
-use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
+use jiff::{
+    Timestamp,
+    civil::{Date, DateTime},
+    fmt::temporal::Pieces,
+    tz::TimeZone,
+};
 
 use super::{
     document::document,
@@ -84,6 +89,14 @@ fn expiry(cell: &str) -> Result<(Timestamp, Option<&'static str>), String> {
         && let Ok(time) = TimeZone::UTC.to_timestamp(civil_time)
     {
         return Ok((time, Some(NO_TIME_ZONE_WARNING)));
+    }
+
+    // SQL tables use these for "never". They are beyond the range of a timestamp, and the import
+    // later reduces the time to the latest one that the server supports.
+    let is_in_last_year =
+        Pieces::parse(cell).is_ok_and(|time| time.date().year() == Date::MAX.year());
+    if (cell.contains('-') && is_in_last_year) || cell.eq_ignore_ascii_case("infinity") {
+        return Ok((Timestamp::MAX, None));
     }
 
     Err(format!("{cell:?} is not a valid time, such as 2026-11-22T21:00:00Z or 2026-11-22 21:00"))
