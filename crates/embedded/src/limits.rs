@@ -118,7 +118,7 @@ pub(crate) const CLOCK_STEADY_SECONDS: u64 = 30;
 /// The free space that a compaction leaves for the log and for flushes.
 pub(crate) const COMPACTION_MARGIN_BYTES: u64 = 32 << 20;
 /// Less garbage than this is not reclaimed automatically.
-pub(crate) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
+pub(crate) const GARBAGE_BYTES_MIN: u64 = 2 << 20;
 /// If space is low, this much garbage is reclaimed no matter how much live data must be copied.
 pub(crate) const URGENT_GARBAGE_BYTES: u64 = 256 << 20;
 /// A blob file counts as this much garbage if it is small, so that such files are eventually merged.
@@ -130,8 +130,14 @@ pub(crate) const SMALL_BLOB_FILE_BYTES: u64 = 4 << 20;
 pub(crate) const RELOCATION_BYTES_MIN: u64 = 64 << 20;
 /// The amount of live blobs that one relocation copies at most. Other compactions wait for it.
 pub(crate) const RELOCATION_BYTES_MAX: u64 = 1 << 30;
-/// How many entries one write-back looks up to estimate the size of the values that it deletes.
-pub(crate) const DELETED_VALUE_SAMPLES_MAX: usize = 31;
+/// The size of the largest usual row of an entry: an inline value, a long key and the metadata.
+pub(crate) const ENTRY_ROW_BYTES_MAX: u64 = 5 << 10;
+/// How much of the last level one step of a sweep covers at most.
+pub(crate) const SWEEP_STEP_BYTES_MAX: u64 = 128 << 20;
+/// A sweep that frees little rests for this many times as long as it works, unless space is low.
+pub(crate) const SWEEP_REST_FACTOR: u32 = 30;
+/// The limit on that rest, because a step may have spent its time waiting for other compactions.
+pub(crate) const SWEEP_REST_SECONDS_MAX: u64 = 120;
 /// The write rate up to which a store counts as idle, and reclaims even small shares of garbage.
 pub(crate) const IDLE_WRITE_BYTES_PER_SECOND_MAX: u64 = 256 << 10;
 /// With less free space, the next log segment is not filled with zeros in advance.

@@ -36,8 +36,8 @@ pub(super) struct Compactor {
     /// The data directory.
     pub(super) root: PathBuf,
     pub(super) checkpoints: PathBuf,
-    /// An estimate of the size of the blobs that were deleted since the last sweep.
-    pub(super) deleted_blob_bytes: AtomicU64,
+    /// How many entries may have been overwritten or deleted since their last sweep began.
+    pub(super) replaced_entries: AtomicU64,
     pub(super) stop: StopSignal,
 }
 
@@ -84,12 +84,12 @@ impl Compactor {
         self.space.room_for_blobs(files, self.space.free_bytes().saturating_sub(unflushed))
     }
 
-    /// Moves a key range to the last level. A bound of `None` leaves that end of the range open.
+    /// Moves a key range to the last level. The range includes both bounds.
     pub(super) fn compact(
         &self,
         family: &str,
-        from: Option<&[u8]>,
-        until: Option<&[u8]>,
+        first: &[u8],
+        last: &[u8],
         last_level: LastLevel,
     ) -> Result<(), CompactionError> {
         // The binding discards the error of a compaction, so it shows only in this counter.
@@ -100,7 +100,7 @@ impl Compactor {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         if let Some(family) = self.db.cf_handle(family) {
-            self.db.compact_range_cf_opt(family, from, until, &options);
+            self.db.compact_range_cf_opt(family, Some(first), Some(last), &options);
         }
 
         if self.stop.is_stopped() {

@@ -6,9 +6,11 @@
 //! writes a *tombstone*, and the deleted row keeps its space until a compaction merges the two.
 //! Large values are stored in *blob files*, to which the rows refer.
 
+use std::collections::HashSet;
+
 use rocksdb::{DB, LiveFile};
 
-use super::column_families::{BLOB_BYTES, COLUMN_FAMILIES, property};
+use super::column_families::{BLOB_BYTES, COLUMN_FAMILIES, ENTRIES, property};
 
 /// The files of one column family at one point in time.
 #[derive(Default)]
@@ -55,6 +57,33 @@ impl FileSet {
 
     pub(super) fn live_blob_bytes(&self) -> u64 {
         self.blobs.iter().map(|file| file.live_bytes).sum()
+    }
+
+    /// Returns the size of the SST files and of the blobs that they refer to.
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.table_bytes() + self.live_blob_bytes()
+    }
+
+    /// Returns the largest amount of live values in one blob file.
+    pub(super) fn largest_blob_file_bytes(&self) -> u64 {
+        self.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0)
+    }
+
+    pub(super) fn table_bytes_added_since(&self, earlier: &Self) -> u64 {
+        let earlier_names: HashSet<&str> =
+            earlier.tables.iter().map(|file| file.name.as_str()).collect();
+        total_bytes(self.tables.iter().filter(|file| !earlier_names.contains(file.name.as_str())))
+    }
+
+    /// Returns the files with tombstones, and those whose rows may have overwritten older ones.
+    pub(super) fn tables_that_may_hide_rows(&self) -> impl Iterator<Item = &LiveFile> {
+        // Only entries are overwritten in place, apart from a few rows of metadata.
+        let has_overwrites = self.family == ENTRIES;
+        let last_level = self.last_level().first().map(|file| file.level);
+
+        self.tables.iter().filter(move |file| {
+            file.num_deletions > 0 || (has_overwrites && Some(file.level) != last_level)
+        })
     }
 
     pub(super) fn tombstones(&self) -> u64 {
@@ -148,6 +177,14 @@ pub(super) fn total_bytes<'a>(files: impl IntoIterator<Item = &'a LiveFile>) -> 
     files.into_iter().map(|file| file.size as u64).sum()
 }
 
+pub(super) fn first_key(file: &LiveFile) -> &[u8] {
+    file.start_key.as_deref().unwrap_or_default()
+}
+
+pub(super) fn last_key(file: &LiveFile) -> &[u8] {
+    file.end_key.as_deref().unwrap_or_default()
+}
+
 /// Returns the numbers that directly follow a label. There are none if the line lacks the label.
 fn numbers_after(line: &str, label: &str) -> impl Iterator<Item = u64> {
     let (_, rest) = line.split_once(label).unwrap_or_default();
@@ -155,10 +192,10 @@ fn numbers_after(line: &str, label: &str) -> impl Iterator<Item = u64> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn file_set(files: &[(i32, &str, &str, usize)]) -> FileSet {
+    pub(in crate::rocksdb) fn file_set(files: &[(i32, &str, &str, usize)]) -> FileSet {
         let table = |&(level, first, last, size): &(i32, &str, &str, usize)| LiveFile {
             column_family_name: String::new(),
             name: String::new(),

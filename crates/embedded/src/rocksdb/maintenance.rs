@@ -24,10 +24,10 @@ use kvstore_storage::CompactionReporter;
 use rocksdb::{DB, Error};
 
 use super::{
-    block_cache::BlockCache, compaction_throttle::CompactionThrottle, compactor::Compactor,
-    corruption::CorruptionState, damage::KnownDamage,
-    deleted_blobs::blob_bytes_deleted_before_startup, key_filter::KeyFilter,
-    options::SharedResources, reclaim_schedule::ReclaimSchedule, working_space::WorkingSpace,
+    block_cache::BlockCache, column_families::ENTRIES, compaction_throttle::CompactionThrottle,
+    compactor::Compactor, corruption::CorruptionState, damage::KnownDamage, file_set::FileSet,
+    key_filter::KeyFilter, options::SharedResources, reclaim_schedule::ReclaimSchedule,
+    working_space::WorkingSpace,
 };
 use crate::data_dir::data_directory::DataDirectory;
 
@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_millis(250);
 
 pub(super) struct Maintenance {
     compactor: Arc<Compactor>,
-    /// The bytes written since the last round.
+    /// The bytes written since the reclaimer last measured the write rate.
     written_bytes: Arc<AtomicU64>,
     throttle: Arc<CompactionThrottle>,
     requests: mpsc::Sender<CompactionReporter>,
@@ -55,7 +55,11 @@ impl Maintenance {
     ) -> io::Result<Self> {
         space.update(db, &damage);
 
-        let deleted_blob_bytes = blob_bytes_deleted_before_startup(db);
+        // Nothing shows which of the rows from before this startup have replaced another one.
+        let entries = FileSet::read(db, ENTRIES);
+        let replaced_entries: u64 =
+            entries.tables_that_may_hide_rows().map(|file| file.num_entries).sum();
+
         let compactor = Arc::new(Compactor {
             db: Arc::clone(db),
             space,
@@ -64,7 +68,7 @@ impl Maintenance {
             owner: directory.owner(),
             root: directory.root().to_owned(),
             checkpoints: directory.checkpoints(),
-            deleted_blob_bytes: deleted_blob_bytes.into(),
+            replaced_entries: replaced_entries.into(),
             stop: Default::default(),
         });
         let (requests, received) = mpsc::channel();
@@ -125,10 +129,10 @@ impl Maintenance {
         let _ = self.requests.send(reporter);
     }
 
-    pub(super) fn record_write(&self, bytes: u64, deleted_blob_bytes: u64) {
+    pub(super) fn record_write(&self, bytes: u64, replaced_entries: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.throttle.add(bytes);
-        self.compactor.deleted_blob_bytes.fetch_add(deleted_blob_bytes, Ordering::Relaxed);
+        self.compactor.replaced_entries.fetch_add(replaced_entries, Ordering::Relaxed);
     }
 }
 
@@ -177,8 +181,7 @@ fn reclaim(
     let mut schedule = ReclaimSchedule::new();
     while compactor.stop.wait(TICK) {
         if let Ok(reporter) = requests.try_recv() {
-            let result = compactor.run_fully(&reporter);
-            reporter.finish(result);
+            schedule.run_requested(compactor, reporter);
         }
         schedule.run_if_due(compactor, written_bytes);
     }

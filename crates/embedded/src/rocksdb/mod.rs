@@ -13,7 +13,6 @@ mod compactor;
 mod corruption;
 mod damage;
 mod damage_marker;
-mod deleted_blobs;
 mod errors;
 mod file_set;
 mod files;
@@ -31,6 +30,7 @@ mod sst_metadata;
 mod stats;
 mod storage;
 mod sweep;
+mod sweep_schedule;
 mod working_space;
 
 pub use self::check::{CheckLog, check_database, check_embedded};

@@ -1,20 +1,20 @@
 //! Returns the space of deleted data to the file system, either in a periodic *round* or completely
 //! on request.
 //!
-//! RocksDB compacts in response to new writes, and it counts deletions instead of the bytes that
-//! they free. This module therefore starts two kinds of manual compaction:
+//! RocksDB compacts in response to new writes, and it does not know how many bytes those writes make
+//! obsolete. This module therefore starts two kinds of manual compaction:
 //!
-//! - A *sweep* (`sweep.rs`) drops a column family's deleted rows from its SST files (*tables*).
+//! - A *sweep* (`sweep.rs`) drops a column family's deleted and overwritten rows from its SST files.
 //! - A *relocation* (`relocation.rs`) copies the live values out of the oldest *blob files*, which
 //!   hold large values, so that those files can be deleted.
 //!
-//! Both work in steps that fit on the disk, and only if they free enough relative to what they copy.
+//! Both work in steps that fit on the disk, and only if they may free enough for what they copy.
 
 use kvstore_storage::{CompactionError, CompactionReporter};
 
 use super::{
     column_families::VALUES, compactor::Compactor, file_set::FileSet, reclaim_urgency::Urgency,
-    relocation::blobs_until, sweep::ignore_progress,
+    relocation::blobs_until, sweep::Sweep, sweep_schedule::SweepSchedule,
 };
 
 /// The result of one periodic search for space to reclaim.
@@ -26,12 +26,16 @@ pub(super) enum RoundOutcome {
 }
 
 impl Compactor {
-    /// Runs the sweeps that are due and at most one relocation, so that a long series of
-    /// relocations cannot delay a sweep. It first forgets the corrupt values and files (`damage`)
-    /// that no longer exist.
-    pub(super) fn run_round(&self, urgency: Urgency) -> Result<RoundOutcome, CompactionError> {
+    /// Takes one step of each sweep that is due, and runs at most one relocation, so that neither
+    /// kind of work can delay the other for long. It first forgets the corrupt values and files
+    /// (`damage`) that no longer exist.
+    pub(super) fn run_round(
+        &self,
+        sweeps: &mut SweepSchedule,
+        urgency: Urgency,
+    ) -> Result<RoundOutcome, CompactionError> {
         self.damage.forget_removed(&self.db);
-        let sweep_errors = self.run_due_sweeps(urgency);
+        let sweep_errors = sweeps.advance(self, urgency);
         let relocation = self.relocate_once(urgency);
 
         // The health check reports only `Failed` errors, so a failed sweep takes precedence over
@@ -50,21 +54,6 @@ impl Compactor {
         Ok(outcome)
     }
 
-    /// Sweeps the column families that need it, and returns the errors. Even if one sweep does not
-    /// fit, the next one may free space.
-    fn run_due_sweeps(&self, urgency: Urgency) -> Vec<CompactionError> {
-        let mut errors = Vec::new();
-        for files in FileSet::read_all(&self.db) {
-            if !self.is_sweep_due(&files, urgency) {
-                continue;
-            }
-            if let Err(error) = self.sweep(files.family, &mut ignore_progress) {
-                errors.push(error);
-            }
-        }
-        errors
-    }
-
     fn relocate_once(&self, urgency: Urgency) -> Result<RoundOutcome, CompactionError> {
         let files = FileSet::read(&self.db, VALUES);
         let wanted = urgency.blobs_to_relocate(&files.blobs, files.table_bytes());
@@ -81,13 +70,13 @@ impl Compactor {
         self.damage.forget_removed(&self.db);
 
         let all = FileSet::read_all(&self.db);
-        let total = all.iter().map(|files| files.table_bytes() + files.live_blob_bytes()).sum();
+        let total = all.iter().map(FileSet::live_bytes).sum();
         reporter.set_total(total);
 
         // Continue after a failed sweep, because the other steps may still free space.
         let mut sweeps_result = Ok(());
         for files in all.iter().rev() {
-            let swept = self.sweep(files.family, &mut |bytes| reporter.advance(bytes));
+            let swept = Sweep::run(self, files.family, &mut |bytes| reporter.advance(bytes));
             sweeps_result = sweeps_result.and(swept);
         }
 

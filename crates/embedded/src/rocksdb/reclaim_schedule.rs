@@ -7,9 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_storage::CompactionError;
+use kvstore_storage::{CompactionError, CompactionReporter};
 
-use super::{compactor::Compactor, reclaim::RoundOutcome, reclaim_urgency::Urgency};
+use super::{
+    compactor::Compactor, reclaim::RoundOutcome, reclaim_urgency::Urgency,
+    sweep_schedule::SweepSchedule,
+};
 use crate::limits::{IDLE_WRITE_BYTES_PER_SECOND_MAX, RESERVE_GROWTH_FREE_BYTES_MIN};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -18,25 +21,41 @@ const LOW_SPACE_ROUND_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ReclaimSchedule {
     last_round_at: Instant,
     last_result: Result<RoundOutcome, CompactionError>,
+    sweeps: SweepSchedule,
+    /// Whether the write rate was high in the interval that ended at `rate_measured_at`.
+    is_busy: bool,
+    rate_measured_at: Instant,
 }
 
 impl ReclaimSchedule {
     pub(super) fn new() -> Self {
-        Self { last_round_at: Instant::now(), last_result: Ok(RoundOutcome::NothingToRelocate) }
+        let now = Instant::now();
+        Self {
+            last_round_at: now,
+            last_result: Ok(RoundOutcome::NothingToRelocate),
+            sweeps: SweepSchedule::new(),
+            is_busy: false,
+            rate_measured_at: now,
+        }
     }
 
-    /// Runs a round if one is due. `written_bytes` counts the writes since the last round.
+    /// Runs a compaction that an operator has requested.
+    pub(super) fn run_requested(&mut self, compactor: &Compactor, reporter: CompactionReporter) {
+        self.sweeps.cancel();
+        let result = compactor.run_fully(&reporter);
+        reporter.finish(result);
+    }
+
+    /// Runs a round if one is due. This takes its measurements out of `written_bytes`.
     pub(super) fn run_if_due(&mut self, compactor: &Compactor, written_bytes: &AtomicU64) {
-        // Space is low below twice the threshold at which the store rejects new data.
-        let is_low_on_space = compactor.space.free_bytes() / 2 < compactor.space.threshold_bytes();
-        let elapsed = self.last_round_at.elapsed();
-        if elapsed < self.interval(is_low_on_space) {
+        self.measure_write_rate(written_bytes);
+        let urgency = self.urgency(compactor);
+        if self.last_round_at.elapsed() < self.interval(urgency) {
             return;
         }
 
         self.last_round_at = Instant::now();
-        let write_rate = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs().max(1);
-        let result = compactor.run_round(urgency(is_low_on_space, write_rate));
+        let result = compactor.run_round(&mut self.sweeps, urgency);
         record_round_health(&result);
 
         if result == Err(CompactionError::NoRoom) {
@@ -51,25 +70,43 @@ impl ReclaimSchedule {
         self.last_result = result;
     }
 
-    fn interval(&self, is_low_on_space: bool) -> Duration {
-        if self.last_result == Ok(RoundOutcome::Relocated) {
-            // A round relocates only one batch of blob files, so more work may be waiting.
+    fn measure_write_rate(&mut self, written_bytes: &AtomicU64) {
+        let elapsed = self.rate_measured_at.elapsed();
+        if elapsed < ROUND_INTERVAL {
+            return;
+        }
+
+        let bytes_per_second = written_bytes.swap(0, Ordering::Relaxed) / elapsed.as_secs();
+        self.is_busy = bytes_per_second > IDLE_WRITE_BYTES_PER_SECOND_MAX;
+        self.rate_measured_at = Instant::now();
+    }
+
+    fn urgency(&self, compactor: &Compactor) -> Urgency {
+        // Space is low below twice the threshold at which the store rejects new data.
+        if compactor.space.free_bytes() / 2 < compactor.space.threshold_bytes() {
+            Urgency::LowOnSpace
+        } else if self.is_busy {
+            Urgency::Busy
+        } else {
+            Urgency::Idle
+        }
+    }
+
+    fn interval(&self, urgency: Urgency) -> Duration {
+        // A round does only a part of the work, so more may be waiting.
+        let has_more_work = match self.last_result {
+            Ok(RoundOutcome::Relocated) => true,
+            Ok(RoundOutcome::NothingToRelocate) => self.sweeps.can_continue(urgency),
+            Err(_) => false,
+        };
+
+        if has_more_work {
             Duration::ZERO
-        } else if is_low_on_space {
+        } else if urgency == Urgency::LowOnSpace {
             LOW_SPACE_ROUND_INTERVAL
         } else {
             ROUND_INTERVAL
         }
-    }
-}
-
-const fn urgency(is_low_on_space: bool, written_bytes_per_second: u64) -> Urgency {
-    if is_low_on_space {
-        Urgency::LowOnSpace
-    } else if written_bytes_per_second <= IDLE_WRITE_BYTES_PER_SECOND_MAX {
-        Urgency::Idle
-    } else {
-        Urgency::Busy
     }
 }
 

@@ -13,8 +13,8 @@ use rocksdb::LiveFile;
 use super::{
     column_families::{VALUES, set_option},
     compactor::{Compactor, LastLevel},
-    file_set::{BlobFile, FileSet},
-    sweep::ignore_progress,
+    file_set::{BlobFile, FileSet, first_key, last_key},
+    sweep::{Sweep, ignore_progress},
 };
 use crate::{
     data_dir::format::DirectoryOwner,
@@ -94,7 +94,7 @@ impl Compactor {
         self.damage.check_values(&self.db, &self.stop)?;
 
         // Only deleted values are corrupt, and a sweep drops them without reading them.
-        self.sweep(VALUES, &mut ignore_progress)
+        Sweep::run(self, VALUES, &mut ignore_progress)
     }
 
     /// Rewrites each SST file that refers to a blob file up to number `last`.
@@ -127,11 +127,8 @@ impl Compactor {
     /// Rewrites the key range of an SST file, and copies its values out of the oldest blob files.
     /// `cutoff` is the fraction of the blob files that count as oldest.
     fn compact_with_blob_gc(&self, table: &LiveFile, cutoff: f64) -> Result<(), CompactionError> {
-        let from = table.start_key.as_deref();
-        let until = table.end_key.as_deref();
-
         set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", cutoff);
-        let result = self.compact(VALUES, from, until, LastLevel::Rewrite);
+        let result = self.compact(VALUES, first_key(table), last_key(table), LastLevel::Rewrite);
         set_option(&self.db, VALUES, "blob_garbage_collection_age_cutoff", 0);
         result
     }

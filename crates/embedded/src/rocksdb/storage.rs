@@ -24,7 +24,6 @@ use super::{
     },
     corruption::CorruptionState,
     damage::KnownDamage,
-    deleted_blobs::blob_bytes_deleted_by,
     errors::{open_error, read_error, write_error},
     files::check_manifest_exists,
     key_filter::KeyFilter,
@@ -212,16 +211,12 @@ impl StorageEngine for RocksStorage {
             None => batch.delete_cf(select_for_table(table, families), key),
         });
 
-        // The sizes of the deleted values can be looked up only before the write.
-        let maintenance = self.maintenance.as_ref();
-        let deleted_blob_bytes =
-            if maintenance.is_some() { blob_bytes_deleted_by(&self.db, changes) } else { 0 };
         let bytes = batch.size_in_bytes() as u64;
         self.db.write_opt(batch, &without_wal()).map_err(|error| self.write_error(&error))?;
 
         self.key_filter.add(changes);
-        if let Some(maintenance) = maintenance {
-            maintenance.record_write(bytes, deleted_blob_bytes);
+        if let Some(maintenance) = &self.maintenance {
+            maintenance.record_write(bytes, changes.replaced_entry_count());
         }
         Ok(())
     }

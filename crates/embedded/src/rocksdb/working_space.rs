@@ -92,8 +92,7 @@ impl WorkingSpace {
     /// Returns the space that the next compaction of a column family may need.
     fn needed_bytes(&self, files: &FileSet) -> u64 {
         // A blob file is freed only after all of its live values have been copied.
-        let largest_blob_file = files.blobs.iter().map(|file| file.live_bytes).max().unwrap_or(0);
-        self.input_bytes(files) + largest_blob_file
+        self.input_bytes(files) + files.largest_blob_file_bytes()
     }
 
     /// Returns the input size of a level 0 compaction (the *backlog*) at which writes are

@@ -83,12 +83,9 @@ impl WriteSet {
         &self.keys
     }
 
-    /// Returns the key of each change that deletes or overwrites an out-of-line value.
-    pub(crate) fn replaced_large_values(&self) -> impl Iterator<Item = &Key> {
-        self.keys
-            .iter()
-            .filter(|change| change.before.is_some_and(|entry| entry.is_out_of_line))
-            .map(|change| &change.key)
+    /// Returns the number of changes that delete or overwrite an entry.
+    pub(crate) fn replaced_entry_count(&self) -> u64 {
+        self.keys.iter().filter(|change| change.before.is_some()).count() as u64
     }
 
     pub(super) fn latest_idempotency_change(

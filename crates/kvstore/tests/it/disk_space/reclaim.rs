@@ -12,12 +12,12 @@ use crate::support::{
 
 const MIB: usize = 1 << 20;
 
-fn metric(server: &ServerProcess, name: &str) -> usize {
+pub(super) fn metric(server: &ServerProcess, name: &str) -> usize {
     eventually(name, || server.metric(name).is_some());
     server.metric(name).expect("the metric") as usize
 }
 
-fn data_bytes(server: &ServerProcess) -> usize {
+pub(super) fn data_bytes(server: &ServerProcess) -> usize {
     metric(server, "kvstore_engine_table_files_bytes")
         + metric(server, "kvstore_engine_blob_files_bytes")
 }
@@ -42,7 +42,7 @@ fn store(server: &ServerProcess, data: &[u8], size: usize) -> Vec<String> {
     keys.into_iter().step_by(2).collect()
 }
 
-fn compact(server: &ServerProcess) {
+pub(super) fn compact(server: &ServerProcess) {
     let output = expect_exit(&server.client(&["compact", "-o", "json"], b""), 0);
     assert!(output.contains("disk_used_bytes_before"), "{output}");
 }
@@ -120,7 +120,8 @@ fn compact_reports_a_compaction_that_ran_out_of_space() {
     let (server, volume) = SmallVolume::start(&[]);
     let half = store(&server, &noise(1, 4 * MIB), 2_000);
     compact(&server);
-    RespClient::connect(&server).query(&format!("DEL {}", half.join(" ")));
+    // These are too few for the server to compact by itself.
+    RespClient::connect(&server).query(&format!("DEL {}", half[..100].join(" ")));
     // A backup flushes the deletes, so that only the compaction needs a new file.
     assert!(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200"));
     eventually("the checkpoint is removed", || {
