@@ -18,6 +18,9 @@ const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
 /// The file size in the upper levels. Their files are deleted often, and freeing a larger file can
 /// delay log syncs.
 const UPPER_FILE_BYTES_MAX: u64 = 16 << 20;
+/// RocksDB takes a negative compression level as LZ4's acceleration.
+const LZ4_FAST_LEVEL: i32 = -8;
+const LZ4_DEFAULT_LEVEL: i32 = -1;
 
 /// The inputs from which the options of each column family are built.
 pub(super) struct ColumnFamilyOptions<'a> {
@@ -34,14 +37,7 @@ impl ColumnFamilyOptions<'_> {
         let mut options = self.base.clone();
         options.set_block_based_table_factory(&self.table_options());
 
-        options.set_compression_type(DBCompressionType::Lz4);
-        // The main column family uses LZ4 at every level, because every write looks up its key
-        // there. zstd would have to rebuild its decoding tables for each small block that a lookup
-        // reads.
-        if name != ENTRIES {
-            options.set_bottommost_compression_type(DBCompressionType::Zstd);
-        }
-
+        configure_compression(&mut options, name);
         self.configure_write_buffers(&mut options, name);
         disable_write_stalls(&mut options);
         self.configure_compaction(&mut options);
@@ -131,6 +127,31 @@ impl ColumnFamilyOptions<'_> {
         // `relocation.rs` raises the cutoff while it relocates blobs.
         options.set_blob_gc_age_cutoff(0.0);
     }
+}
+
+fn configure_compression(options: &mut Options, name: &str) {
+    options.set_compression_type(DBCompressionType::Lz4);
+    if name != ENTRIES {
+        options.set_bottommost_compression_type(DBCompressionType::Zstd);
+        return;
+    }
+
+    // The main column family uses LZ4 at every level, because every write looks up its key there.
+    // zstd would have to rebuild its decoding tables for each small block that a lookup reads.
+    options.set_bottommost_compression_type(DBCompressionType::Lz4);
+
+    // The upper levels hold a tenth of the data, but are rewritten most often. They use a faster
+    // setting of LZ4, which finds fewer matches.
+    let (window_bits, strategy, dictionary_bytes) = (-14, 0, 0);
+    options.set_compression_options(window_bits, LZ4_FAST_LEVEL, strategy, dictionary_bytes);
+    let is_enabled = true;
+    options.set_bottommost_compression_options(
+        window_bits,
+        LZ4_DEFAULT_LEVEL,
+        strategy,
+        dictionary_bytes,
+        is_enabled,
+    );
 }
 
 /// With few compaction threads, files accumulate at level 0. RocksDB's own write stalls have no

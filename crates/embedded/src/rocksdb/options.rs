@@ -26,8 +26,10 @@ use super::{
 /// use all remaining space and make the next file creation fail.
 const MANIFEST_PREALLOCATED_BYTES: usize = 64 << 10;
 /// The combined rate limit for flushes and one compaction thread, so that a burst of them cannot
-/// starve log syncs. Each further thread adds a quarter.
-const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 128 << 20;
+/// starve log syncs. It is a little more than that thread and the flushes of a bulk load can write,
+/// because a lower limit leaves compaction behind while a core is idle. Each further thread adds a
+/// quarter.
+const BACKGROUND_WRITE_BYTES_PER_SECOND: i64 = 320 << 20;
 /// How much compaction raises its nice value. It then gets half the CPU time of a busy thread, whereas
 /// at RocksDB's low priority it would get almost none.
 const COMPACTION_NICENESS: i32 = 3;
