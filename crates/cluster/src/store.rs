@@ -108,7 +108,25 @@ impl<E: Replica> Store for ClusterStore<E> {
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let now = self.prepare_read(consistency).await?;
-        self.member.reads.read_many(keys, now).await
+        self.member.reads.read_many(keys, keys.len(), now).await
+    }
+
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+        consistency: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        let now = self.prepare_read(consistency).await?;
+        self.member.reads.read_many(keys, value_count, now).await
+    }
+
+    async fn read_retained(
+        &self,
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        let now = self.prepare_read(Consistency::Linearizable).await?;
+        self.member.reads.peek_many(keys, now).await
     }
 
     async fn read_each(

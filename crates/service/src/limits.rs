@@ -144,6 +144,13 @@ pub(crate) const DOCUMENT_PAGE_MS_MAX: u64 = 1_000;
 pub(crate) const DOCUMENT_ATTEMPTS_MAX: usize = 3;
 /// The time between two rounds of the garbage collector.
 pub(crate) const COLLECT_INTERVAL_MS_DEFAULT: u64 = 60_000;
+/// While it finds no garbage, the garbage collector rests this many times as long as it works.
+pub(crate) const COLLECTOR_REST_FACTOR: u32 = 20;
+/// On PostgreSQL, every write commits or fails within this time after it has got its revision.
+pub(crate) const COMMIT_DELAY_SECONDS_MAX: u64 = 120;
+/// The maximum number of keys in one call of `Store::read_retained`. Their values of up to 4 KiB fit
+/// into one response even with the smallest memory budget.
+pub(crate) const RETAINED_READ_KEYS_MAX: usize = 500;
 /// The maximum number of parts that the garbage collector deletes in one batch.
 pub(crate) const COLLECTED_PARTS_MAX: usize = 1_000;
 /// The maximum number of trees that the garbage collector works on at the same time.
@@ -219,8 +226,6 @@ pub(crate) const AUDITED_DELETES_MIN: usize = 100;
 pub(crate) const NAMES_PER_READ_MAX: usize = 256;
 /// The number of long key names that the garbage collector checks at the same time.
 pub(crate) const COLLECTED_NAMES_MAX: usize = 128;
-/// While it finds no garbage among those names, it rests this many times as long as it works.
-pub(crate) const NAME_COLLECTOR_REST_FACTOR: u32 = 20;
 /// A long name outlives its key by this time, or by two rounds of the garbage collector.
 pub(crate) const NAME_GRACE_SECONDS_MIN: u64 = 3;
 /// A page with original Redis names ends once those names have this size.

@@ -22,6 +22,8 @@
 //!   empty, and its `next` is the position reached.
 //! - C8. A header-only read returns the same header as a full read, and no value.
 //! - C9. A multi-key read returns results from one snapshot, in the order of the requested keys.
+//! - C37. `read_values_and_headers` and `read_retained` return the same entries as `read_many`. They
+//!   omit only values over 4 KiB that are not needed.
 //!
 //! **Conditions**
 //! - C10. Conditions are checked at the point where writes are serialized. If several writers race

@@ -59,6 +59,17 @@ pub trait Store: Send + Sync + 'static {
         consistency: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError>;
 
+    /// Like [`Store::read_many`], but only the first `value_count` keys need their values. For the
+    /// other keys, a store may omit a value that is larger than 4 KiB (contract clause C37).
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        _value_count: usize,
+        consistency: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_many(keys, consistency).await
+    }
+
     /// Reads keys in order and passes each value to `visit` until it returns `false`. Each read
     /// sees a state at least as recent as the previous read. The store may stop early, but visits
     /// at least one key. A store with an entry cache passes values without copying them.
@@ -169,14 +180,15 @@ pub trait Store: Send + Sync + 'static {
         Err(NO_CHANGE_FEED)
     }
 
-    /// Like a linearizable [`Store::read`], but also returns an expired entry that could become
-    /// visible again because the clock may be wrong.
+    /// Reads keys for a job that visits many of them once. This is like a linearizable
+    /// [`Store::read_values_and_headers`] that needs no values, with two differences. It bypasses
+    /// the entry cache and its counters. It also returns an expired entry that could become visible
+    /// again because the clock may be wrong.
     async fn read_retained(
         &self,
-        key: &Key,
-        projection: Projection,
-    ) -> Result<Option<Entry>, StoreError> {
-        self.read(key, projection, Consistency::Linearizable).await
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.read_values_and_headers(keys, 0, Consistency::Linearizable).await
     }
 
     /// Returns the time that the store clock has jumped over, for as long as the clock could still

@@ -43,6 +43,7 @@ pub const CLAUSES: &[(&str, &str)] = &[
     ("C34", "millisecond TTLs and deadlines are stored exactly"),
     ("C35", "a snapshot does not see later writes"),
     ("C36", "the latest revision separates earlier writes from later ones"),
+    ("C37", "a multi-key read omits only the large values that are not needed"),
     ("E1", "a group is one atomic write"),
     ("E2", "metadata is written atomically with the timestamp"),
     ("E3", "a checkpoint is complete"),

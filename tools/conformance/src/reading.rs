@@ -21,6 +21,7 @@ cases! {
     header_reads_agree_with_full_reads: ["C8"],
     multi_key_read_preserves_the_requested_order: ["C9"],
     multi_key_read_uses_one_snapshot: ["C9"],
+    multi_key_read_omits_only_unneeded_large_values: ["C37"],
     read_each_matches_single_reads: ["C33", "C17"],
     snapshot_does_not_see_later_writes: ["C35"],
 }
@@ -36,6 +37,38 @@ async fn empty_store_returns_empty_results(harness: TestStore) -> Result<(), Cas
             page.entries.is_empty() && page.next.is_none(),
             "a page of an empty store: {page:?}"
         );
+    }
+    Ok(())
+}
+
+async fn multi_key_read_omits_only_unneeded_large_values(
+    harness: TestStore,
+) -> Result<(), CaseError> {
+    for size in [0, 4_096, 4_097, 100_000] {
+        harness.put(&format!("{size}"), pattern(size)).await?;
+    }
+    let names = ["4097", "missing", "0", "100000", "4096", "4097"];
+    let keys = names.iter().map(|name| key_of(name)).collect::<Result<Vec<_>, _>>()?;
+    let full = harness.get_many(&names).await?;
+
+    let mut reads = vec![(0, harness.store.read_retained(&keys).await?.value)];
+    for count in 0..=keys.len() {
+        let read = harness.store.read_values_and_headers(&keys, count, Consistency::Linearizable);
+        reads.push((count, read.await?.value));
+    }
+
+    for (count, read) in reads {
+        ensure_eq!(read.len(), full.len(), "the number of entries with {count} values");
+        for (index, (found, mut expected)) in read.into_iter().zip(full.clone()).enumerate() {
+            if let (Some(found), Some(expected)) = (&found, &mut expected)
+                && found.value.is_none()
+                && index >= count
+                && expected.header.value_len > 4_096
+            {
+                expected.value = None;
+            }
+            ensure_eq!(found, expected, "entry {index} of a read of {count} values");
+        }
     }
     Ok(())
 }

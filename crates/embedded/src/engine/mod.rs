@@ -31,8 +31,8 @@ use std::{
 
 use bytes::Bytes;
 use kvstore_storage::{
-    ArchiveRole, ArchiveSource, CompactionReporter, DiskShortage, EngineError, Position,
-    ReservedRead, SpaceClass, TimeLimits,
+    ArchiveRole, ArchiveSource, Budget, CompactionReporter, DiskShortage, EngineError, Position,
+    ReservedRead, ResponseReservation, SpaceClass, TimeLimits,
 };
 use kvstore_types::{
     Entry, Header, Key, Outcome, Page, Projection, RangeQuery, RestoreBatch, RestoreOutcome,
@@ -203,8 +203,9 @@ pub trait Engine: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Loads keys into the entry cache, if the engine has one. May block.
-    fn warm_cache(&self, _keys: &[Key]) -> Result<(), EngineError> {
+    /// Loads keys into the entry cache, if the engine has one. With [`Projection::Header`], it
+    /// leaves out the values over 4 KiB. May block.
+    fn warm_cache(&self, _keys: &[Key], _projection: Projection) -> Result<(), EngineError> {
         Ok(())
     }
 
@@ -247,6 +248,35 @@ pub trait Engine: Send + Sync + 'static {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError>;
+
+    /// Like [`Self::get_many`], but may omit the values over 4 KiB of the keys that follow the first
+    /// `value_count`.
+    ///
+    /// # Errors
+    /// Fails like [`Self::get_many`].
+    fn get_values_and_headers(
+        &self,
+        keys: &[Key],
+        _value_count: usize,
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.get_many(keys, now)
+    }
+
+    /// Reads keys without adding them to any cache, and may omit the values over 4 KiB. Expiry is
+    /// evaluated at `now`, even if the last write is later.
+    ///
+    /// # Errors
+    /// Fails like [`Self::get_many`].
+    fn peek_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let entries = keys.iter().map(|key| self.get(key, Projection::Full, now, ReadTier::Disk));
+        let entries = entries.collect::<Result<_, _>>()?;
+        Ok(ResponseReservation::new(&Budget::default()).attach(entries))
+    }
 
     /// Like [`Self::get_many`], but never reads from disk. `tier` is either [`ReadTier::Cache`] or
     /// [`ReadTier::Memory`].

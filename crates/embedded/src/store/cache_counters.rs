@@ -1,7 +1,10 @@
 //! Counts the hits and misses of the entry cache. Each key of a read counts once, however many
-//! attempts the read needs.
+//! attempts the read needs. The access document does not count, because a background job reloads it
+//! every few seconds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+
+use kvstore_types::Key;
 
 use crate::limits::{READ_AHEAD_KEYS_MAX, READ_THREADS};
 
@@ -53,13 +56,17 @@ impl CacheCounters {
 
     /// Counts a read of one key that the entry cache has served.
     #[inline]
-    pub(super) fn record_hit(&self) {
-        self.record(1, 0);
+    pub(super) fn record_hit(&self, key: &Key) {
+        if !key.is_of_access_document() {
+            self.record(1, 0);
+        }
     }
 
     /// Counts a read of one key that the entry cache lacked.
     #[inline]
-    pub(super) fn record_miss(&self) {
-        self.record(1, 1);
+    pub(super) fn record_miss(&self, key: &Key) {
+        if !key.is_of_access_document() {
+            self.record(1, 1);
+        }
     }
 }

@@ -106,7 +106,16 @@ impl<E: Engine> Store for EmbeddedStore<E> {
         keys: &[Key],
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.reads.read_many(keys, self.writer.time.now()).await
+        self.reads.read_many(keys, keys.len(), self.writer.time.now()).await
+    }
+
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+        _: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.reads.read_many(keys, value_count, self.writer.time.now()).await
     }
 
     async fn read_each(
@@ -169,16 +178,15 @@ impl<E: Engine> Store for EmbeddedStore<E> {
 
     async fn read_retained(
         &self,
-        key: &Key,
-        projection: Projection,
-    ) -> Result<Option<Entry>, StoreError> {
+        keys: &[Key],
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         // While the clock could still move back, read at time zero, at which no entry has expired.
         let confirmed = <dyn Store>::confirmed_time(self);
         let time = match confirmed.skipped() {
             Some(_) => Timestamp::ZERO,
             None => confirmed.all_passed_until(),
         };
-        self.reads.read(key, projection, time).await
+        self.reads.peek_many(keys, time).await
     }
 
     fn skipped_time(&self) -> Option<SkippedTime> {

@@ -109,15 +109,15 @@ impl<E: Engine> EngineReader<E> {
         if matches!(from_memory, Err(EngineError::WouldBlock)) {
             // The miss counts only if the caller waits for the result.
             return Either::Right(Box::pin(async move {
-                self.counters.record_miss();
+                self.counters.record_miss(key);
                 self.read_key_from_disk(key, projection, now).await
             }));
         }
 
         if is_cache_miss {
-            self.counters.record_miss();
+            self.counters.record_miss(key);
         } else {
-            self.counters.record_hit();
+            self.counters.record_hit(key);
         }
         Either::Left(ready(from_memory.map_err(StoreError::from)))
     }

@@ -68,7 +68,7 @@ async fn expired_entries_are_retained_while_the_clock_is_on_probation() {
         let clock = Arc::new(ManualClock::at(last_write.plus_seconds(downtime_seconds)));
         let store: Arc<dyn Store> = EmbeddedStore::start(engine, clock, None).expect("threads");
         assert!(store.may_collect_garbage(), "deleted collections should always be collected");
-        let entry = store.read_retained(&key(), Projection::Full).await.expect("a read");
+        let entry = store.read_retained(&[key()]).await.expect("a read").value.remove(0);
         assert_eq!(entry.is_some(), is_retained, "after {downtime_seconds} seconds");
     }
 }

@@ -5,7 +5,7 @@
 //! starts over and lets the first query return larger values. One query is then enough, so a busy
 //! key cannot make the read fail repeatedly.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use kvstore_storage::{
     EngineError, RejectionReason, ReservedRead, ResponseReservation, StoreError,
@@ -40,6 +40,8 @@ struct ClassifiedRows {
     /// The keys that expired so recently that a writer may still treat them as live.
     /// `confirm_expired` waits for such writers, and checks that the keys are unchanged.
     just_expired: JustExpired,
+    /// The live keys whose media types must be verified against their values (`json_tag.rs`).
+    unverified: Vec<Key>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -50,9 +52,11 @@ enum LargeValues {
 }
 
 impl PostgresState {
+    /// Only the first `value_count` keys need their values if those are large.
     pub(super) async fn read_many(
         &self,
         keys: &[Key],
+        value_count: usize,
         mut source: ReadSource<'_>,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let names: Vec<_> = keys.iter().map(Key::as_str).collect();
@@ -65,20 +69,23 @@ impl PostgresState {
             let rows = self
                 .query_in(&mut source, |statements| &statements.read_small, &[&names, &inline_max])
                 .await?;
-            let ClassifiedRows { mut live, just_expired } = self.classify_rows(rows)?;
+            let ClassifiedRows { mut live, just_expired, unverified } = self.classify_rows(rows)?;
+            let needed = keys.iter().take(value_count).chain(&unverified);
+            let unread = keys_without_values(needed, &live);
 
             drop(previous_reservation.take());
-            let reservation = self.reserve_for_entries(keys, &live)?;
+            let reservation = self.reserve_for_entries(keys, &live, &unread)?;
 
             if self.confirm_expired(&just_expired).await? == Confirmation::AllExpired
-                && self.read_large_values(&mut live, &mut source).await? == LargeValues::AllRead
+                && self.read_large_values(&mut live, &unread, &mut source).await?
+                    == LargeValues::AllRead
             {
                 let entries = keys.iter().map(|key| live.get(key).cloned()).collect();
                 return Ok(reservation.attach(entries));
             }
 
             // Let the retry read each value at once, even if it has doubled in size by then.
-            for entry in live.values() {
+            for entry in unread.iter().filter_map(|key| live.get(*key)) {
                 inline_max = inline_max.max(bigint(entry.header.value_len * 2));
             }
             previous_reservation = Some(reservation);
@@ -117,11 +124,15 @@ impl PostgresState {
 
         let mut live = HashMap::with_capacity(rows.len());
         let mut just_expired = JustExpired::default();
+        let mut unverified = Vec::new();
         for row in rows {
             let key = rows::key(&row)?;
             let stored = rows::stored(&row)?;
             match visibility_of(&stored, now) {
                 RowVisibility::Live => {
+                    if rows::needs_value(&row, &stored.header)? {
+                        unverified.push(key.clone());
+                    }
                     let value = rows::value_if_read(&row, ENTRY_VALUE, &stored.header)?;
                     live.insert(key.clone(), rows::entry(&row, key, stored.header, value)?);
                 }
@@ -130,28 +141,31 @@ impl PostgresState {
             }
         }
 
-        Ok(ClassifiedRows { live, just_expired })
+        Ok(ClassifiedRows { live, just_expired, unverified })
     }
 
     fn reserve_for_entries(
         &self,
         keys: &[Key],
         live: &HashMap<Key, Entry>,
+        unread: &HashSet<&Key>,
     ) -> Result<ResponseReservation, EngineError> {
         let mut reservation = ResponseReservation::new(&self.budget);
         for entry in keys.iter().filter_map(|key| live.get(key)) {
-            reservation.reserve(&entry.key, entry.header.value_len)?;
+            let gets_value = entry.value.is_some() || unread.contains(&entry.key);
+            reservation.reserve(&entry.key, if gets_value { entry.header.value_len } else { 0 })?;
         }
         Ok(reservation)
     }
 
-    /// Reads the values that the first query has omitted.
+    /// Reads the `unread` values, which the first query has omitted.
     async fn read_large_values(
         &self,
         live: &mut HashMap<Key, Entry>,
+        unread: &HashSet<&Key>,
         source: &mut ReadSource<'_>,
     ) -> Result<LargeValues, StoreError> {
-        let missing = live.values().filter(|entry| entry.value.is_none());
+        let missing = unread.iter().filter_map(|key| live.get(*key));
         let names: Vec<_> = missing.clone().map(|entry| entry.key.as_str().to_owned()).collect();
         let revisions: Vec<_> = missing.map(|entry| bigint(entry.header.revision.0)).collect();
         if names.is_empty() {
@@ -174,4 +188,12 @@ impl PostgresState {
         // The query omits the rows whose revision has changed.
         Ok(if rows.len() == names.len() { LargeValues::AllRead } else { LargeValues::Outdated })
     }
+}
+
+/// Returns those of the keys that are live, but whose values the first query has omitted.
+fn keys_without_values<'a>(
+    keys: impl Iterator<Item = &'a Key>,
+    live: &HashMap<Key, Entry>,
+) -> HashSet<&'a Key> {
+    keys.filter(|key| live.get(*key).is_some_and(|entry| entry.value.is_none())).collect()
 }

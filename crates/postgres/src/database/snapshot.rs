@@ -70,7 +70,7 @@ impl StoreSnapshot for PostgresSnapshot {
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
         let mut connection = self.connection.lock().await;
         let pooled = connection.as_mut().ok_or(RejectionReason::DatabaseUnavailable)?;
-        self.shared.read_many(keys, ReadSource::Snapshot(pooled)).await
+        self.shared.read_many(keys, keys.len(), ReadSource::Snapshot(pooled)).await
     }
 
     async fn read_range(&self, scan: &RangeQuery) -> Result<ReservedRead<Page>, StoreError> {

@@ -180,7 +180,16 @@ impl Store for PostgresStore {
         keys: &[Key],
         _: Consistency,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
-        self.shared.read_many(keys, ReadSource::Pool).await
+        self.shared.read_many(keys, keys.len(), ReadSource::Pool).await
+    }
+
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+        _: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.shared.read_many(keys, value_count, ReadSource::Pool).await
     }
 
     async fn read_range(

@@ -113,6 +113,15 @@ impl Store for CachedStore {
         self.backing_store().read_many(keys, consistency).await
     }
 
+    async fn read_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+        consistency: Consistency,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, StoreError> {
+        self.backing_store().read_values_and_headers(keys, value_count, consistency).await
+    }
+
     async fn read_range(
         &self,
         scan: &RangeQuery,

@@ -11,15 +11,16 @@ pub(super) enum PageRead {
     NoMorePages,
 }
 
-/// Passes each key of the next page to `visit`. The page has at most `limit` keys.
+/// Passes each key of the next page to `visit`. The page has at most `limit` keys, and no values.
 pub(super) fn visit_page(
     context: &mut CommandContext<'_>,
     listing: &mut KeyListing,
     limit: usize,
-    projection: Projection,
     mut visit: impl FnMut(&Key, &TransactionValue) -> Result<(), CommandError>,
 ) -> Result<PageRead, CommandError> {
-    let Some(query) = listing.query(limit, projection) else { return Ok(PageRead::NoMorePages) };
+    let Some(query) = listing.query(limit, Projection::Header) else {
+        return Ok(PageRead::NoMorePages);
+    };
     context.check_deadline()?;
 
     let mut visited = Ok(());
@@ -34,13 +35,13 @@ pub(super) fn visit_page(
     Ok(PageRead::Visited)
 }
 
-/// Like [`visit_page`], for a page that is as long as possible and has no values.
+/// Like [`visit_page`], for a page that is as long as possible.
 pub(super) fn visit_headers(
     context: &mut CommandContext<'_>,
     listing: &mut KeyListing,
     visit: impl FnMut(&Key, &TransactionValue) -> Result<(), CommandError>,
 ) -> Result<PageRead, CommandError> {
-    visit_page(context, listing, PAGE_ENTRIES_MAX, Projection::Header, visit)
+    visit_page(context, listing, PAGE_ENTRIES_MAX, visit)
 }
 
 /// Returns the keys of the next page, which may be empty, or `None` after the last page.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kvstore_service::{Collection, Permission, TransactionView};
 use kvstore_types::{Key, Projection};
 
-use super::values::type_name;
+use super::values::read_type;
 use crate::{
     data::databases::DatabaseNumber,
     error::{CommandError, NO_KEY, SYNTAX},
@@ -46,8 +46,7 @@ pub(super) fn exists(context: &mut CommandContext<'_>, names: &[Bytes]) -> Comma
 
 pub(super) fn type_of(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    let content = context.view.get(&context.key(name)?, Projection::Full)?;
-    Ok(Reply::status(content.as_ref().map_or("none", type_name)))
+    Ok(Reply::status(read_type(context, &context.key(name)?)?.unwrap_or("none")))
 }
 
 /// Determines what happens if the destination key exists.

@@ -48,6 +48,14 @@ impl<'a> MatchingNames<'a> {
         Ok(())
     }
 
+    /// Returns `false` if the key's name is known not to match.
+    pub(super) fn may_match(&self, key: &Key) -> Result<bool, CommandError> {
+        if is_shortened(key.as_str()) {
+            return Ok(true);
+        }
+        self.pattern.matches_with_deadline(self.database.name(key).as_ref(), self.deadline)
+    }
+
     /// Reads and matches the names of the waiting keys. If it stops because it has read
     /// `bytes_max`, it returns the last key that it has covered.
     pub(super) fn add_long_names(

@@ -95,6 +95,7 @@ mod string_ranges;
 mod strings;
 mod timeouts;
 mod tracking;
+mod type_filter;
 mod values;
 
 use std::sync::LazyLock;
@@ -171,7 +172,7 @@ const SPECS: &[CommandSpec] = commands! {
     "mset"         -3 Write    Pairs    Nothing [] strings::mset, puts: string_puts::mset_puts;
     "msetnx"       -3 Write    Pairs    Header  [] strings::msetnx;
     "append"        3 Write    First    Value   [] string_ranges::append;
-    "strlen"        2 Read     First    Bytes   [] strings::strlen;
+    "strlen"        2 Read     First    Header  [] strings::strlen;
     "getrange"      4 Read     First    Bytes   [] string_ranges::getrange;
     "substr"        4 Read     First    Bytes   [] string_ranges::getrange;
     "setrange"      4 Write    First    Value   [] string_ranges::setrange, steps: string_ranges::setrange_steps;
@@ -200,8 +201,8 @@ const SPECS: &[CommandSpec] = commands! {
     "unlink"       -2 Write    All      Header  [Deletes OnlyRemoves] keys::del;
     "exists"       -2 Read     All      Header  [IgnoresValue] keys::exists;
     "touch"        -2 Read     All      Header  [IgnoresValue] keys::exists;
-    "type"          2 Read     First    Bytes   [IgnoresValue] keys::type_of;
-    "object"       -2 Read     Second   Bytes   [IgnoresValue] object::object, subcommands: &object::OBJECT;
+    "type"          2 Read     First    Header  [IgnoresValue] keys::type_of;
+    "object"       -2 Read     Second   Header  [IgnoresValue] object::object, subcommands: &object::OBJECT;
     "rename"        3 Write    FirstTwo Value   [] keys::rename;
     "renamenx"      3 Write    FirstTwo Value   [] keys::renamenx;
     "copy"         -3 CrossDb  FirstTwo Header  [] keys::copy;

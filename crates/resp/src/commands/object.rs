@@ -2,9 +2,9 @@
 //! differently and does not record reads, so only the key's existence and type affect a reply.
 
 use bytes::Bytes;
-use kvstore_types::Projection;
+use kvstore_service::Permission;
 
-use super::values::type_name;
+use super::values::read_type;
 use crate::{
     error::CommandError,
     handler::{
@@ -30,25 +30,26 @@ pub(super) fn object(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
     let ([subcommand], arguments) = split(arguments)?;
 
     match (keyword(subcommand).as_str(), arguments) {
-        ("encoding", [name]) => describe(context, name, |kind| Ok(Reply::bulk(encoding(kind)))),
-        ("freq", [name]) => describe(context, name, |_| Err(NO_FREQUENCY)),
+        ("encoding", [name]) => {
+            let kind = read_type(context, &context.key(name)?)?;
+            Ok(kind.map_or(Reply::Null, |kind| Reply::bulk(encoding(kind))))
+        }
+        ("freq", [name]) => if_exists(context, name, Err(NO_FREQUENCY)),
         // The time since the last write could make a program delete keys that are still being read.
-        ("idletime", [name]) => describe(context, name, |_| Ok(Reply::Integer(0))),
-        ("refcount", [name]) => describe(context, name, |_| Ok(Reply::Integer(1))),
+        ("idletime", [name]) => if_exists(context, name, Ok(Reply::Integer(0))),
+        ("refcount", [name]) => if_exists(context, name, Ok(Reply::Integer(1))),
         _ => OBJECT.other(subcommand, arguments.len()),
     }
 }
 
-/// Returns the reply for the key's type, or null if the key is missing.
-fn describe(
+/// Returns `result`, or null if the key is missing.
+fn if_exists(
     context: &mut CommandContext<'_>,
     name: &[u8],
-    reply_for_type: fn(&str) -> CommandResult,
+    result: CommandResult,
 ) -> CommandResult {
-    match context.view.get(&context.key(name)?, Projection::Full)? {
-        Some(value) => reply_for_type(type_name(&value)),
-        None => Ok(Reply::Null),
-    }
+    let exists = context.view.contains(&context.key(name)?, Permission::Read)?;
+    if exists { result } else { Ok(Reply::Null) }
 }
 
 /// Returns the encoding that Redis uses for large values of a type.

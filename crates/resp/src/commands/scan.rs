@@ -7,13 +7,13 @@
 
 use bytes::Bytes;
 use kvstore_service::Permission;
-use kvstore_types::{Projection, limits::PAGE_ENTRIES_MAX};
+use kvstore_types::limits::PAGE_ENTRIES_MAX;
 
 use super::{
     key_pages::{PageRead, next_page, visit_headers, visit_page},
     matching_names::MatchingNames,
     scan_options::{ScanOptions, ScanTarget, parse_cursor},
-    values::type_name,
+    type_filter::TypeFilter,
 };
 use crate::{
     data::{databases::DatabaseNumber, glob::Glob, listing::KeyListing},
@@ -33,6 +33,7 @@ const UNKNOWN_CURSOR: CommandError = CommandError::text(
     "ERR invalid cursor; it has expired or belongs to another node, so restart the scan with \
      cursor 0",
 );
+
 
 pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([cursor], options) = split(arguments)?;
@@ -71,19 +72,22 @@ fn scan_pages(
     options: &ScanOptions<'_>,
     matches: &mut MatchingNames<'_>,
 ) -> Result<(), CommandError> {
-    let projection =
-        if options.type_name.is_some() { Projection::Full } else { Projection::Header };
+    let mut filter = options.type_name.as_deref().map(TypeFilter::new);
     let mut remaining = options.count.clamp(SCAN_KEYS_MIN, PAGE_ENTRIES_MAX);
 
     // Several pages may be needed, because a page ends at the end of each permitted prefix and when
     // it runs into another database's keys.
     for _ in 0..SCAN_PAGES_MAX {
-        let read = visit_page(context, listing, remaining, projection, |key, content| {
+        let read = visit_page(context, listing, remaining, |key, content| {
             remaining = remaining.saturating_sub(1);
-            let is_wanted =
-                options.type_name.as_ref().is_none_or(|wanted| wanted == type_name(content));
-            if is_wanted { matches.add(key) } else { Ok(()) }
+            match &mut filter {
+                Some(filter) => filter.add(key, content, matches),
+                None => matches.add(key),
+            }
         })?;
+        if let Some(filter) = &mut filter {
+            filter.finish_page(context, matches)?;
+        }
 
         // A page can have fewer keys than were requested, so a nearly used quota counts as enough.
         let has_enough = remaining < SCAN_KEYS_MIN / 2;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kvstore_service::{Permission, TransactionValue};
-use kvstore_types::Key;
+use kvstore_types::{CollectionKind, Key, Projection};
 
 use super::{
     expiration::{EX, Expiration, PX},
@@ -179,5 +179,14 @@ pub(super) fn msetnx(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> C
 
 pub(super) fn strlen(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([name], _) = split(arguments)?;
-    Ok(Reply::count(value(context, &context.key(name)?)?.map_or(0, |bytes| bytes.len())))
+    let key = context.key(name)?;
+    let Some(content) = context.view.get(&key, Projection::Header)? else {
+        return Ok(Reply::Integer(0));
+    };
+
+    // The text of a paged hash is not stored, so it must be built.
+    if CollectionKind::of(content.media_type.as_ref()).is_some() {
+        return Ok(Reply::count(value(context, &key)?.map_or(0, |bytes| bytes.len())));
+    }
+    Ok(context.view.value_len(&key)?.unwrap_or(0).into())
 }

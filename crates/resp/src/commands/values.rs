@@ -18,6 +18,18 @@ pub(super) fn type_name(content: &TransactionValue) -> &'static str {
     }
 }
 
+/// Returns the type of a key, or `None` if it is missing. Only a JSON value has to be read for that.
+pub(super) fn read_type(
+    context: &mut CommandContext<'_>,
+    key: &Key,
+) -> Result<Option<&'static str>, CommandError> {
+    let mut content = context.view.get(key, Projection::Header)?;
+    if content.as_ref().is_some_and(is_json) {
+        content = context.view.get(key, Projection::Full)?;
+    }
+    Ok(content.as_ref().map(type_name))
+}
+
 /// Reads a string. Fails with `WRONGTYPE` for any other type, even for a hash, which [`read_text`]
 /// accepts.
 pub(super) fn read_string(

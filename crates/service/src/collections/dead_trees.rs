@@ -14,23 +14,41 @@ use kvstore_types::{CollectionKind, Entry, Key, MediaType, Projection};
 use super::{head::CollectionHead, part_keys::TreeId};
 use crate::{Caller, Service, ServiceError, limits::SMALL_TRANSACTION_STEPS};
 
+pub(super) struct OwnerRecord {
+    pub(super) entry: Entry,
+    tree: TreeId,
+    /// `None` if an earlier round has marked the tree as dead.
+    pub(super) head_key: Option<Key>,
+}
+
+impl OwnerRecord {
+    pub(super) fn parse(entry: Entry) -> Result<Self, ServiceError> {
+        let tree = tree_of(&entry)?;
+        let head_key = match entry.value.as_deref() {
+            None => return Err(corrupt(&entry)),
+            Some([]) => None,
+            Some(bytes) => Some(Key::from_bytes(bytes).map_err(|_| corrupt(&entry))?),
+        };
+        Ok(Self { entry, tree, head_key })
+    }
+
+    /// Applies [`may_name`] to the entry under the head's key. That entry lacks its value only if
+    /// the value is far larger than a head that names a tree.
+    pub(super) fn may_be_named_by(&self, head: &Entry) -> bool {
+        head.value
+            .as_ref()
+            .is_some_and(|bytes| may_name(self.tree, head.media_type.as_ref(), bytes))
+    }
+}
+
 impl Service {
-    /// Returns whether the record's tree may be deleted now, because the key in the record no
-    /// longer names the tree. On PostgreSQL, such a tree is first only marked as dead, and the
-    /// result is `false` until the next round.
-    pub(super) async fn is_dead(&self, owner: &Entry) -> Result<bool, ServiceError> {
-        let tree = tree_of(owner)?;
-        let head_key_bytes = owner.value.clone().ok_or_else(|| corrupt(owner))?;
+    /// Returns whether a tree that its head no longer names may be deleted now. On PostgreSQL, such
+    /// a tree is first only marked as dead, and the result is `false` until the next round.
+    pub(super) async fn is_dead(&self, owner: &OwnerRecord) -> Result<bool, ServiceError> {
+        let Some(key) = &owner.head_key else { return Ok(true) };
 
-        // An earlier round has marked the tree as dead.
-        if head_key_bytes.is_empty() {
-            return Ok(true);
-        }
-
-        let key = Key::from_bytes(&head_key_bytes).map_err(|_| corrupt(owner))?;
-        let is_named = self.key_may_name(&key, tree).await?;
         // In a cluster, only the leader may collect garbage.
-        if is_named || !self.store.may_collect_garbage() {
+        if !self.store.may_collect_garbage() {
             return Ok(false);
         }
         // Only PostgreSQL lacks a store-wide order of commits. On other stores, the read is enough.
@@ -42,36 +60,13 @@ impl Service {
         // make an owner record visible before its head, so a live tree looks dead. Only a write
         // waits for such a commit to finish, so check the head again in a write transaction. The
         // next round then deletes the tree.
-        self.mark_if_dead(tree, key, head_key_bytes).await?;
+        self.mark_if_dead(owner.tree, key.clone()).await?;
         Ok(false)
     }
 
-    /// Reads the value of a key, and applies [`may_name`] to it.
-    async fn key_may_name(&self, key: &Key, tree: TreeId) -> Result<bool, ServiceError> {
-        // The key may now hold a large value, so look at its type first. `read_retained` also finds
-        // an expired head that could become visible again because the clock may be wrong.
-        let Some(entry) = self.store.read_retained(key, Projection::Header).await? else {
-            return Ok(false);
-        };
-        if CollectionKind::of(entry.media_type.as_ref()).is_none() {
-            return Ok(false);
-        }
-
-        let Some(head) = self.store.read_retained(key, Projection::Full).await? else {
-            return Ok(false);
-        };
-        // A head without a value counts as corrupt, so its tree is kept.
-        Ok(may_name(tree, head.media_type.as_ref(), &head.value.unwrap_or_default()))
-    }
-
     /// Marks a tree as dead by storing an empty owner record, if `key` does not name the tree and
-    /// the record still contains `key_bytes`.
-    async fn mark_if_dead(
-        &self,
-        tree: TreeId,
-        key: Key,
-        key_bytes: Bytes,
-    ) -> Result<(), ServiceError> {
+    /// the record still contains `key`.
+    async fn mark_if_dead(&self, tree: TreeId, key: Key) -> Result<(), ServiceError> {
         let caller = Arc::new(Caller::root().with_staging());
 
         self.transact_on_key(caller, key.clone(), SMALL_TRANSACTION_STEPS, move |view| {
@@ -81,7 +76,7 @@ impl Service {
             }
 
             let owner_record = view.read_validated_part(&tree.owner_key())?;
-            if owner_record.as_ref() == Some(&key_bytes) {
+            if owner_record.as_deref() == Some(key.as_bytes()) {
                 view.put_part(&tree.owner_key(), Bytes::new())?;
             }
             Ok(())

@@ -59,6 +59,7 @@ mod groups;
 mod hash_json;
 mod hash_merge;
 mod head;
+mod idle_rounds;
 mod inline;
 mod json_skipping;
 mod latest_documents;
@@ -131,6 +132,7 @@ pub(crate) use self::{
     committed_pages::{CheckedPages, CommittedPages},
     documents::is_hash_head,
     head::is_paged_head,
+    idle_rounds::{IdleRounds, RoundSummary},
     listed_documents::FieldTtlListing,
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,

@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::future::join_all;
 use kvstore_storage::{ConfirmedTime, RejectionReason, SkippedTime, StoreError};
-use kvstore_types::{Consistency, Entry, Key, Projection, RangeQuery, Timestamp};
+use kvstore_types::{Consistency, Entry, Key, RangeQuery, Timestamp};
 use metrics::counter;
 use tokio::task::JoinSet;
 
@@ -239,8 +239,8 @@ impl ReclaimTask {
             return Ok(true);
         }
 
-        let stored = store.read_retained(key, Projection::Header).await?;
-        Ok(stored.is_some_and(|entry| entry.header.expires_at.is_some()))
+        let stored = store.read_retained(std::slice::from_ref(key)).await?.value;
+        Ok(stored.iter().flatten().any(|entry| entry.header.expires_at.is_some()))
     }
 
     async fn transact(

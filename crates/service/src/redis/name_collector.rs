@@ -8,18 +8,17 @@
 
 use std::sync::Arc;
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::future::join_all;
 use kvstore_storage::{SpaceClass, job_health};
 use kvstore_types::{
-    Condition, Consistency, Entry, Item, Mutation, Projection, RangeQuery, Timestamp, Ttl,
-    WriteBatch,
+    Condition, Consistency, Entry, Item, Key, Mutation, RangeQuery, Timestamp, Ttl, WriteBatch,
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
     LongName, Service, ServiceError,
-    collections::name_record_keys,
-    limits::{COLLECTED_NAMES_MAX, NAME_COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
+    collections::{IdleRounds, RoundSummary, name_record_keys},
+    limits::{COLLECTED_NAMES_MAX, COLLECTOR_REST_FACTOR, NAME_GRACE_SECONDS_MIN},
 };
 
 /// The result of checking a page of records.
@@ -27,6 +26,17 @@ use crate::{
 struct PageResult {
     has_written: bool,
     first_error: Option<ServiceError>,
+}
+
+impl PageResult {
+    fn record(&mut self, update: Result<bool, ServiceError>) {
+        match update {
+            Ok(has_written) => self.has_written |= has_written,
+            Err(error) => {
+                self.first_error.get_or_insert(error);
+            }
+        }
+    }
 }
 
 /// What a record needs, given the state of its key.
@@ -53,9 +63,10 @@ impl RecordUpdate {
 
 impl Service {
     pub(crate) async fn run_name_collector(&self) {
+        let mut rounds = IdleRounds::default();
         loop {
             sleep(self.collections.collect_every).await;
-            let result = self.collect_names().await;
+            let result = rounds.run_if_needed(self, self.collect_names()).await;
             job_health::record("delete the long names of deleted keys", &result);
         }
     }
@@ -66,58 +77,72 @@ impl Service {
     }
 
     /// Runs one round. An error in one record does not keep the others from being collected.
-    async fn collect_names(&self) -> Result<(), ServiceError> {
+    async fn collect_names(&self) -> Result<RoundSummary, ServiceError> {
         let mut query =
             RangeQuery { limit: COLLECTED_NAMES_MAX, ..RangeQuery::of(name_record_keys()) };
+        let mut summary = RoundSummary::default();
         let mut first_error = None;
 
         while self.store.may_collect_garbage() {
             let started = Instant::now();
             let read = self.store.read_range(&query, Consistency::Linearizable).await?;
 
-            let result = self.update_page(read.value.entries).await;
+            let result = self.update_page(read.value.entries, &mut summary).await?;
             first_error = first_error.or(result.first_error);
             drop(read.reservation);
 
-            let Some(next) = read.value.next else { break };
-            let has_advanced = query.after.as_ref().is_none_or(|previous| next > *previous);
-            if !has_advanced {
+            let has_next_page = read.value.next.is_some() && read.value.next > query.after;
+            if !has_next_page {
+                summary.is_complete = true;
                 break;
             }
 
-            query.after = Some(next);
+            query.after = read.value.next;
             // The collector pauses for longer if it finds nothing to do.
-            let pause_factor = if result.has_written { 1 } else { NAME_COLLECTOR_REST_FACTOR };
+            let pause_factor = if result.has_written { 1 } else { COLLECTOR_REST_FACTOR };
             sleep(started.elapsed() * pause_factor).await;
         }
-        first_error.map_or(Ok(()), Err)
+        first_error.map_or(Ok(summary), Err)
     }
 
-    /// Updates the expiries of a page of records.
-    async fn update_page(&self, records: Vec<Entry>) -> PageResult {
-        // Each record has its own batch, so that one busy key cannot fail the others.
-        let mut updates = stream::iter(records)
-            .map(|record| self.update_name_expiry(record))
-            .buffer_unordered(COLLECTED_NAMES_MAX);
-
+    /// Updates the expiries of a page of records, whose keys it reads with one request.
+    async fn update_page(
+        &self,
+        records: Vec<Entry>,
+        summary: &mut RoundSummary,
+    ) -> Result<PageResult, ServiceError> {
         let mut result = PageResult::default();
-        while let Some(update) = updates.next().await {
-            match update {
-                Ok(has_written) => result.has_written |= has_written,
-                Err(error) => {
-                    result.first_error.get_or_insert(error);
-                }
+        let mut names = Vec::with_capacity(records.len());
+        for record in records {
+            match LongName::from_record(&record) {
+                Ok(name) => names.push((record, name)),
+                Err(error) => result.record(Err(error.into())),
             }
         }
-        result
+
+        let keys: Vec<Key> = names.iter().map(|(_, name)| name.key.clone()).collect();
+        let entries = self.read_retained_each(&keys).await?;
+        for entry in entries.iter().flatten().flatten() {
+            summary.watch_expiry(entry);
+        }
+
+        // Each record has its own batch, so that one busy key cannot fail the others.
+        let updates = names.into_iter().zip(entries).map(|((record, name), entry)| async {
+            self.update_name_expiry(record, name, entry?).await
+        });
+        for update in join_all(updates).await {
+            result.record(update);
+        }
+        Ok(result)
     }
 
-    /// Returns whether the record needed a write.
-    async fn update_name_expiry(&self, record: Entry) -> Result<bool, ServiceError> {
-        let name = LongName::from_record(&record)?;
-        // This read also returns an expired entry that could reappear if the clock is corrected.
-        let entry = self.store.read_retained(&name.key, Projection::Header).await?;
-
+    /// Returns whether the record needed a write. `entry` is stored under the name's key.
+    async fn update_name_expiry(
+        &self,
+        record: Entry,
+        name: LongName,
+        entry: Option<Entry>,
+    ) -> Result<bool, ServiceError> {
         let grace_end = self.store_clock().plus_seconds(self.name_grace_seconds());
         let (condition, ttl) = match RecordUpdate::choose(&record, entry, grace_end) {
             RecordUpdate::Nothing => return Ok(false),

@@ -17,6 +17,13 @@ use super::{
 };
 use crate::{Caller, Permission, Service, ServiceError, Session};
 
+/// The distinct keys of a read.
+struct KeysToLoad {
+    all: SmallVec<[Key; 1]>,
+    /// The number of leading keys whose values are needed. The others need only their headers.
+    value_count: usize,
+}
+
 impl Service {
     /// Creates an empty view with capacity for this number of keys.
     #[must_use]
@@ -58,20 +65,17 @@ impl Session<'_> {
     ) -> Result<(), ServiceError> {
         assert!(std::ptr::eq(self.caller, &*view.caller), "the view has another caller");
 
-        let needs_values = keys.iter().any(|(_, need)| *need >= ReadRequirement::Bytes);
-        let projection = if needs_values { Projection::Full } else { Projection::Header };
         let keys = self.declare_readable_keys(view, keys);
-
-        if keys.len() == 1 {
+        if keys.all.len() == 1 {
             // A single key needs no snapshot.
-            self.load_separately(view, &keys, projection, consistency).await?;
+            self.load_separately(view, &keys, consistency).await?;
         } else {
             match self.load_chunks(view, &keys, consistency).await {
                 Ok(()) => {}
                 Err(StoreError::TooLarge { .. }) if may_split => {
-                    *view = self.view(&view.caller, keys.len());
-                    self.load_separately(view, &keys, projection, consistency).await?;
-                    Box::pin(self.check_separate_reads(view, &keys, consistency)).await?;
+                    *view = self.view(&view.caller, keys.all.len());
+                    self.load_separately(view, &keys, consistency).await?;
+                    Box::pin(self.check_separate_reads(view, &keys.all, consistency)).await?;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -79,25 +83,35 @@ impl Session<'_> {
 
         // Loading a key has already made a cluster node catch up as far as `consistency` requires,
         // so reads of further keys do not have to wait for that again.
-        view.allow_undeclared_reads(ReadBarrier::after_reading(keys.len()));
+        view.allow_undeclared_reads(ReadBarrier::after_reading(keys.all.len()));
         Ok(())
     }
 
     /// Adds the keys that the caller may read to the view, and returns them without duplicates.
     #[inline]
-    fn declare_readable_keys(
-        &self,
-        view: &mut TransactionView,
-        keys: DeclaredKeys,
-    ) -> SmallVec<[Key; 1]> {
-        let mut distinct = SmallVec::with_capacity(keys.len());
-        for (key, _) in keys {
-            let is_new = self.caller.may_read(&key) && view.declare(&key);
-            if is_new {
-                distinct.push(key);
+    fn declare_readable_keys(&self, view: &mut TransactionView, keys: DeclaredKeys) -> KeysToLoad {
+        let mut all = SmallVec::with_capacity(keys.len());
+        let mut header_keys = Vec::new();
+        let has_several_keys = keys.len() > 1;
+        let mut value_count = 0;
+
+        for (key, need) in keys {
+            let needs_value = need >= ReadRequirement::Bytes;
+            if !needs_value && has_several_keys {
+                // Another command may need the value of the same key.
+                header_keys.push(key);
+            } else if self.caller.may_read(&key) && view.declare(&key) {
+                all.push(key);
+                value_count += usize::from(needs_value);
             }
         }
-        distinct
+
+        for key in header_keys {
+            if self.caller.may_read(&key) && view.declare(&key) {
+                all.push(key);
+            }
+        }
+        KeysToLoad { all, value_count }
     }
 
     /// Reads keys into the view one after another.
@@ -105,17 +119,18 @@ impl Session<'_> {
     async fn load_separately(
         &self,
         view: &mut TransactionView,
-        keys: &[Key],
-        projection: Projection,
+        keys: &KeysToLoad,
         consistency: Consistency,
     ) -> Result<(), ServiceError> {
-        for key in keys {
+        for (index, key) in keys.all.iter().enumerate() {
+            let needs_value = index < keys.value_count;
+            let projection = if needs_value { Projection::Full } else { Projection::Header };
             match self.store.start_read(key, projection, consistency).await {
                 Ok(entry) => view.insert(key, entry),
                 Err(error) => {
                     // Release the values that were read.
                     *view = self.view(&view.caller, 0);
-                    return Err(Box::pin(self.classify_read_error(error.into(), keys)).await);
+                    return Err(Box::pin(self.classify_read_error(error.into(), &keys.all)).await);
                 }
             }
         }
@@ -184,12 +199,14 @@ impl Session<'_> {
     async fn load_chunks(
         &self,
         view: &mut TransactionView,
-        keys: &[Key],
+        keys: &KeysToLoad,
         consistency: Consistency,
     ) -> Result<(), StoreError> {
-        for chunk in keys.chunks(READ_KEYS_MAX) {
-            let entries = self.store.read_many(chunk, consistency).await?;
-            view.insert_all(chunk, entries);
+        let mut value_count = keys.value_count;
+        for chunk in keys.all.chunks(READ_KEYS_MAX) {
+            let entries = self.store.read_values_and_headers(chunk, value_count, consistency);
+            view.insert_all(chunk, entries.await?);
+            value_count = value_count.saturating_sub(chunk.len());
         }
         Ok(())
     }

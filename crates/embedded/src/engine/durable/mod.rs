@@ -202,8 +202,8 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         self.database.load().uncached_keys(keys)
     }
 
-    fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
-        self.database.load().warm_cache(keys)
+    fn warm_cache(&self, keys: &[Key], projection: Projection) -> Result<(), EngineError> {
+        self.database.load().warm_cache(keys, projection)
     }
 
     fn start_prefetch(
@@ -227,7 +227,24 @@ impl<T: StorageEngine> Engine for DurableEngine<T> {
         keys: &[Key],
         now: Timestamp,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        self.database.load().get_many(keys, now, &self.context.config.budget)
+        self.get_values_and_headers(keys, keys.len(), now)
+    }
+
+    fn get_values_and_headers(
+        &self,
+        keys: &[Key],
+        value_count: usize,
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.database.load().get_many(keys, value_count, now, &self.context.config.budget)
+    }
+
+    fn peek_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        self.database.load().peek_many(keys, now, &self.context.config.budget)
     }
 
     fn snapshot(&self, now: Timestamp) -> Result<Option<Arc<dyn EngineSnapshot>>, EngineError> {

@@ -5,7 +5,10 @@ use kvstore_storage::{Budget, EngineError, ReservedRead, ResponseReservation};
 use kvstore_types::{Entry, Key, Projection, Timestamp};
 
 use super::read_view::{ReadView, entry, for_each_record};
-use crate::{entry_cache::key_state::CachedKeyState, tables::StorageEngine};
+use crate::{
+    entry_cache::key_state::CachedKeyState, log::commit_record::is_out_of_line,
+    tables::StorageEngine,
+};
 
 /// A read of several keys that has only the entries that are in memory so far.
 pub(super) struct PartialRead<'a> {
@@ -13,6 +16,8 @@ pub(super) struct PartialRead<'a> {
     reservation: ResponseReservation,
     /// The keys that must be read from the storage engine, with their indexes in `entries`.
     uncached: Vec<(&'a Key, usize)>,
+    /// The number of leading keys that get their values even if those are stored out of line.
+    value_count: usize,
     now: Timestamp,
 }
 
@@ -21,6 +26,7 @@ impl<'a> PartialRead<'a> {
     /// `find` may copy a value, so memory for each entry is reserved before the next lookup.
     pub(super) fn new(
         keys: &'a [Key],
+        value_count: usize,
         now: Timestamp,
         budget: &Budget,
         find: impl Fn(&Key) -> Option<CachedKeyState>,
@@ -36,13 +42,15 @@ impl<'a> PartialRead<'a> {
                 continue;
             };
 
-            let found = state.into_live_entry(key, Projection::Full, now);
+            let value_len = state.value_len() as u64;
+            let projection = projection_of(entries.len(), value_count, value_len);
+            let found = state.into_live_entry(key, projection, now);
             if let Some(entry) = &found {
-                reservation.reserve(key, entry.header.value_len)?;
+                reservation.reserve(key, if entry.value.is_some() { value_len } else { 0 })?;
             }
             entries.push(found);
         }
-        Ok(Self { entries, reservation, uncached, now })
+        Ok(Self { entries, reservation, uncached, value_count, now })
     }
 }
 
@@ -54,18 +62,25 @@ impl<T: StorageEngine> ReadView<'_, T> {
         read: PartialRead<'_>,
         on_read: impl Fn(&Entry),
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
-        let PartialRead { mut entries, mut reservation, uncached, now } = read;
+        let PartialRead { mut entries, mut reservation, uncached, value_count, now } = read;
         let (keys, indexes): (Vec<&Key>, Vec<usize>) = uncached.into_iter().unzip();
 
         let mut indexes = indexes.into_iter();
         for_each_record(self.storage, &keys, Some(&self.snapshot), self.mode, |key, record| {
             // The keys are visited in order, so the next index belongs to this key.
-            let Some(slot) = indexes.next().and_then(|index| entries.get_mut(index)) else {
+            let index = indexes.next().unwrap_or(usize::MAX);
+            let Some(slot) = entries.get_mut(index) else {
                 return Err(EngineError::Read(format!("the response has no place for key {key}")));
             };
             let Some(record) = record.filter(|record| record.header.is_live(now)) else {
                 return Ok(());
             };
+
+            if projection_of(index, value_count, record.header.value_len) == Projection::Header {
+                reservation.reserve(key, 0)?;
+                *slot = Some(entry(key, &record, None));
+                return Ok(());
+            }
 
             reservation.reserve(key, record.header.value_len)?;
             let value = self.value(key, &record)?;
@@ -75,4 +90,10 @@ impl<T: StorageEngine> ReadView<'_, T> {
         })?;
         Ok(reservation.attach(entries))
     }
+}
+
+/// Returns how much of the entry at `index` to read. An inline value costs no further lookup.
+const fn projection_of(index: usize, value_count: usize, value_len: u64) -> Projection {
+    let omits_value = index >= value_count && is_out_of_line(value_len);
+    if omits_value { Projection::Header } else { Projection::Full }
 }

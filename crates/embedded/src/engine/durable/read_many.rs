@@ -11,31 +11,55 @@ use super::{
 };
 use crate::{
     engine::ReadTier,
-    entry_cache::dirty_index::{EntryCacheLookup, FillTicket},
+    entry_cache::{
+        PausedWrites,
+        dirty_index::{EntryCacheLookup, FillTicket},
+    },
     tables::{ReadMode, StorageEngine, Table},
 };
 
 impl<T: StorageEngine> DatabaseGeneration<T> {
-    /// Reads the keys at one point between two writes. This may block.
+    /// Reads the keys at one point between two writes. Only the first `value_count` keys get
+    /// out-of-line values. This may block.
     pub(super) fn get_many(
         &self,
         keys: &[Key],
+        value_count: usize,
         now: Timestamp,
         budget: &Budget,
     ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
         let paused = self.cache.pause_writes();
         // The last write may depend on an entry having expired, so the read must not be earlier.
         let now = now.max(self.position().stamp);
-        let read = PartialRead::new(keys, now, budget, |key| paused.find(key))?;
+        let read = PartialRead::new(keys, value_count, now, budget, |key| paused.find(key))?;
 
-        // Take the snapshot after the cache lookups, because a key leaves the cache's dirty index
-        // once it is written back, and an earlier snapshot could lack that key. Writes are still
-        // paused, so the snapshot contains no newer change either.
+        let view = self.view_after(paused, ReadMode::Cached);
+        view.get_many(read, |entry| self.fill_cache_if_out_of_line(entry, ReadTier::Disk))
+    }
+
+    /// Reads the keys without their out-of-line values, and fills no cache. This may block.
+    pub(super) fn peek_many(
+        &self,
+        keys: &[Key],
+        now: Timestamp,
+        budget: &Budget,
+    ) -> Result<ReservedRead<Vec<Option<Entry>>>, EngineError> {
+        let paused = self.cache.pause_writes();
+        let value_count = 0;
+        let read = PartialRead::new(keys, value_count, now, budget, |key| paused.find(key))?;
+
+        self.view_after(paused, ReadMode::Uncached).get_many(read, |_| ())
+    }
+
+    /// Takes the snapshot for the keys that the cache lacked, and lets writes continue.
+    ///
+    /// A key leaves the cache's dirty index once it is written back, so a snapshot from before the
+    /// cache lookups could lack that key. Writes are still paused, so the snapshot contains no newer
+    /// change either.
+    fn view_after(&self, paused: PausedWrites<'_>, mode: ReadMode) -> ReadView<'_, T> {
         let snapshot = self.storage.snapshot();
         drop(paused);
-
-        let view = ReadView { storage: &self.storage, snapshot, mode: ReadMode::Cached };
-        view.get_many(read, |entry| self.fill_cache_if_out_of_line(entry, ReadTier::Disk))
+        ReadView { storage: &self.storage, snapshot, mode }
     }
 
     /// Reads the keys one by one, which is consistent if none of them has changed since the read

@@ -5,7 +5,7 @@
 //! from the key's record, and takes a second lookup.
 
 use kvstore_storage::{Budget, EngineError};
-use kvstore_types::Key;
+use kvstore_types::{Key, Projection};
 
 use super::{database::DatabaseGeneration, read::BEFORE_ANY_EXPIRY, read_view::for_each_record};
 use crate::{
@@ -22,7 +22,11 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
     }
 
     /// Loads the keys that are not cached yet with one batched lookup.
-    pub(super) fn warm_cache(&self, keys: &[Key]) -> Result<(), EngineError> {
+    pub(super) fn warm_cache(
+        &self,
+        keys: &[Key],
+        projection: Projection,
+    ) -> Result<(), EngineError> {
         let (keys, tickets): (Vec<&Key>, Vec<FillTicket>) =
             keys.iter().filter_map(|key| Some((key, self.ticket_for_lookup(key)?))).unzip();
 
@@ -35,7 +39,8 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             }
 
             let value_len = record.map_or(0, |record| record.header.value_len);
-            if is_out_of_line(value_len) && value_len <= SMALL_VALUE_BYTES_MAX as u64 {
+            let is_wanted = projection == Projection::Full;
+            if is_wanted && is_out_of_line(value_len) && value_len <= SMALL_VALUE_BYTES_MAX as u64 {
                 out_of_line.push(key.clone());
             }
             Ok(())

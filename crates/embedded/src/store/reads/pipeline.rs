@@ -97,7 +97,7 @@ impl<E: Engine> EngineReader<E> {
 
         let uncached_count = uncached.len();
         if uncached_count > 0 {
-            self.warm_cache(&self.reads, uncached).await?;
+            self.warm_cache(&self.reads, uncached, Projection::Full).await?;
             // The first key has already been counted as a miss.
             pipeline.cache_misses += uncached_count - 1;
         }

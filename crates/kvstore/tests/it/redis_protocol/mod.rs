@@ -13,6 +13,7 @@ mod function_audit;
 mod functions;
 mod geo;
 mod hashes;
+mod header_reads;
 mod idle;
 mod large_reads;
 mod listings;

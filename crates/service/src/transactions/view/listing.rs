@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use kvstore_storage::ReservedRead;
-use kvstore_types::{Consistency, Key, Page, RangeQuery};
+use kvstore_types::{Consistency, Entry, Key, Page, Projection, RangeQuery};
 
 use super::TransactionView;
 use crate::{
     Permission, TransactionValue, ViewError, change_feed::messages, collections::is_part,
-    entries::read_range::page::read_page,
+    entries::read_range::page::read_page, limits::RETAINED_READ_KEYS_MAX,
 };
 
 impl TransactionView {
@@ -33,6 +33,35 @@ impl TransactionView {
         let store = Arc::clone(&self.resources.store);
         let page = self.block_on_read(read_page(&*store, query, Consistency::Linearizable))?;
         Ok(self.visit_page(query, page, is_ordinary_key, visit))
+    }
+
+    /// Calls `visit` with the current value of each key that a listing without values has returned,
+    /// or with `None` if the key is gone. These keys do not become conditions of the commit either.
+    ///
+    /// # Errors
+    /// Fails like [`Self::get`], or if `visit` fails.
+    pub fn visit_listed_values<E: From<ViewError>>(
+        &mut self,
+        keys: &[Key],
+        mut visit: impl FnMut(Option<&TransactionValue>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        for key in keys {
+            self.caller.check_key(Permission::Read, key).map_err(ViewError::from)?;
+        }
+
+        let store = Arc::clone(&self.resources.store);
+        for keys in keys.chunks(RETAINED_READ_KEYS_MAX) {
+            let read = self.block_on_read(store.read_retained(keys))?;
+            for mut entry in read.value {
+                // Large values are read one at a time, so that they are never in memory together.
+                if let Some(Entry { key, value: None, .. }) = &entry {
+                    let whole = store.read(key, Projection::Full, Consistency::Linearizable);
+                    entry = self.block_on_read(whole)?;
+                }
+                visit(entry.as_ref().map(TransactionValue::from_entry).as_ref())?;
+            }
+        }
+        Ok(())
     }
 
     /// Like [`Self::list`], but for the parts of one collection. An unchanged head proves that the

@@ -181,7 +181,8 @@ fn entries_borrow_unused_memory_and_return_it_to_requests() {
     };
     for _ in 0..2 {
         wait_until("reads fill the borrowed memory", &|| {
-            keys.chunks(100).for_each(|keys| engine.warm_cache(keys).expect("a read"));
+            keys.chunks(100)
+                .for_each(|keys| engine.warm_cache(keys, Projection::Full).expect("a read"));
             cached_mib() > 48
         });
         assert!(cached_mib() < memory.shared_bytes(0) / MIB);

@@ -9,6 +9,7 @@ mod collector;
 mod expired_fields;
 mod groups;
 mod hash_encoding;
+mod idle_collector;
 mod limits;
 mod model;
 pub(crate) mod nodes;
