@@ -74,6 +74,8 @@ pub(crate) const RETRIES_BEFORE_FALLBACK: u32 = 1;
 pub(crate) const TIME_LEAD_MICROS_MAX: i64 = 5_000_000;
 /// The time limit for `KEYS` or `DBSIZE` outside a transaction.
 pub(crate) const LISTING_TIME_MAX: Duration = Duration::from_secs(60);
+/// A flush gives up if it cannot delete its next batch of keys for this long.
+pub(crate) const FLUSH_RETRY_TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum total size of the replies of one transaction, as they are sent.
 pub(crate) const REPLIES_BYTES_MAX: usize = 64 << 20;
 

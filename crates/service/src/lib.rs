@@ -62,7 +62,7 @@ pub use kvstore_storage::{
 };
 pub use limits::{SLOW_LOG_ENTRIES_MAX, SLOW_LOG_MS_DEFAULT, USAGE_RANKED_KEYS_MAX};
 pub use monitoring::deletion_audit::DeletionAudit;
-pub use monitoring::health::NodeHealth;
+pub use monitoring::health::{NodeHealth, PersistenceStatus};
 pub use monitoring::limit_log::{log_limit_once, log_setting_once};
 pub use monitoring::nodes::{NodeProbeState, OtherNodes};
 pub use monitoring::slow_log::{SlowLog, SlowLogEntry, SlowRequest};

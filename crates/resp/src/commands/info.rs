@@ -21,16 +21,20 @@ use crate::{
         redis_version::RedisVersion,
         state::RespNode,
         tracking::table::TrackingCounts,
+        traffic_rates::Traffic,
     },
     protocol::reply::Reply,
 };
 
 const SECONDS_PER_DAY: u64 = 86_400;
+const STILL_COUNTING: CommandError =
+    CommandError::text("TRYAGAIN the keys are being counted in the background; try again later");
 
 /// Determines how `INFO` obtains the numbers in its Keyspace section.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum KeyCounts {
-    /// The client requested the section explicitly, so all keys are counted.
+    /// The client requested the section explicitly, so all keys are counted, unless they are known
+    /// to be too many for that.
     Exact,
     /// Clients and monitoring tools poll these forms, so estimates are used.
     Estimated,
@@ -64,9 +68,9 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     let mut sections = vec![
         ("Server", server_section(node, now)),
         ("Clients", clients_section(node)),
-        ("Memory", memory_section()),
-        ("Persistence", persistence_section(now)),
-        ("Stats", stats_section(node)),
+        ("Memory", memory_section() + &scripts_lines(node)),
+        ("Persistence", persistence_section(node, now)),
+        ("Stats", stats_section(node) + &rate_lines(node)),
         ("Replication", replication_section(node)),
         ("CPU", cpu_section()),
         ("Modules", String::new()),
@@ -144,6 +148,22 @@ fn stats_section(node: &RespNode) -> String {
     )
 }
 
+fn rate_lines(node: &RespNode) -> String {
+    let rates = node.rates.measure(Traffic {
+        commands: node.metrics.total(),
+        received_bytes: RECEIVED_BYTES.load(Ordering::Relaxed),
+        sent_bytes: SENT_BYTES.load(Ordering::Relaxed),
+    });
+
+    format!(
+        "instantaneous_ops_per_sec:{}\ninstantaneous_input_kbps:{:.2}\n\
+         instantaneous_output_kbps:{:.2}\n",
+        rates.commands,
+        rates.received_bytes as f64 / 1_024.0,
+        rates.sent_bytes as f64 / 1_024.0,
+    )
+}
+
 fn clients_section(node: &RespNode) -> String {
     let clients = node.clients.lock();
     let connected = clients.len();
@@ -161,12 +181,24 @@ fn clients_section(node: &RespNode) -> String {
     )
 }
 
-fn persistence_section(now: Timestamp) -> String {
+fn scripts_lines(node: &RespNode) -> String {
+    format!("number_of_cached_scripts:{}\n", node.scripts.lock().count())
+}
+
+fn persistence_section(node: &RespNode, now: Timestamp) -> String {
+    let status = node.service.persistence_status();
+    let ok_if = |is_ok| if is_ok { "ok" } else { "err" };
+
     // Every acknowledged write has been saved.
     format!(
         "loading:0\nrdb_bgsave_in_progress:0\naof_enabled:1\naof_rewrite_in_progress:0\n\
-         rdb_last_save_time:{}\n",
-        now.whole_seconds()
+         rdb_last_save_time:{}\nrdb_last_bgsave_status:{}\naof_last_bgrewrite_status:{}\n\
+         aof_last_write_status:{}\naof_current_size:{}\n",
+        now.whole_seconds(),
+        ok_if(!status.has_backup_problem),
+        ok_if(!status.has_maintenance_problem),
+        ok_if(status.accepts_writes),
+        status.disk_used_bytes.unwrap_or(0),
     )
 }
 
@@ -174,19 +206,24 @@ fn replication_section(node: &RespNode) -> String {
     format!("role:master\nconnected_slaves:0\nmaster_replid:{}\n", node.run_id)
 }
 
-/// Returns the key count of each database, or `None` if the Keyspace section is omitted.
+/// Returns the key count of each database, or `None` to omit the Keyspace section. An empty section
+/// would mean that there are no keys, so it is omitted until their first count is complete.
 fn count_keys(
     context: &mut CommandContext<'_>,
     method: KeyCounts,
 ) -> Result<Option<Vec<KeyCount>>, CommandError> {
+    let keyspace = &context.node.keyspace;
+    let caller = context.view.caller();
+
     match method {
+        KeyCounts::Exact if keyspace.is_too_large(caller) => {
+            Ok(Some(keyspace.counts(caller).ok_or(STILL_COUNTING)?.into()))
+        }
         KeyCounts::Exact => {
             let counts = DatabaseNumber::all().map(|database| scan::count(context, database));
             counts.collect::<Result<_, _>>().map(Some)
         }
-        KeyCounts::Estimated => {
-            Ok(Some(context.node.keyspace.counts(context.view.caller()).into()))
-        }
+        KeyCounts::Estimated => Ok(keyspace.counts(caller).map(Vec::from)),
         KeyCounts::Omitted => Ok(None),
     }
 }

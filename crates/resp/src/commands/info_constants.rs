@@ -20,10 +20,10 @@ fn constant_fields(section: &str) -> &'static str {
              total_blocking_keys:0 total_blocking_keys_on_nokey:0"
         }
         "Memory" => {
-            "used_memory_peak_perc:0.00% used_memory_overhead:0 used_memory_startup:0 \
+            "used_memory_overhead:0 used_memory_startup:0 \
              used_memory_dataset:0 used_memory_dataset_perc:0.00% allocator_allocated:0 \
              allocator_active:0 allocator_resident:0 used_memory_lua:0 used_memory_vm_eval:0 \
-             used_memory_lua_human:0B used_memory_scripts_eval:0 number_of_cached_scripts:0 \
+             used_memory_lua_human:0B used_memory_scripts_eval:0 \
              number_of_functions:0 number_of_libraries:0 used_memory_vm_functions:0 \
              used_memory_vm_total:0 used_memory_vm_total_human:0B used_memory_functions:0 \
              used_memory_scripts:0 used_memory_scripts_human:0B maxmemory_human:0B \
@@ -38,19 +38,19 @@ fn constant_fields(section: &str) -> &'static str {
         "Persistence" => {
             "async_loading:0 current_cow_peak:0 current_cow_size:0 current_cow_size_age:0 \
              current_fork_perc:0.00 current_save_keys_processed:0 current_save_keys_total:0 \
-             rdb_changes_since_last_save:0 rdb_last_bgsave_status:ok rdb_last_bgsave_time_sec:-1 \
+             rdb_changes_since_last_save:0 rdb_last_bgsave_time_sec:-1 \
              rdb_current_bgsave_time_sec:-1 rdb_saves:0 rdb_last_cow_size:0 \
              rdb_last_load_keys_expired:0 rdb_last_load_keys_loaded:0 aof_rewrite_scheduled:0 \
              aof_last_rewrite_time_sec:-1 aof_current_rewrite_time_sec:-1 \
-             aof_last_bgrewrite_status:ok aof_rewrites:0 aof_rewrites_consecutive_failures:0 \
-             aof_last_write_status:ok aof_last_cow_size:0 module_fork_in_progress:0 \
-             module_fork_last_cow_size:0 aof_current_size:0 aof_base_size:0 aof_pending_rewrite:0 \
+             aof_rewrites:0 aof_rewrites_consecutive_failures:0 \
+             aof_last_cow_size:0 module_fork_in_progress:0 \
+             module_fork_last_cow_size:0 aof_base_size:0 aof_pending_rewrite:0 \
              aof_buffer_length:0 aof_pending_bio_fsync:0 aof_delayed_fsync:0"
         }
         "Stats" => {
-            "instantaneous_ops_per_sec:0 total_net_repl_input_bytes:0 \
-             total_net_repl_output_bytes:0 instantaneous_input_kbps:0.00 \
-             instantaneous_output_kbps:0.00 instantaneous_input_repl_kbps:0.00 \
+            "total_net_repl_input_bytes:0 \
+             total_net_repl_output_bytes:0 \
+             instantaneous_input_repl_kbps:0.00 \
              instantaneous_output_repl_kbps:0.00 sync_full:0 sync_partial_ok:0 sync_partial_err:0 \
              expired_stale_perc:0.00 expired_time_cap_reached_count:0 \
              expire_cycle_cpu_milliseconds:0 evicted_clients:0 total_eviction_exceeded_time:0 \

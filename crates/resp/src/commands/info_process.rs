@@ -15,7 +15,11 @@ pub(super) fn memory_section() -> String {
     ];
     let lines =
         sizes.map(|(name, bytes)| format!("{name}:{bytes}\n{name}_human:{}M\n", bytes >> 20));
-    lines.concat() + "maxmemory:0\nmaxmemory_policy:noeviction\n"
+    let percent_of_peak = 100.0 * memory as f64 / peak.max(1) as f64;
+    format!(
+        "{}used_memory_peak_perc:{percent_of_peak:.2}%\nmaxmemory:0\nmaxmemory_policy:noeviction\n",
+        lines.concat()
+    )
 }
 
 /// Reads sizes from a file in `/proc`. A size that the system does not report counts as 0.

@@ -5,6 +5,8 @@
 //! node does not know a cursor, it restarts the scan and *marks* the later cursors. An unknown
 //! marked cursor can be rejected, so that a scan does not restart forever (`scan_cursors.rs`).
 
+use std::time::Instant;
+
 use bytes::Bytes;
 use kvstore_service::Permission;
 use kvstore_types::limits::PAGE_ENTRIES_MAX;
@@ -34,6 +36,10 @@ const UNKNOWN_CURSOR: CommandError = CommandError::text(
      cursor 0",
 );
 
+const TOO_MANY_TO_COUNT: CommandError = CommandError::text(
+    "ERR the keys could not be counted within 60 seconds; use INFO keyspace, which now counts them \
+     in the background",
+);
 
 pub(super) fn scan(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandResult {
     let ([cursor], options) = split(arguments)?;
@@ -127,11 +133,26 @@ pub(super) fn count(
         let read = visit_headers(context, &mut listing, |_, content| {
             count.add(content.media_type.as_ref(), content.ttl.is_some());
             Ok(())
-        })?;
-        if read == PageRead::NoMorePages {
-            return Ok(count);
+        });
+
+        match read {
+            Ok(PageRead::Visited) => {}
+            Ok(PageRead::NoMorePages) => return Ok(count),
+            Err(error) => return Err(explain_count_error(context, error)),
         }
     }
+}
+
+/// If the keys are too many for a command, hands their count over to the background.
+fn explain_count_error(context: &CommandContext<'_>, error: CommandError) -> CommandError {
+    // A transaction has less time, and the deadline also passes if the client disconnects.
+    let has_had_full_time = !context.state.is_compound && Instant::now() >= context.deadline.at;
+    if !error.is_timeout() || !has_had_full_time {
+        return error;
+    }
+
+    context.node.keyspace.record_timeout(context.view.caller());
+    TOO_MANY_TO_COUNT
 }
 
 pub(super) fn dbsize(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {

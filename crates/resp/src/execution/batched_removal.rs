@@ -8,10 +8,11 @@ use kvstore_service::RejectionReason;
 use crate::{
     error::CommandError,
     execution::{
-        bulk_delete::{delete_all, flush},
+        bulk_delete::delete_all,
         disconnect::DisconnectCheck,
         executor::Executor,
         fallback::TransactionOutcome,
+        flush_task::flush,
         operation::{CommandResults, Operations},
         transaction_plan::TransactionPlan,
     },
@@ -22,6 +23,11 @@ use crate::{
 
 const NOT_A_SINGLE_COMMAND: CommandError =
     CommandError::text("ERR internal error: only a single command can be run in batches");
+
+/// Only a client that has closed just its sending side can receive this.
+const FLUSH_CONTINUES: CommandError = CommandError::text(
+    "UNKNOWN the client has closed the connection, so the flush continues in the background",
+);
 
 impl Executor<'_> {
     /// Runs a `DEL` of many keys, a `FLUSHDB` or a `FLUSHALL`.
@@ -38,13 +44,9 @@ impl Executor<'_> {
         }
 
         call.spec.check_flush(&self.client)?;
-        let settings = self.node.settings;
-        let flushing = flush(session, caller, &client, settings, call);
-        let reply = self.while_connected(is_disconnected, flushing).await?;
-
-        // The change feed reports each deleted key too, but clients expect this message.
-        self.node.tracker.table.lock().invalidate_everything();
-        Ok(reply)
+        let flushing = flush(self.node, caller, &client, call);
+        let result = self.while_connected(is_disconnected, flushing).await;
+        if self.is_abandoned { Err(FLUSH_CONTINUES) } else { result }
     }
 
     /// Repeats a command such as `LTRIM` until it has removed its whole range of elements.

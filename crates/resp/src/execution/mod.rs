@@ -9,6 +9,7 @@ pub(crate) mod disconnect;
 mod error_codec;
 pub(crate) mod executor;
 mod fallback;
+mod flush_task;
 mod forwarded_reads;
 mod forwarded_requests;
 pub(crate) mod forwarding;

@@ -7,7 +7,9 @@
 
 use std::sync::Arc;
 
-use kvstore_service::{InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionView};
+use kvstore_service::{
+    Caller, InlineRead, ReadObstacle, ReadPool, ReadRequirement, TransactionView,
+};
 use kvstore_types::Consistency;
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +29,7 @@ use crate::{
         properties::{CommandFlag, CommandKind},
     },
     limits::{ARGUMENT_BYTES, RUN_KEYS_MAX},
+    node::state::RespNode,
 };
 
 impl Executor<'_> {
@@ -74,7 +77,7 @@ impl Executor<'_> {
     ) -> Result<(), CommandError> {
         let Self { node, session, caller, client, view, .. } = self;
         let single = operations.single_call();
-        if single.is_some_and(needs_key_estimate) {
+        if single.is_some_and(|call| needs_key_estimate(node, caller, call)) {
             Box::pin(node.keyspace.refresh(&node.service, caller)).await;
         }
 
@@ -148,9 +151,15 @@ impl Executor<'_> {
     }
 }
 
-fn needs_key_estimate(call: &CommandCall) -> bool {
-    call.spec.has(CommandFlag::Status)
-        && KeyCounts::from_arguments(&call.arguments) == KeyCounts::Estimated
+fn needs_key_estimate(node: &RespNode, caller: &Caller, call: &CommandCall) -> bool {
+    if !call.spec.has(CommandFlag::Status) {
+        return false;
+    }
+    match KeyCounts::from_arguments(&call.arguments) {
+        KeyCounts::Estimated => true,
+        KeyCounts::Exact => node.keyspace.is_too_large(caller),
+        KeyCounts::Omitted => false,
+    }
 }
 
 /// Returns the thread pool that the commands need, or `None` if they can start on an async worker.

@@ -39,6 +39,10 @@ impl<K: Hash + Eq, V: Clone> LruCache<K, V> {
     }
 
     /// Returns the number of entries that have ever been removed because of a limit.
+    pub(crate) fn count(&self) -> usize {
+        self.entries.len()
+    }
+
     pub(crate) const fn evictions(&self) -> u64 {
         self.evictions
     }

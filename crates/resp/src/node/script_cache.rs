@@ -69,6 +69,10 @@ impl ScriptCache {
         self.evaluated.clear();
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.loaded.count() + self.evaluated.count()
+    }
+
     pub(crate) const fn evictions(&self) -> u64 {
         self.loaded.evictions() + self.evaluated.evictions()
     }

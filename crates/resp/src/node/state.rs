@@ -14,11 +14,11 @@ use kvstore_service::{Budget, Service, TransactionManager};
 use parking_lot::Mutex;
 
 use crate::node::{
-    channels::Channels, client::ClientSettings, function_cache::FunctionCache, keyspace::Keyspace,
-    memory_shares::MemoryShares, metrics::CommandMetrics, monitors::Monitors,
+    channels::Channels, client::ClientSettings, flushes::Flushes, function_cache::FunctionCache,
+    keyspace::Keyspace, memory_shares::MemoryShares, metrics::CommandMetrics, monitors::Monitors,
     outage::OutageMonitor, scan_cursors::ScanCursors, script_cache::ScriptCache,
-    tracking::tracker::Tracker, unique_time::UniqueTime, unsupported::UnsupportedCommands,
-    wait_queues::WaitQueues, watch_counts::WatchCounts,
+    tracking::tracker::Tracker, traffic_rates::TrafficRates, unique_time::UniqueTime,
+    unsupported::UnsupportedCommands, wait_queues::WaitQueues, watch_counts::WatchCounts,
 };
 
 /// The settings that only concern the Redis protocol.
@@ -78,6 +78,9 @@ pub(crate) struct RespNode {
     pub(crate) metrics: CommandMetrics,
     /// The estimated key counts for `INFO`.
     pub(crate) keyspace: Keyspace,
+    pub(crate) rates: TrafficRates,
+    /// The flushes that are running or waiting.
+    pub(crate) flushes: Flushes,
     /// Logs each unsupported command once.
     pub(crate) unsupported: UnsupportedCommands,
     /// The listener's address. Its port is 0 if the Redis port is off.
@@ -126,6 +129,8 @@ impl RespNode {
             stats: InfoStats::default(),
             metrics,
             keyspace: Keyspace::default(),
+            rates: TrafficRates::default(),
+            flushes: Flushes::default(),
             anonymous_budget: Budget::new(service.budget().limit() / 8),
             service,
             settings,

@@ -44,7 +44,36 @@ impl NodeHealth {
     }
 }
 
+/// How well this node keeps its data. Unlike [`NodeHealth`], this needs no read from the store.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct PersistenceStatus {
+    pub accepts_writes: bool,
+    /// Whether the last scheduled backup has failed, or the archive has a problem.
+    pub has_backup_problem: bool,
+    /// Whether a background job keeps failing, or has found corrupt data.
+    pub has_maintenance_problem: bool,
+    pub disk_used_bytes: Option<u64>,
+}
+
 impl Service {
+    /// Returns what the node already knows about its storage. This never waits.
+    #[must_use]
+    pub fn persistence_status(&self) -> PersistenceStatus {
+        let status = self.store.status();
+        let has_backup_failed =
+            self.backup_tracker.health().is_some_and(|backup| backup.has_failed);
+        let archive = self.archive.as_ref().and_then(|archive| archive.health());
+
+        PersistenceStatus {
+            accepts_writes: status.state == StoreState::Ready,
+            has_backup_problem: has_backup_failed
+                || archive.is_some_and(|archive| archive.problem.is_some()),
+            has_maintenance_problem: status.damage.is_some() || job_health::problem().is_some(),
+            disk_used_bytes: status.disk_used_bytes,
+        }
+    }
+
     /// Checks the store and returns the node's health. This takes at most two seconds.
     pub async fn health(&self) -> NodeHealth {
         let probe = tokio::time::timeout(PROBE_TIMEOUT, self.store.probe()).await;

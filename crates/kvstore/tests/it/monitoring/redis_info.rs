@@ -3,10 +3,13 @@
 use std::{
     io::{BufRead, BufReader},
     process::{Command, Stdio},
+    time::Duration,
 };
 
+use rustix::process::Signal;
+
 use crate::support::{
-    resp_client::{RespClient, port, start},
+    resp_client::{RespClient, encode, port, split_command, start},
     running::{eventually, expect_exit, run},
 };
 
@@ -115,4 +118,87 @@ fn role_and_info_have_what_client_libraries_read() {
     });
     assert_eq!(field(&server, "run_id").len(), 40);
     assert_ne!(field(&server, "run_id"), field(&other, "run_id"));
+}
+
+#[test]
+fn info_reports_that_writes_are_rejected() {
+    let (server, _dir) = start(&["--free-space-floor-mb", "1000000000"]);
+    let mut wire = RespClient::connect(&server);
+    assert!(wire.query("SET k v").starts_with("-OOM"));
+    let info = wire.query("INFO persistence");
+    assert!(info.contains("\r\naof_last_write_status:err\r\n"), "{info}");
+
+    let (server, _dir) = start(&[]);
+    let info = RespClient::connect(&server).query("INFO persistence");
+    assert_eq!(info.matches("_status:ok\r\n").count(), 3, "{info}");
+    assert!(field(&info, "aof_current_size") > 0, "{info}");
+}
+
+#[test]
+fn info_measures_rates_and_cached_scripts() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    wire.query("SCRIPT LOAD return(1); EVAL return(2) 0");
+    assert_eq!(field(&wire.query("INFO memory"), "number_of_cached_scripts"), 2);
+
+    eventually("the commands show in the rate", || {
+        wire.query(&["PING"; 100].join("; "));
+        field(&wire.query("INFO stats"), "instantaneous_ops_per_sec") > 0
+    });
+}
+
+/// Stores more keys than can be counted while `INFO` waits.
+fn fill_for_a_slow_count(wire: &mut RespClient) {
+    wire.fill((0..400_000).map(|number| format!("{number:0500}")));
+}
+
+#[test]
+fn slow_count_is_never_reported_before_it_is_complete() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    fill_for_a_slow_count(&mut wire);
+
+    let mut info = String::new();
+    eventually("the keys are counted", || {
+        info = wire.query("INFO");
+        info.contains("# Keyspace")
+    });
+    assert!(info.contains("db0:keys=400000,"), "{info}");
+
+    // The count would be reused for minutes.
+    assert_eq!(wire.query("FLUSHALL"), "+OK");
+    eventually("the keys are counted again", || wire.query("INFO").ends_with("# Keyspace\r\n"));
+}
+
+/// Suspending the server makes a count take longer than the limit of 60 seconds.
+#[test]
+fn slow_count_continues_beyond_the_time_limit_of_a_command() {
+    let (server, _dir) = start(&[]);
+    let mut wire = RespClient::connect(&server);
+    fill_for_a_slow_count(&mut wire);
+
+    wire.query("INFO");
+    let mut counters = [(); 4].map(|()| {
+        let mut counter = RespClient::connect(&server);
+        counter.send(&encode(&[split_command("DBSIZE")])).expect("sent");
+        counter
+    });
+
+    // A single read fails after 30 seconds, so the counts may finish a page between the pauses.
+    for _ in 0..3 {
+        wire.query("SCAN 0 MATCH *none COUNT 10000");
+        server.signal(Signal::STOP);
+        std::thread::sleep(Duration::from_millis(20_100));
+        server.signal(Signal::CONT);
+    }
+
+    let replies = counters.each_mut().map(RespClient::next);
+    let names_remedy =
+        |reply: &String| reply.starts_with("-ERR") && reply.contains("INFO keyspace");
+    assert!(replies.iter().any(names_remedy), "{replies:?}");
+    eventually("the background count is complete", || {
+        let reply = wire.query("INFO keyspace");
+        assert!(reply.starts_with("-TRYAGAIN") || reply.contains("keys=400000,"), "{reply}");
+        reply.contains("keys=400000,")
+    });
 }

@@ -17,6 +17,7 @@ mod header_reads;
 mod idle;
 mod large_reads;
 mod listings;
+mod long_flushes;
 pub(crate) mod long_names;
 mod over_http;
 mod pubsub;
