@@ -27,6 +27,8 @@ use crate::{
 };
 
 const SECONDS_PER_DAY: u64 = 86_400;
+/// An empty Keyspace section would mean that there are no keys. Parsers skip this comment.
+const NOT_COUNTED_LINE: &str = "# The keys have not been counted yet\n";
 const STILL_COUNTING: CommandError =
     CommandError::text("TRYAGAIN the keys are being counted in the background; try again later");
 
@@ -87,8 +89,8 @@ pub(super) fn info(context: &mut CommandContext<'_>, arguments: &[Bytes]) -> Com
     if requests_section(arguments, &["all", "everything", "latencystats"]) {
         sections.push(("Latencystats", String::new()));
     }
-    if let Some(counts) = count_keys(context, KeyCounts::from_arguments(arguments))? {
-        sections.push(("Keyspace", keyspace_section(counts)));
+    if let Some(lines) = keyspace_section(context, KeyCounts::from_arguments(arguments))? {
+        sections.push(("Keyspace", lines));
     }
 
     let sections: Vec<String> = sections
@@ -206,30 +208,33 @@ fn replication_section(node: &RespNode) -> String {
     format!("role:master\nconnected_slaves:0\nmaster_replid:{}\n", node.run_id)
 }
 
-/// Returns the key count of each database, or `None` to omit the Keyspace section. An empty section
-/// would mean that there are no keys, so it is omitted until their first count is complete.
-fn count_keys(
+/// Returns `None` if the Keyspace section is omitted.
+fn keyspace_section(
     context: &mut CommandContext<'_>,
     method: KeyCounts,
-) -> Result<Option<Vec<KeyCount>>, CommandError> {
+) -> Result<Option<String>, CommandError> {
     let keyspace = &context.node.keyspace;
     let caller = context.view.caller();
 
-    match method {
+    let lines = match method {
         KeyCounts::Exact if keyspace.is_too_large(caller) => {
-            Ok(Some(keyspace.counts(caller).ok_or(STILL_COUNTING)?.into()))
+            keyspace_lines(&keyspace.counts(caller).ok_or(STILL_COUNTING)?)
         }
         KeyCounts::Exact => {
             let counts = DatabaseNumber::all().map(|database| scan::count(context, database));
-            counts.collect::<Result<_, _>>().map(Some)
+            keyspace_lines(&counts.collect::<Result<Vec<_>, _>>()?)
         }
-        KeyCounts::Estimated => Ok(keyspace.counts(caller).map(Vec::from)),
-        KeyCounts::Omitted => Ok(None),
-    }
+        KeyCounts::Estimated => match keyspace.counts(caller) {
+            Some(counts) => keyspace_lines(&counts),
+            None => NOT_COUNTED_LINE.into(),
+        },
+        KeyCounts::Omitted => return Ok(None),
+    };
+    Ok(Some(lines))
 }
 
-fn keyspace_section(counts: Vec<KeyCount>) -> String {
-    let used = counts.into_iter().enumerate().filter(|(_, count)| count.keys > 0);
+fn keyspace_lines(counts: &[KeyCount]) -> String {
+    let used = counts.iter().enumerate().filter(|(_, count)| count.keys > 0);
     let lines = used.map(|(number, KeyCount { keys, expiring, with_field_ttls })| {
         format!("db{number}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={with_field_ttls}\n")
     });

@@ -161,7 +161,7 @@ fn slow_count_is_never_reported_before_it_is_complete() {
     let mut info = String::new();
     eventually("the keys are counted", || {
         info = wire.query("INFO");
-        info.contains("# Keyspace")
+        !info.ends_with("# Keyspace\r\n# The keys have not been counted yet\r\n")
     });
     assert!(info.contains("db0:keys=400000,"), "{info}");
 
