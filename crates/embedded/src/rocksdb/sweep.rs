@@ -54,6 +54,8 @@ impl Sweep {
         // If this flush failed, RocksDB would reject deletes until it has recovered.
         compactor.release_reserve_below(COMPACTION_MARGIN_BYTES);
         compactor.flush()?;
+        // RocksDB omits the last write from a flush if another flush was in progress.
+        compactor.flush()?;
 
         let files = FileSet::read(&compactor.db, family);
         let last = files.tables.iter().map(last_key).max().unwrap_or_default().to_vec();

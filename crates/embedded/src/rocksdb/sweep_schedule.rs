@@ -62,8 +62,8 @@ impl SweepSchedule {
         for files in FileSet::read_all(&compactor.db) {
             let started = Instant::now();
             match self.step(compactor, &files, urgency) {
-                Ok(StepResult::Worthwhile) => {}
-                Ok(StepResult::FreedLittle) => wasted += started.elapsed(),
+                Ok(TimeSpent::Worthwhile) => {}
+                Ok(TimeSpent::Wasted) => wasted += started.elapsed(),
                 Err(error) => errors.push(error),
             }
         }
@@ -83,7 +83,7 @@ impl SweepSchedule {
         compactor: &Compactor,
         files: &FileSet,
         urgency: Urgency,
-    ) -> Result<StepResult, CompactionError> {
+    ) -> Result<TimeSpent, CompactionError> {
         let is_running = self.running.iter().any(|sweep| sweep.family() == files.family);
         if !is_running && is_due(compactor, files, urgency) {
             self.running.push(Sweep::start(compactor, files.family)?);
@@ -91,24 +91,25 @@ impl SweepSchedule {
 
         let Some(sweep) = self.running.iter_mut().find(|sweep| sweep.family() == files.family)
         else {
-            return Ok(StepResult::FreedLittle);
+            return Ok(TimeSpent::Wasted);
         };
         let Some(step) = sweep.step(compactor)? else {
             self.running.retain(|sweep| sweep.family() != files.family);
-            return Ok(StepResult::FreedLittle);
+            return Ok(TimeSpent::Wasted);
         };
 
         // The compactions that a busy store's own writes cause would have freed these bytes soon.
         if urgency != Urgency::Busy && urgency.justifies(step.freed_bytes, step.copied_bytes) {
-            return Ok(StepResult::Worthwhile);
+            return Ok(TimeSpent::Worthwhile);
         }
-        Ok(StepResult::FreedLittle)
+        Ok(TimeSpent::Wasted)
     }
 }
 
-enum StepResult {
+enum TimeSpent {
     Worthwhile,
-    FreedLittle,
+    /// The step has freed little, or there was nothing to do.
+    Wasted,
 }
 
 fn rest_after(wasted: Duration, urgency: Urgency) -> Duration {
