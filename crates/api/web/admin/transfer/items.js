@@ -101,7 +101,7 @@ export class Tally {
 /** The seconds of a time to live, in any form that spreadsheets give them: `3600`, `3600.0`, `"3600"`. */
 function seconds(json) {
   const text = json.replaceAll('"', "").trim();
-  if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a positive integer; got ${json}`);
+  if (mistake(text) || !Number.isInteger(Number(text)) || Number(text) < 1) throw new Error(`"ttl" must be a positive integer, or be empty for no expiry; got ${json}`);
   return Number(text);
 }
 
@@ -227,6 +227,7 @@ export class Items {
     if (ttl <= TTL_SECONDS_MAX) return time ? { expiresAt: time.time } : { ttl };
     const expiresAt = time ? time.time : Date.now() + 1000 * ttl;
     if (expiresAt > EXPIRES_AT_MAX) this.warn("had an expiry time after 9999-01-01, and will expire on that day");
+    else if (!time) this.warn("had a ttl of more than ten years, which was read as a duration in seconds (if it is a Unix time, convert it to a date in expires_at)");
     return { expiresAt: Math.min(expiresAt, EXPIRES_AT_MAX) };
   }
 }

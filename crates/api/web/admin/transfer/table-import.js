@@ -135,7 +135,8 @@ function addRow(layout, cells, place, items) {
   const [ttl, end] = [row.cell("ttl").trim(), row.cell("expires_at").trim()];
   if (ttl) entry.set("ttl", quoted(ttl));
   if (end) {
-    const { time, hasZone } = readTime(end) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
+    // PostgreSQL writes "infinity" for a time that never comes.
+    const { time, hasZone } = readTime(end.replace(/^infinity$/iu, "9999-12-31T00:00Z")) ?? row.refuse("expires_at", `${quoted(end)} is not a timestamp such as 2026-11-22T21:00:00Z or 2026-11-22 21:00`);
     if (!hasZone) items.warn("had a time without a time zone, which is read as UTC", key);
     entry.set("expires_at", quoted(new Date(time).toISOString()));
   }
