@@ -121,8 +121,8 @@ fn compact_reports_a_compaction_that_ran_out_of_space() {
     let half = store(&server, &noise(1, 4 * MIB), 2_000);
     compact(&server);
     // These are too few for the server to compact by itself.
-    RespClient::connect(&server).query(&format!("DEL {}", half[..100].join(" ")));
-    // A backup flushes the deletes, so that only the compaction needs a new file.
+    RespClient::connect(&server).fill(half.into_iter().take(100));
+    // A backup flushes the writes, so that only the compaction needs a new file.
     assert!(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200"));
     eventually("the checkpoint is removed", || {
         crate::backup::create::checkpoint_count(&volume.path.join("data")) == 0

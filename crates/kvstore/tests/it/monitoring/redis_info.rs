@@ -172,21 +172,24 @@ fn slow_count_is_never_reported_before_it_is_complete() {
 
 /// Suspending the server makes a count take longer than the limit of 60 seconds.
 #[test]
+#[expect(clippy::disallowed_methods, reason = "the server must see that this much time has passed")]
 fn slow_count_continues_beyond_the_time_limit_of_a_command() {
     let (server, _dir) = start(&[]);
     let mut wire = RespClient::connect(&server);
     fill_for_a_slow_count(&mut wire);
 
     wire.query("INFO");
-    let mut counters = [(); 4].map(|()| {
+    // The server runs at most four listings at once.
+    let mut counters = [(); 3].map(|()| {
         let mut counter = RespClient::connect(&server);
         counter.send(&encode(&[split_command("DBSIZE")])).expect("sent");
         counter
     });
 
-    // A single read fails after 30 seconds, so the counts may finish a page between the pauses.
+    // A single read fails after 30 seconds, so the counts must finish a page between the pauses.
+    // `RANDOMKEY` takes as long as one page.
     for _ in 0..3 {
-        wire.query("SCAN 0 MATCH *none COUNT 10000");
+        wire.query("RANDOMKEY");
         server.signal(Signal::STOP);
         std::thread::sleep(Duration::from_millis(20_100));
         server.signal(Signal::CONT);
