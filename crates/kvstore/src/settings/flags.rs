@@ -215,7 +215,8 @@ pub(crate) struct ServerSettings {
     /// Memory budget for caches, write buffers and requests, in MiB
     ///
     /// The minimum is 64. You can also specify a unit, as in 512M or 2G. If the cgroup (container)
-    /// has a memory limit below 1 GiB, the default is half of that limit.
+    /// has a memory limit below 1 GiB, in `memory.max` or `memory.high`, the default is half of that
+    /// limit.
     ///
     /// Of 512 MiB, requests and responses may use 128 MiB, and RocksDB may use 192 MiB. A cache of
     /// recently used entries can always use 64 MiB, and borrows what the others do not need.
