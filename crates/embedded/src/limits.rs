@@ -132,7 +132,8 @@ pub(crate) const RELOCATION_BYTES_MIN: u64 = 64 << 20;
 pub(crate) const RELOCATION_BYTES_MAX: u64 = 1 << 30;
 /// The size of the largest usual row of an entry: an inline value, a long key and the metadata.
 pub(crate) const ENTRY_ROW_BYTES_MAX: u64 = 5 << 10;
-/// How much of the last level one step of a sweep covers at most.
+/// How much of the last level one step of a sweep asks for. RocksDB moves whole files, so the step
+/// may cover more.
 pub(crate) const SWEEP_STEP_BYTES_MAX: u64 = 128 << 20;
 /// A sweep that frees little rests for this many times as long as it works, unless space is low.
 pub(crate) const SWEEP_REST_FACTOR: u32 = 30;

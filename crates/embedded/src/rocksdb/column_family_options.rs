@@ -8,16 +8,13 @@ use rocksdb::{
 
 use super::{
     column_families::{ENTRIES, VALUES},
-    sst_file_options::SstFileOptions,
+    sst_file_options::{SstFileOptions, UPPER_FILE_BYTES_MAX},
 };
 
 /// Larger values are stored in separate blob files (BlobDB), which the SST files reference.
 pub(super) const BLOB_BYTES_MIN: u64 = 64 << 10;
 /// A level 0 file count that is never reached, which disables RocksDB's own write stalls.
 const LEVEL_0_FILES_UNLIMITED: i32 = 1 << 20;
-/// The file size in the upper levels. Their files are deleted often, and freeing a larger file can
-/// delay log syncs.
-const UPPER_FILE_BYTES_MAX: u64 = 16 << 20;
 /// RocksDB takes a negative compression level as LZ4's acceleration.
 const LZ4_FAST_LEVEL: i32 = -8;
 const LZ4_DEFAULT_LEVEL: i32 = -1;

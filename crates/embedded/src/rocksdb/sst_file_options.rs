@@ -15,6 +15,9 @@ use crate::{
 
 /// Each concurrent compaction needs working space, which must stay a small share of the disk.
 const FREE_BYTES_PER_COMPACTION: u64 = 32 << 30;
+/// The file size in the upper levels. Their files are deleted often, and freeing a larger file can
+/// delay log syncs.
+pub(super) const UPPER_FILE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct SstFileOptions {
@@ -37,7 +40,8 @@ pub(crate) struct SstFileOptions {
 pub(super) struct CompactionSizes {
     pub(super) file_bytes: u64,
     pub(super) base_level_bytes: u64,
-    /// RocksDB cuts files so that a compaction below level 0 rarely exceeds this size.
+    /// RocksDB cuts files so that a compaction below level 0 rarely exceeds this size. That also
+    /// limits a step of a sweep, because even a small file can overlap this much of the next level.
     pub(super) compaction_bytes: u64,
     /// The number of compactions that can run at once. This is `concurrent_compactions` of
     /// `SstFileOptions`, raised to at least 1.
@@ -67,7 +71,7 @@ impl SstFileOptions {
         CompactionSizes {
             file_bytes,
             base_level_bytes: (16 * file_bytes).min(256 << 20),
-            compaction_bytes: 25 * file_bytes,
+            compaction_bytes: 25 * file_bytes.min(UPPER_FILE_BYTES_MAX),
             concurrent: self.concurrent_compactions.max(1),
         }
     }
