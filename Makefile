@@ -201,8 +201,8 @@ bench-queues: shipped ## Compare job queues with Valkey and Kvrocks
 bench-million: shipped ## Compare a million keys, and collections of that size, with Valkey and Kvrocks
 	$(BENCH) --only million,http $(ARGS)
 
-bench-large: shipped ## Compare a bulk load, and data larger than memory, with Kvrocks
-	$(BENCH) --only large $(ARGS)
+bench-large: shipped ## Compare ten million keys, and data larger than memory, with Kvrocks
+	$(BENCH) --only long,large $(ARGS)
 
 bench-load bench-capped: bench-large
 

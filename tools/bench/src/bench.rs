@@ -29,7 +29,8 @@ pub(crate) struct BenchSettings {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     rounds: u8,
 
-    /// Multiply the data sizes of `million`, `http`, `traffic`, `large` and `archive` by this factor
+    /// Multiply the data sizes of `million`, `http`, `traffic`, `long`, `large` and `archive` by this
+    /// factor
     #[arg(long, value_name = "N", default_value_t = 1.0, value_parser = parse_factor)]
     scale: f64,
 

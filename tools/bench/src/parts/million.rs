@@ -1,6 +1,5 @@
 //! Compares kvstore's Redis port with Valkey and Kvrocks on a million keys, and on collections with
-//! a million members. Further rows show a store that is much smaller than kvstore's entry cache, and
-//! one that is much larger.
+//! a million members.
 
 use anyhow::Result;
 
@@ -22,37 +21,22 @@ pub(super) fn measure(bench: &Bench) -> Result<()> {
 }
 
 fn measure_strings(bench: &Bench, million: u64) -> Result<()> {
-    let any_key = |count: u64| format!("key:<any:{count}:12>");
-    let get = |count| LoadSpec::redis(format!("GET {}", any_key(count)));
-    let set = |count| LoadSpec::redis(format!("SET {} <text:{VALUE_BYTES}>", any_key(count)));
+    let any_key = format!("key:<any:{million}:12>");
+    let get = LoadSpec::redis(format!("GET {any_key}"))?;
+    let mget = LoadSpec::redis(format!("MGET{}", format!(" {any_key}").repeat(10)))?;
+    let set = LoadSpec::redis(format!("SET {any_key} <text:{VALUE_BYTES}>"))?;
 
     let comparison = Comparison::start(bench, &[])?;
     comparison.table();
 
-    let few = million.div_ceil(10);
-    let small_store = comparison.store_strings(few)?;
-    comparison.row("GET", &small_store, &get(few)?)?;
-
     let store = comparison.store_strings(million)?;
-    let mget = LoadSpec::redis(format!("MGET{}", format!(" {}", any_key(million)).repeat(10)))?;
-    comparison.row("GET", &store, &get(million)?)?;
-    comparison.row(
-        "GET, 64 in one pipeline",
-        &store,
-        &get(million)?.connections(1).pipeline(64),
-    )?;
+    comparison.row("GET", &store, &get)?;
+    comparison.row("GET, 64 in one pipeline", &store, &get.connections(1).pipeline(64))?;
     comparison.row("MGET of 10 keys", &store, &mget)?;
-    comparison.row("SET", &store, &set(million)?)?;
-    let memory = peak_memory(&comparison)?;
-
-    let many = million * 3;
-    let large_store = comparison.store_strings(many)?;
-    comparison.row("GET", &large_store, &get(many)?)?;
-    comparison.row("SET", &large_store, &set(many)?)?;
+    comparison.row("SET", &store, &set)?;
 
     report::table(&format!("Measure | Data | kvstore | {} | Kvrocks", comparison.valkey_name()));
-    bench.data_row("Peak memory (MiB)", &store, memory);
-    bench.data_row("Peak memory (MiB)", &large_store, peak_memory(&comparison)?);
+    bench.data_row("Peak memory (MiB)", &store, peak_memory(&comparison)?);
     Ok(())
 }
 

@@ -6,6 +6,7 @@ mod cluster;
 mod feed;
 mod http;
 mod large;
+mod long_run;
 mod million;
 mod neighbors;
 mod postgres;
@@ -32,6 +33,8 @@ pub(crate) enum BenchPart {
     Traffic,
     /// Job queues in each deployment
     Queues,
+    /// Ten million keys, from their load until compaction has ended, compared with Kvrocks
+    Long,
     /// Data larger than memory, which needs permission to create a cgroup
     Large,
     /// Three nodes, compared with etcd
@@ -55,6 +58,7 @@ impl BenchPart {
             Self::Neighbors => neighbors::measure(bench),
             Self::Traffic => traffic::measure(bench),
             Self::Queues => queues::measure(bench),
+            Self::Long => long_run::measure(bench),
             Self::Large => large::measure(bench),
             Self::Cluster => cluster::measure(bench),
             Self::Postgres => postgres::measure(bench),

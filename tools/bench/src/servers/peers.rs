@@ -52,8 +52,16 @@ pub(crate) fn kvrocks(
     };
 
     command.envs(environment.iter().copied());
-    command.args(["--rocksdb.write_options.sync", "yes"]);
-    start_like_redis(bench, "Kvrocks", command).map(Some)
+    start_kvrocks(bench, command).map(Some)
+}
+
+/// Starts Kvrocks with a block cache at which it uses about as much memory as kvstore.
+pub(crate) fn kvrocks_with_small_cache(bench: &Bench) -> Result<Option<BenchServer>> {
+    let Some(mut command) = report::optional("Kvrocks", command("kvrocks")) else {
+        return Ok(None);
+    };
+    command.args(["--rocksdb.block_cache_size", "256"]);
+    start_kvrocks(bench, command).map(Some)
 }
 
 /// Starts etcd with `keys` values of 100 bytes.
@@ -84,6 +92,11 @@ pub(crate) fn command(program: &str) -> Result<Command> {
 
 fn locate(program: &str) -> Result<PathBuf> {
     find_program(program).with_context(|| format!("{program} is not on the PATH"))
+}
+
+fn start_kvrocks(bench: &Bench, mut command: Command) -> Result<BenchServer> {
+    command.args(["--rocksdb.write_options.sync", "yes"]);
+    start_like_redis(bench, "Kvrocks", command)
 }
 
 fn start_like_redis(

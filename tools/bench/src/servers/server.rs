@@ -30,6 +30,8 @@ pub(crate) struct BenchServer {
     pub(crate) dialect: Dialect,
     pub(crate) nodes: Vec<BenchNode>,
     is_paused: Cell<bool>,
+    /// The total length of the turns of a paused server.
+    turn_time: Cell<Duration>,
 }
 
 pub(crate) struct BenchNode {
@@ -72,7 +74,7 @@ impl BenchServer {
                 Ok(probe(node).is_ok())
             })?;
         }
-        Ok(Self { name, dialect, nodes, is_paused: Cell::new(false) })
+        Ok(Self { name, dialect, nodes, is_paused: Cell::new(false), turn_time: Cell::default() })
     }
 
     /// Suspends the server except during its turns, so that its background work counts against
@@ -87,9 +89,16 @@ impl BenchServer {
             return work();
         }
         self.set_paused(false)?;
+        let started = Instant::now();
         let result = work();
+        self.turn_time.set(self.turn_time.get() + started.elapsed());
         self.set_paused(true)?;
         result
+    }
+
+    /// Returns for how long a paused server has been allowed to run.
+    pub(crate) fn turn_time(&self) -> Duration {
+        self.turn_time.get()
     }
 
     /// Returns the port of the first node.
