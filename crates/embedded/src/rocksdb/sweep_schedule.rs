@@ -1,6 +1,6 @@
 //! Starts sweeps automatically, and limits the time that they waste.
 //!
-//! Nobody knows how much garbage a column family has, because the log does not record the size of
+//! The amount of garbage in a column family is unknown, because the log does not record the size of
 //! what a write replaces, and RocksDB finds out only when it compacts. An average would miss a few
 //! large rows among many small ones. A sweep therefore starts as soon as it *could* free enough,
 //! which it would if every replaced row had the largest possible size. In return, a step that turns

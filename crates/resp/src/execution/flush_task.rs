@@ -111,7 +111,7 @@ impl PassRun<'_> {
     }
 
     /// Deletes the keys of one page. This outlasts a temporary failure, such as an election, unless
-    /// the flush has had no effect yet and a client is waiting to be told so.
+    /// the flush has had no effect yet and a client is waiting for the error.
     async fn delete_page(
         &self,
         session: &Session<'_>,

@@ -2,8 +2,8 @@
 //!
 //! A *pass* lists the keys once, and deletes them in batches (`execution/flush_task.rs`). A flush
 //! cannot join a running pass, which may have gone past keys that were written since. All flushes
-//! of one token and database that arrive meanwhile share the next pass instead. A client that keeps
-//! retrying therefore never has two passes running at once.
+//! of one token and database that arrive during a pass share the next one instead. A client that
+//! keeps retrying therefore never has two passes running at once.
 
 use std::{collections::hash_map::Entry, sync::Arc};
 

@@ -77,7 +77,7 @@ impl Service {
         job_health::record(JOB, &self.collect_garbage().await);
     }
 
-    /// Runs one round for somebody who is waiting, and therefore without long pauses.
+    /// Runs one round for a caller that is waiting, and therefore without long pauses.
     pub(super) async fn collect_garbage(&self) -> Result<(), ServiceError> {
         let rest_factor = 1;
         self.run_collector_round(rest_factor).await.map(drop)

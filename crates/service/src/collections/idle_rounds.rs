@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{Service, ServiceError, limits::COMMIT_DELAY_SECONDS_MAX};
 
-/// What a round has learned about the keys that it has checked.
+/// The facts about a round that decide whether the next one is needed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RoundSummary {
     /// Whether the round has reached the end of its list.
@@ -29,7 +29,7 @@ impl RoundSummary {
 #[derive(Default)]
 pub(crate) struct IdleRounds(Option<UnchangedStore>);
 
-/// What is known for as long as the store's revision stays the same.
+/// A period in which the store's revision has stayed the same.
 struct UnchangedStore {
     revision: Revision,
     seen_at: Instant,

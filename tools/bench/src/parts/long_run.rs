@@ -1,5 +1,5 @@
 //! Loads ten million keys into kvstore and Kvrocks, and follows both until their compactions have
-//! ended. A load rate alone would hide the work that a server leaves for later.
+//! ended. The load rate does not show the work that a server leaves for later.
 
 use anyhow::{Context, Result};
 

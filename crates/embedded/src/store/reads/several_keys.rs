@@ -70,7 +70,7 @@ impl<E: Engine> EngineReader<E> {
         .await
     }
 
-    /// Reads keys without their values over 4 KiB, and leaves the caches and their counters alone.
+    /// Reads keys without their values over 4 KiB, and bypasses the caches and their counters.
     pub async fn peek_many(
         &self,
         keys: &[Key],
@@ -92,7 +92,7 @@ impl<E: Engine> EngineReader<E> {
         }
 
         match self.engine.get_many_from_memory(keys, now, tier) {
-            // This includes all values that are in memory, so it can fail for ones that nobody needs.
+            // This includes all values that are in memory, so it can fail for ones that are not needed.
             Err(_) if value_count < keys.len() => Err(EngineError::WouldBlock),
             result => result,
         }

@@ -1,5 +1,5 @@
-//! Tests that space returns by itself if a few large rows among many small ones become garbage, and
-//! that this rewrites no more than it must.
+//! Tests that space returns automatically if a few large rows among many small ones become garbage,
+//! and that this rewrites no more than it must.
 
 use std::thread;
 

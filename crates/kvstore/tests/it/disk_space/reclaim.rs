@@ -120,7 +120,7 @@ fn compact_reports_a_compaction_that_ran_out_of_space() {
     let (server, volume) = SmallVolume::start(&[]);
     let half = store(&server, &noise(1, 4 * MIB), 2_000);
     compact(&server);
-    // These are too few for the server to compact by itself.
+    // These are too few for the server to compact automatically.
     RespClient::connect(&server).fill(half.into_iter().take(100));
     // A backup flushes the writes, so that only the compaction needs a new file.
     assert!(server.http_get("/kv-store/v1/backup/").starts_with("HTTP/1.1 200"));

@@ -1,4 +1,4 @@
-//! Tests that the garbage collectors leave an idle store alone, and still notice every change.
+//! Tests that the garbage collectors do not reread an idle store, and still notice every change.
 
 use kvstore_testkit::{PostgresOptions, PostgresServer};
 
