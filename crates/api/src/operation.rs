@@ -1,9 +1,9 @@
 //! The table of API operations. Each line gives an operation's name, handler, class, routes, and
 //! specific problem kinds.
 //!
-//! Routing (`urls.rs`), handler dispatch (`views.rs`), the OpenAPI document (`openapi.rs`) and the
-//! metrics are all generated from this table. The rest of an operation's documentation is on its
-//! handler.
+//! Routing (`urls.rs`), handler dispatch (`views/mod.rs`), the OpenAPI document (`openapi/mod.rs`)
+//! and the metrics are all generated from this table. The rest of an operation's documentation is
+//! on its handler.
 
 use http::Method;
 

@@ -19,9 +19,10 @@
 //!   timestamp after the record has been applied.
 //! - An *incarnation* is one run of the log writer (`RecordId::incarnation`). In a cluster, the
 //!   incarnation's ID combines the cluster's numeric ID and the Raft term.
-//! - A *history* is one timeline of revisions, formed by a chain of incarnations (`history.rs`). A
-//!   *branch* is a history that shares its first records with another history. Restoring to an
-//!   earlier point in time creates a branch and *abandons* the rest of the old history.
+//! - A *history* is one timeline of revisions, formed by a chain of incarnations
+//!   (`history/mod.rs`). A *branch* is a history that shares its first records with another
+//!   history. Restoring to an earlier point in time creates a branch and *abandons* the rest of the
+//!   old history.
 //! - A *snapshot* is a copy of the storage engine's files at one record. Its *manifest* lists those
 //!   files. A *claim* lists files that kvstore uploaded but that may not be in any manifest.
 //! - A *gap* is a range of records that were never archived, for example because the server purged

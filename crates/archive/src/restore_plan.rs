@@ -1,5 +1,5 @@
 //! Chooses the snapshot and the log objects from which a restore reaches its target record, without
-//! any I/O. `selection.rs` has chosen the target.
+//! any I/O. `selection/mod.rs` has chosen the target.
 
 use std::collections::HashSet;
 

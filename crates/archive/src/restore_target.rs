@@ -1,5 +1,5 @@
 //! Finds the record that a restore ends with. This downloads the log objects whose positions the
-//! selection (`selection.rs`) depends on, and explains a failed selection to the user.
+//! selection (`selection/mod.rs`) depends on, and explains a failed selection to the user.
 
 use kvstore_storage::Position;
 use kvstore_types::{Revision, Timestamp};

@@ -1,8 +1,8 @@
 //! Bootstraps a cluster from the data of one node, which is either a standalone node or the
 //! survivor of a cluster that has lost its quorum.
 //!
-//! This module provides the steps, and `open.rs` calls them. `kvstore cluster recover` proceeds in
-//! this order:
+//! This module provides the steps, and `open/mod.rs` calls them. `kvstore cluster recover` proceeds
+//! in this order:
 //!
 //! 1. `catch_up` applies the old Raft log to the storage engine.
 //! 2. `convert_to_single_node_cluster` stores a membership that lists only a new node ID, and moves

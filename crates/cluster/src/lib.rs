@@ -10,7 +10,7 @@
 //! has applied everything that was committed before the read began.
 //!
 //! This crate builds on the engine of `kvstore-embedded` through [`kvstore_embedded::replication`].
-//! `open.rs` starts a node.
+//! `open/mod.rs` starts a node.
 
 mod archive_role;
 mod bootstrap;

@@ -79,7 +79,7 @@ pub(crate) struct LocalMember<E: Replica> {
     pub(crate) leader: watch::Sender<KnownLeader>,
     /// The writer, which exists only while this node is the leader.
     pub(crate) writer: watch::Sender<Option<Arc<EngineWriter<E>>>>,
-    /// The queue of forwarded requests for each message kind (`service_requests.rs`).
+    /// The queue of forwarded requests for each message kind (`service_requests/mod.rs`).
     pub(crate) forward_queues: Mutex<HashMap<u8, mpsc::Sender<ForwardedRequest>>>,
     /// Delays a batch while transactions on this node use its keys.
     pub(crate) write_gate: OnceLock<Arc<dyn WriteGate>>,

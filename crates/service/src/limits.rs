@@ -12,7 +12,7 @@
 //!   means that work runs on an async worker instead of a blocking thread.
 //! - A *reminder* is a hidden entry that schedules the removal of a hash's expired fields.
 //! - Below the free-space *floor*, the store rejects new data. The service still admits some small
-//!   writes, so that queue workers can drain their queues (`admission/low_space.rs`).
+//!   writes, so that queue workers can drain their queues (`admission/low_space/mod.rs`).
 
 /// The default maximum number of clients that wait for changes at the same time.
 pub(crate) const WATCHERS_MAX_DEFAULT: usize = 1_000;
@@ -49,9 +49,9 @@ pub(crate) const LENT_LOCKS_MS_MAX: u64 = 2_000;
 /// The maximum number of declared keys in a bundle of transactions that commit together. A single
 /// transaction may exceed it.
 pub(crate) const BUNDLE_KEYS_MAX: usize = 2_000;
-/// The maximum total cost of a bundle that combines unrelated transactions. The cost of a transaction
-/// is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is greater.
-/// Such a bundle is small enough to run on an async worker if its values are small.
+/// The maximum total cost of a bundle that combines unrelated transactions. The cost of a
+/// transaction is its estimated work (`TransactionSpec::steps`) or its number of keys, whichever is
+/// greater. Such a bundle is small enough to run on an async worker if its values are small.
 pub(crate) const COMBINED_STEPS_MAX: usize = 128;
 /// The maximum number of concurrent reads for a request without a snapshot. With this limit, the
 /// 100 connections of one client cannot fill a store's read queue, and `join_all` does not
@@ -218,7 +218,8 @@ pub(crate) const USAGE_HEADS_PER_READ: usize = 200;
 pub(crate) const USAGE_GROUPS_MAX: u64 = 250;
 /// The size of the sample from which the size of a larger hash is estimated.
 pub(crate) const USAGE_SAMPLE_BYTES: u64 = 64 << 10;
-/// A shorter queue is not ranked as active, so that rate limiters and the like cannot hide a backlog.
+/// A shorter queue is not ranked as active, so that rate limiters and the like cannot hide a
+/// backlog.
 pub(crate) const USAGE_ACTIVE_LENGTH_MIN: u64 = 100;
 /// A batch that deletes this many keys gets an audit line.
 pub(crate) const AUDITED_DELETES_MIN: usize = 100;

@@ -1,7 +1,7 @@
 //! Summarizes the result of the last scan, so that a few cheap requests can verify that the archive
 //! still matches it.
 //!
-//! A *scan* lists the whole archive and produces `ExpectedObjects`. Between scans, `verify.rs`
+//! A *scan* lists the whole archive and produces `ExpectedObjects`. Between scans, `verify/mod.rs`
 //! checks that the paths in `required` and `diverged` still exist. It also lists the store names
 //! and the ends of at most two logs, to find lost log objects and uploads by another server. A
 //! *store* is one kvstore database, and a *history* is one timeline of its revisions.

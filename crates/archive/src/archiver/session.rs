@@ -2,8 +2,8 @@
 //!
 //! A *session* is one period of archiving. It lasts until the server shuts down or the node becomes
 //! a follower. It starts with a scan of the archive (`resume.rs`). Three tasks then run
-//! concurrently: one uploads the log (`log_upload.rs`), one takes snapshots and runs retention
-//! (`schedule.rs`), and one verifies that the archive is still intact (`verify.rs`).
+//! concurrently: one uploads the log (`log_upload/mod.rs`), one takes snapshots and runs retention
+//! (`schedule/mod.rs`), and one verifies that the archive is still intact (`verify/mod.rs`).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! Groups archive objects by incarnation and finds the parent of each incarnation, so that
-//! `history.rs` can build histories from them.
+//! `history/mod.rs` can build histories from them.
 //!
 //! An incarnation is one run of the log writer. Its *parent* is the record of an earlier
 //! incarnation that it continues from. For example, if A writes the records 1 to 100 and B starts

@@ -1,5 +1,5 @@
 //! Collects the clock readings from the last round of polls, and corrects the cluster clock
-//! (`clock.rs`) with them. A *contact* is one member's response to a poll.
+//! (`clock/mod.rs`) with them. A *contact* is one member's response to a poll.
 
 use std::time::Instant;
 

@@ -2,10 +2,10 @@
 //! that supports it.
 //!
 //! The leader commits a metadata record, which older versions store without interpreting it. A node
-//! that applies the record raises the format of its data directory (`state_machine.rs`) and rejects
-//! connections with older nodes from then on (`peer_connection.rs`). Rejecting connections is
-//! necessary because an older binary can still start on an empty directory, or on one that has not
-//! received the record.
+//! that applies the record raises the format of its data directory (`state_machine/mod.rs`) and
+//! rejects connections with older nodes from then on (`peer_connection/mod.rs`). Rejecting
+//! connections is necessary because an older binary can still start on an empty directory, or on
+//! one that has not received the record.
 //!
 //! The `reserve` permission of API tokens needs no such record, because an older node that rejoins
 //! the cluster simply ignores that permission.

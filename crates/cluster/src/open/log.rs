@@ -1,5 +1,5 @@
-//! Opens the Raft log of a cluster node. The storage engine calls this through `open.rs` while it
-//! is being opened.
+//! Opens the Raft log of a cluster node. The storage engine calls this through `open/mod.rs` while
+//! it is being opened.
 
 use std::{path::Path, sync::Arc};
 

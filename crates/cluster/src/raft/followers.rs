@@ -1,6 +1,6 @@
 //! Tracks the first log entry that each follower still needs from the leader.
 //!
-//! This module only records progress. `log_retention.rs` decides how much log is retained for
+//! This module only records progress. `log_retention/mod.rs` decides how much log is retained for
 //! followers.
 //!
 //! 1. Replication reports progress through `record_accepted` and the snapshot transfer methods.

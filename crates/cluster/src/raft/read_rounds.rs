@@ -1,5 +1,5 @@
 //! Batches waiting reads into rounds that share one read index request to the leader (see
-//! `read_barrier.rs`). A read needs a round that started after the read arrived. Rounds also run
+//! `read_barrier/mod.rs`). A read needs a round that started after the read arrived. Rounds also run
 //! when there are no reads, so their success shows whether the node is ready.
 
 use std::{

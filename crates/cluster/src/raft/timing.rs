@@ -81,11 +81,11 @@ impl RaftTiming {
             election_timeout_min: millis(self.election).saturating_sub(1),
             election_timeout_max: millis(self.election),
             quorum_loss_probe_interval: Some(millis(self.election * 2)),
-            // `log_retention.rs` decides when to build a snapshot and purge the log.
+            // `log_retention/mod.rs` decides when to build a snapshot and purge the log.
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             // A follower whose log was rolled back must not crash the leader. Instead, the follower
-            // detects the rollback and excludes itself from the cluster (see `divergence.rs`).
+            // detects the rollback and excludes itself from the cluster (see `divergence/mod.rs`).
             allow_log_reversion: Some(true),
             // A restarted leader must not campaign on its own, because it may have been excluded.
             enable_leader_restore: Some(false),

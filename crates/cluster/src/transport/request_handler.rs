@@ -155,7 +155,7 @@ impl<E: Replica> LocalMember<E> {
             messages::decode_vote(body, own_vote).map_err(malformed_request)?;
 
         // Skip the rollback check for a pre-vote while this node is serving. After a fork (see
-        // `divergence.rs`), a node with the old history may return and send a log end that this
+        // `divergence/mod.rs`), a node with the old history may return and send a log end that this
         // node never reached. The check would then raise the divergence alarm here and stop a
         // working node. Instead, the returning node raises the alarm on itself.
         if kind == VOTE || !self.is_ready() {

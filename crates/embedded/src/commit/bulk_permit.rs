@@ -1,4 +1,4 @@
-//! The permit that a bulk write holds from `bulk_gate.rs` until its commit has ended.
+//! The permit that a bulk write holds from `bulk_gate/mod.rs` until its commit has ended.
 //!
 //! Writes of one size class share a *lane*. Writes that wait in it time out only if the lane makes
 //! no progress, so the holder of a permit reports its progress. The holder also waits while the

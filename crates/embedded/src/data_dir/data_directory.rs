@@ -12,7 +12,7 @@
 //! damaged/      tails cut from a corrupt log, and the Raft log from before `cluster recover`
 //! raft/         the Raft log of a cluster node
 //! LOG_ENDS      the last known log position of each member, used to detect a diverged node
-//!               (`crates/cluster/src/membership/divergence.rs`)
+//!               (`crates/cluster/src/membership/divergence/mod.rs`)
 //! EXCLUDED      records why this node is excluded from its cluster after a divergence
 //! RESERVE       disk space reserved for startup; RESERVED_INODES/ reserves inodes
 //! checkpoints/  checkpoints that are being read; leftovers are deleted at startup

@@ -60,7 +60,7 @@ impl DirectoryOwner {
     /// Returns the owner that a format number identifies, or `None` for an unknown format.
     pub(super) const fn of_format(format: u32) -> Option<Self> {
         match format {
-            // Startup converts the oldest format and updates the number (`rocksdb/format_1.rs`).
+            // Startup converts the oldest format and updates the number (`rocksdb/format_1/mod.rs`).
             DATA_FORMAT_WITH_ROCKSDB_LOG
             | DATA_FORMAT_WITHOUT_COLLECTIONS
             | DATA_FORMAT_WITHOUT_FIELD_TTLS

@@ -3,7 +3,7 @@
 //!
 //! The *store clock* timestamps writes and decides expiry. After a large forward jump, the system
 //! clock is on *probation* for an hour, during which the store clock may still move back
-//! (`clock_discipline.rs`).
+//! (`clock_discipline/mod.rs`).
 
 use kvstore_types::{DecodeError, Timestamp};
 

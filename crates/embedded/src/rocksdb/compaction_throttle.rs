@@ -2,7 +2,7 @@
 //! they reach the committer, which is the thread that applies all writes. If that is not enough,
 //! the committer itself sleeps. Only that second stage applies to a cluster follower.
 //!
-//! RocksDB's own throttling is disabled in `options.rs`, because it has no time limit and also
+//! RocksDB's own throttling is disabled in `options/mod.rs`, because it has no time limit and also
 //! delays flushes.
 //!
 //! Compaction that falls behind sets an *allowed rate*: 64 MiB/s for 33 to 36 files in level 0,

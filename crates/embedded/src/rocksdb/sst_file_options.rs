@@ -1,5 +1,5 @@
 //! Derives the size of SST files and the parallelism of compactions from the machine's cores,
-//! memory and disk space. `options.rs` passes the result to RocksDB.
+//! memory and disk space. `options/mod.rs` passes the result to RocksDB.
 
 use std::path::Path;
 

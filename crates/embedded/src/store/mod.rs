@@ -1,4 +1,4 @@
-//! The standalone [`Store`], which combines the read path (`reads.rs`) and the write path
+//! The standalone [`Store`], which combines the read path (`reads/mod.rs`) and the write path
 //! (`writer.rs`) over any [`Engine`].
 
 mod cache_counters;

@@ -1,8 +1,8 @@
 //! Write-back moves *dirty* data, which is logged and held in memory, into the storage engine. It
 //! normally runs on its own thread (`thread.rs`), and on other threads that cannot wait for it.
 //!
-//! If write-back falls behind, bulk writes wait first (`commit/bulk_gate.rs`). The committer waits
-//! only if the dirty data still reaches its hard limit.
+//! If write-back falls behind, bulk writes wait first (`commit/bulk_gate/mod.rs`). The committer
+//! waits only if the dirty data still reaches its hard limit.
 //!
 //! Dirty data is written in *write sets*. One set can be *in flight* while the next one collects
 //! new records. The limit `dirty_bytes_max` has three effects:

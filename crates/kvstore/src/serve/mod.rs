@@ -1,5 +1,5 @@
-//! Configures and runs the server for `kvstore serve`. `app.rs` is the entry point and connects the
-//! other modules.
+//! Configures and runs the server for `kvstore serve`. `app/mod.rs` is the entry point and connects
+//! the other modules.
 //!
 //! Other commands reuse some of these modules, for example to open the archive or to handle
 //! signals.

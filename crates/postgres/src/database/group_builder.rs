@@ -1,5 +1,5 @@
-//! Forms one commit group from the queue of `write_scheduler.rs`. A group contains writes of one size
-//! class.
+//! Forms one commit group from the queue of `write_scheduler/mod.rs`. A group contains writes of
+//! one size class.
 //!
 //! A write cannot join if it needs a key of a group in flight. It is then *skipped*, and later
 //! writes that need one of its keys must wait behind it, so that no write can starve.

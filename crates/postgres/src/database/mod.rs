@@ -17,13 +17,13 @@
 //! # Writes
 //!
 //! Each write is a *batch* of items that are applied atomically. Concurrent batches are combined
-//! into a *group* and committed together (`write_scheduler.rs`, `write_group.rs`). A group
+//! into a *group* and committed together (`write_scheduler/mod.rs`, `write_group.rs`). A group
 //! uses optimistic concurrency control:
 //!
 //! 1. The group reads its rows without locking them. The result is the group's snapshot
 //!    (`group_snapshot.rs`).
 //! 2. `kvstore_types::evaluate` evaluates the batches in order, and each sees the changes of the
-//!    previous ones. The final state of each row is collected in a plan (`plan.rs`).
+//!    previous ones. The final state of each row is collected in a plan (`plan/mod.rs`).
 //! 3. One sorted upsert writes the rows whose revisions have not changed since they were read
 //!    (`commit.rs`).
 //!

@@ -1,4 +1,4 @@
-//! Defines `PlannedKey`, the state of one key while `plan.rs` evaluates the batches of a commit
+//! Defines `PlannedKey`, the state of one key while `plan/mod.rs` evaluates the batches of a commit
 //! group, and the row that the commit writes for that key.
 //!
 //! A *tombstone* is a row without a value. It gives a missing key a revision, so that the commit can

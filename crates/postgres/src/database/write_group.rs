@@ -12,8 +12,8 @@
 //!    `DATABASE_SINGLE_BATCH_ATTEMPTS_MAX` attempts on its own.
 //!
 //! A successful attempt can *defer* a batch that changes nothing and depends both on keys that
-//! earlier batches changed and on other keys (`plan.rs`). Deferred batches form the next round. The
-//! first batch has no earlier batches, so the rounds end.
+//! earlier batches changed and on other keys (`plan/mod.rs`). Deferred batches form the next round.
+//! The first batch has no earlier batches, so the rounds end.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! The task behind `WriteQueue`. It receives the queued batches, lets `write_scheduler.rs` form them
-//! into groups, and runs one task for each group.
+//! The task behind `WriteQueue`. It receives the queued batches, lets `write_scheduler/mod.rs` form
+//! them into groups, and runs one task for each group.
 //!
 //! A caller that expects to write again right after its commit gets a *hold* on its group. Batches
 //! of such callers wait for all holds, so that they share a commit (`commit_holds.rs`).

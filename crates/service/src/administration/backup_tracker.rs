@@ -1,5 +1,5 @@
 //! Tracks the results of scheduled backups for the health endpoint and the metrics.
-//! `scheduled_backups.rs` records them.
+//! `scheduled_backups/mod.rs` records them.
 
 use std::{
     fmt,

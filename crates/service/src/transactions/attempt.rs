@@ -1,5 +1,5 @@
 //! One attempt of a bundle: it reads the declared keys (`declared_reads.rs`), runs the jobs
-//! (`run_jobs.rs`) and commits one batch (`commit.rs`).
+//! (`run_jobs.rs`) and commits one batch (`commit/mod.rs`).
 //!
 //! A *job* is one transaction, and a *bundle* is a list of jobs that share one read and one commit.
 //! The jobs run on a *view*, which holds their reads and pending writes. An attempt only reports

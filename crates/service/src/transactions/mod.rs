@@ -15,16 +15,16 @@
 //!    the lock queue together and share keys form a *queued* bundle, and a bundle of one job is
 //!    *single*. Short bundles that are ready at the same time are merged into one *combined* bundle
 //!    (`bundling.rs`).
-//! 3. **Read.** The bundle reads the declared keys into a view. This may wait for the disk, so a cache
-//!    miss on a declared key repeats nothing.
-//! 4. **Run.** The closures run in order, and one that fails or is interrupted is rolled back. A job's
-//!    `JobMode` says where. A `Quick` job runs on an async worker unless its values are large, and a
-//!    `Trial` job tries that under a time limit. A `Thread` job needs a blocking thread, and an `Alone`
-//!    job also needs a single bundle.
+//! 3. **Read.** The bundle reads the declared keys into a view. This may wait for the disk, so a
+//!    cache miss on a declared key repeats nothing.
+//! 4. **Run.** The closures run in order, and one that fails or is interrupted is rolled back. A
+//!    job's `JobMode` says where. A `Quick` job runs on an async worker unless its values are
+//!    large, and a `Trial` job tries that under a time limit. A `Thread` job needs a blocking
+//!    thread, and an `Alone` job also needs a single bundle.
 //! 5. **Commit.** All writes form one batch, on the condition that the keys that were read are
-//!    unchanged. Writes outside transactions, including the batches that followers forward, first wait
-//!    for the locks at the write gate (`state.rs`). A conflict therefore needs a write that has passed
-//!    that gate already, or one that another node commits itself.
+//!    unchanged. Writes outside transactions, including the batches that followers forward, first
+//!    wait for the locks at the write gate (`state.rs`). A conflict therefore needs a write that
+//!    has passed that gate already, or one that another node commits itself.
 //!
 //! Steps 3 to 5 are one *attempt*. It gives each job one outcome, from which `next_step.rs` chooses
 //! the next step. A job that runs again starts from the beginning of its closure.
@@ -42,32 +42,33 @@
 //! | `Failed` | The job's own read failed on a thread. | Fail. |
 //! | `BundleFailed` | The bundle's read or commit failed. | Separate after a full disk, a lack of memory or corruption, unless the bundle is single. Otherwise fail, but separate the combined jobs that wrote nothing. |
 //!
-//! A *requeued* job returns to its old place in the lock queue. The rest of its bundle commits first,
-//! which is safe because a connection has only one job at a time.
-//! *Separated* jobs keep their locks and their order. A combined bundle becomes its original bundles
-//! (`Split`), and the jobs of a queued bundle run one after another (`RunInTurn`). A full disk accepts a
-//! batch that only deletes, pops or trims (`low_space.rs`), so in the end only the jobs that add data
+//! A *requeued* job returns to its old place in the lock queue. The rest of its bundle commits
+//! first, which is safe because a connection has only one job at a time. *Separated* jobs keep
+//! their locks and their order. A combined bundle becomes its original bundles (`Split`), and the
+//! jobs of a queued bundle run one after another (`RunInTurn`). A full disk accepts a batch that
+//! only deletes, pops or trims (`low_space/mod.rs`), so in the end only the jobs that add data
 //! fail.
 //!
-//! If a job gives up or fails, `resp` chooses a fallback (`execution/fallback.rs`). A pipeline allows
-//! one retry after a conflict, and is then halved. After a full disk or a limit, its writes run one
-//! by one. An `INCR` or `EXPIRE` outside a pipeline also allows one retry. It then becomes a patch,
-//! which the store computes while it commits. Other commands retry until they are overdue. A pipeline
-//! that has run for 250 ms commits its finished commands, and the rest become new jobs.
+//! If a job gives up or fails, `resp` chooses a fallback (`execution/fallback.rs`). A pipeline
+//! allows one retry after a conflict, and is then halved. After a full disk or a limit, its writes
+//! run one by one. An `INCR` or `EXPIRE` outside a pipeline also allows one retry. It then becomes
+//! a patch, which the store computes while it commits. Other commands retry until they are overdue.
+//! A pipeline that has run for 250 ms commits its finished commands, and the rest become new jobs.
 //!
 //! A script or `MULTI` block is never split, and a write that may have been applied is never
-//! repeated. In a cluster, one table decides on which node a job runs (`execution/placement.rs`). A job
-//! that must stay on a follower borrows the leader's locks after a conflict (`leader_locks.rs`).
+//! repeated. In a cluster, one table decides on which node a job runs (`execution/placement.rs`). A
+//! job that must stay on a follower borrows the leader's locks after a conflict
+//! (`leader_locks/mod.rs`).
 //!
 //! # Busy keys
 //!
 //! A key stays locked until its batch is durable, so its next bundle would miss the store's next
-//! commit. A bundle that has waited for its locks therefore passes a `Handover` to the bundles that it
-//! releases:
+//! commit. A bundle that has waited for its locks therefore passes a `Handover` to the bundles that
+//! it releases:
 //!
-//! - The store postpones its next commit until those bundles have submitted their batches, unless they
-//!   may be slow ([`kvstore_types::CommitHold`]). In a cluster they skip the read barrier, because their
-//!   commit validates their reads.
+//! - The store postpones its next commit until those bundles have submitted their batches, unless
+//!   they may be slow ([`kvstore_types::CommitHold`]). In a cluster they skip the read barrier,
+//!   because their commit validates their reads.
 //! - If the store is remote, they reuse the pages of collections (`collections/committed_pages.rs`).
 //!
 //! After a slow commit, the bundle may also wait for its clients' next commands

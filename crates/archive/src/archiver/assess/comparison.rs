@@ -72,8 +72,8 @@ impl HistoryComparison {
         !self.missing.is_empty()
     }
 
-    /// Updates the status from the scan. Returns the objects that later verifications (`verify.rs`)
-    /// should find in the archive.
+    /// Updates the status from the scan. Returns the objects that later verifications
+    /// (`verify/mod.rs`) should find in the archive.
     pub(crate) fn update_status(
         self,
         context: &ArchiverContext,

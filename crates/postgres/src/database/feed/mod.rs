@@ -4,7 +4,7 @@
 //!
 //! Triggers on `kv` append every change to the table `kv_changes`, together with the ID of its
 //! transaction. A commit group writes only the final state of each key, so the triggers miss its
-//! intermediate changes. The group inserts those changes into the log directly (`plan.rs`).
+//! intermediate changes. The group inserts those changes into the log directly (`plan/mod.rs`).
 //!
 //! A sequence cannot serve as the cursor, because transactions commit in a different order than
 //! they draw their numbers. Instead, the SQL function `kv_advance()` numbers transactions after

@@ -1,4 +1,4 @@
-//! Converts the elements of collections to and from JSON. `element.rs` shows each kind's form.
+//! Converts the elements of collections to and from JSON. `element/mod.rs` shows each kind's form.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! Decodes a *head*, which is the JSON value under a collection's key. `head.rs` shows the format.
+//! Decodes a *head*, which is the JSON value under a collection's key. `head/mod.rs` shows the
+//! format.
 //!
 //! Heads are decoded for every command, so the server's own layout is matched byte by byte. Each
 //! `take_` function removes its text from the front of `rest`, and returns `None` if that text is

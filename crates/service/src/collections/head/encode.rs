@@ -1,4 +1,5 @@
-//! Encodes a *head*, which is the JSON value under a collection's key. `head.rs` shows the format.
+//! Encodes a *head*, which is the JSON value under a collection's key. `head/mod.rs` shows the
+//! format.
 
 use std::io::Write as _;
 

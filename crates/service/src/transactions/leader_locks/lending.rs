@@ -1,4 +1,4 @@
-//! Lends the leader's key locks to followers. `leader_locks.rs` describes the follower's side.
+//! Lends the leader's key locks to followers. `leader_locks/mod.rs` describes the follower's side.
 //!
 //! A response of `None` declines a request, and an empty response grants the locks.
 

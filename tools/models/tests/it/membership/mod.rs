@@ -1,8 +1,8 @@
 //! A model of how nodes discover each other, bootstrap a cluster and change its membership. The
 //! checker explores all interleavings within fixed bounds: three or four node addresses, and disks
 //! that can be lost at any point. The model mirrors `membership/formation.rs`,
-//! `membership/changes.rs` and `bootstrap.rs` in `crates/cluster/src`, so update it whenever they
-//! change.
+//! `membership/changes/mod.rs` and `bootstrap.rs` in `crates/cluster/src`, so update it whenever
+//! they change.
 //!
 //! Raft itself is assumed to be correct, so an election, a write and a membership change are each a
 //! single step taken by a majority. Raft's assumption of durable storage is not taken for granted,

@@ -210,7 +210,7 @@ impl CommitLog for QuorumLog {
     /// Returns whether the storage engine should flush. `persisted` is the number of entries that
     /// the engine has flushed, and `shortfall_bytes` is the disk space that must be freed.
     fn purge(&self, persisted: u64, retention: &ChangeRetention, shortfall_bytes: u64) -> bool {
-        // Nothing is deleted here, because `log_retention.rs` deletes the log files. Retention
+        // Nothing is deleted here, because `log_retention/mod.rs` deletes the log files. Retention
         // keeps the newest bytes, so a file is unwanted if the later files have that many.
         let last_unwanted_file = self
             .raft_log

@@ -70,7 +70,7 @@ with_operations!(define);
 /// server uses.
 struct AddIntroduction;
 
-const INTRODUCTION: &str = include_str!("openapi/introduction.md");
+const INTRODUCTION: &str = include_str!("introduction.md");
 
 impl Modify for AddIntroduction {
     fn modify(&self, model: &mut Model) {

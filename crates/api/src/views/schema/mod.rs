@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The document that `make reference` generates from the handlers.
-const JSON: &[u8] = include_bytes!("../../openapi.json");
+const JSON: &[u8] = include_bytes!("../../../openapi.json");
 /// The media types with which a client can request YAML.
 const YAML_MEDIA_TYPES: [&str; 4] =
     ["application/yaml", "application/x-yaml", "text/yaml", "application/vnd.oai.openapi"];

@@ -7,7 +7,7 @@
 //! pending write.
 //!
 //! Three times are involved. The *system clock* is the wall time, which can jump. The *underlying
-//! clock* is monotonic, and the *discipline* (`clock_discipline.rs`) steers it toward the system
+//! clock* is monotonic, and the *discipline* (`clock_discipline/mod.rs`) steers it toward the system
 //! clock. The *store clock* is the latest time seen so far, either on the underlying clock or as
 //! the timestamp of a write.
 //!
@@ -33,7 +33,7 @@ use crate::{
 pub struct StoreClock {
     clock: Arc<dyn Clock>,
     time: FreezableTime,
-    /// Set while the system clock is on probation (see `clock_discipline.rs`).
+    /// Set while the system clock is on probation (see `clock_discipline/mod.rs`).
     skipped: RwLock<Option<SkippedTime>>,
 }
 

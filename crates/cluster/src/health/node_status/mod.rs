@@ -1,5 +1,5 @@
 //! Defines `NodeStatus`, a node's reply to a poll, which reports its identity, progress and health.
-//! New fields must be appended to the end of the encoding (see `messages.rs`).
+//! New fields must be appended to the end of the encoding (see `messages/mod.rs`).
 //!
 //! The *message version* is the version of the protocol between nodes. Nodes of different versions
 //! poll each other during a rolling upgrade, so some fields and values exist only for older nodes.

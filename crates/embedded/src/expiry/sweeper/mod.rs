@@ -7,8 +7,9 @@
 //! that is more. This lets the sweeper keep up with any write rate. Between passes it sleeps for as
 //! long as the last one took, so that client writes get at least half of the committer's time.
 //!
-//! After a large forward jump, the system clock is on *probation* (`clock_discipline.rs`). Entries
-//! that expired only because of the jump are kept during that time, in case the clock is set back.
+//! After a large forward jump, the system clock is on *probation* (`clock_discipline/mod.rs`).
+//! Entries that expired only because of the jump are kept during that time, in case the clock is
+//! set back.
 
 use std::{
     sync::{Arc, Weak},

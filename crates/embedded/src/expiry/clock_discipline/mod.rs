@@ -9,7 +9,7 @@
 //! - If the system clock is set back during probation, the jump was wrong. This is the only case in
 //!   which the store clock moves backward.
 //!
-//! This module only decides. `store_clock.rs` makes each [`ClockStep`] durable and applies it.
+//! This module only decides. `store_clock/mod.rs` makes each [`ClockStep`] durable and applies it.
 
 mod jump;
 mod log_messages;
@@ -67,8 +67,8 @@ impl ClockDiscipline {
         (Self { last_checked: clock.now(), clock, probation, latest, jump: None }, time)
     }
 
-    /// Compares the two clocks and makes small corrections. It keeps returning a step until that step
-    /// has been taken.
+    /// Compares the two clocks and makes small corrections. It keeps returning a step until that
+    /// step has been taken.
     pub(crate) fn check(&mut self) -> Option<ClockStep> {
         let now = self.clock.now();
         let elapsed = micros_between(self.last_checked, now).max(0);

@@ -1,4 +1,4 @@
-//! Purges the files of the Raft log that the retention policy (`policy.rs`) no longer needs. The
+//! Purges the files of the Raft log that the retention policy (`policy/mod.rs`) no longer needs. The
 //! node's maintenance loop calls this once a second.
 //!
 //! Every `end` in this module is exclusive. Log indexes start at 0, so an end is also a number of

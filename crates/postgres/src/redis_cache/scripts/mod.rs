@@ -17,11 +17,11 @@ use redis::{Cmd, Script};
 pub(super) const INSTANCE_KEY: &str = "kvi";
 
 pub(super) static ATTACH: LazyLock<Script> =
-    LazyLock::new(|| Script::new(include_str!("scripts/attach.lua")));
-static MARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/mark.lua")));
-static UNMARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/unmark.lua")));
-static TOKEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/token.lua")));
-static FILL: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("scripts/fill.lua")));
+    LazyLock::new(|| Script::new(include_str!("attach.lua")));
+static MARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("mark.lua")));
+static UNMARK: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("unmark.lua")));
+static TOKEN: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("token.lua")));
+static FILL: LazyLock<Script> = LazyLock::new(|| Script::new(include_str!("fill.lua")));
 
 /// Returns all scripts except the one that runs only once per connection.
 pub(super) fn preloaded() -> [&'static Script; 4] {

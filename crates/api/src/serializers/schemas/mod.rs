@@ -1,8 +1,8 @@
 //! The schemas in the OpenAPI document.
 //!
 //! These types exist only for documentation. Requests are parsed in `put_body.rs`, `patch_body.rs`
-//! and `batch_items.rs`, and responses are written in `entry.rs`. `openapi/entry_fields.rs` adds
-//! the metadata fields to each schema that contains an entry.
+//! and `batch_items/mod.rs`, and responses are written in `entry/mod.rs`. `openapi/entry_fields.rs`
+//! adds the metadata fields to each schema that contains an entry.
 #![cfg(test)]
 #![expect(
     dead_code,
