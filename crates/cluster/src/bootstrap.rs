@@ -14,7 +14,7 @@
 
 use std::{collections::BTreeMap, fs, io, path::Path};
 
-use kvstore_embedded::replication::{RESTORED_REVISIONS_SKIPPED, Replica, mutant};
+use kvstore_embedded::replication::{RESTORED_REVISIONS_SKIPPED, Replica, deliberate_bug};
 use kvstore_storage::{OpenError, RecordId};
 use openraft::BasicNode;
 
@@ -138,8 +138,8 @@ pub(crate) fn convert_to_single_node_cluster(
     record.meta.extend(meta);
 
     // Skip a large range of revisions, because the lost nodes may have issued later revisions that
-    // clients still hold. A mutant is a deliberate bug that a test enables.
-    if !mutant::is_enabled("recovers-without-a-skip") {
+    // clients still hold.
+    if !deliberate_bug::is_enabled("recovers-without-a-skip") {
         record.position.revision.0 =
             record.position.revision.0.saturating_add(RESTORED_REVISIONS_SKIPPED);
     }

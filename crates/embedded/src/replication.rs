@@ -52,4 +52,4 @@ pub mod reserve {
     pub use crate::disk::reserve::{RUNNING_BYTES, STARTUP_BYTES};
 }
 
-pub use kvstore_storage::mutant;
+pub use kvstore_storage::deliberate_bug;

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::RejectionReason;
 
 use super::node_status::LeaderEligibility;
@@ -21,9 +21,9 @@ impl<E: Replica> LocalMember<E> {
             return LeaderEligibility::CannotWrite;
         }
 
-        // A mutant is a deliberate bug that tests enable. These two ignore the disk's condition.
-        if mutant::is_enabled("leads-without-room")
-            || mutant::is_enabled("gathers-unsynced-entries")
+        // These two bugs ignore the disk's condition.
+        if deliberate_bug::is_enabled("leads-without-room")
+            || deliberate_bug::is_enabled("gathers-unsynced-entries")
         {
             return LeaderEligibility::Eligible;
         }

@@ -11,7 +11,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use kvstore_embedded::{
     EmbeddedConfig, Engine as _,
-    replication::{ACCEPT_LOSS_FILE, Replica, RocksEngine, cluster_name, mutant, new_id},
+    replication::{ACCEPT_LOSS_FILE, Replica, RocksEngine, cluster_name, deliberate_bug, new_id},
 };
 use kvstore_storage::{Clock, OpenError, RecordId, Store};
 
@@ -135,9 +135,8 @@ pub fn bootstrap_cluster(config: &EmbeddedConfig, url: &str) -> Result<(), OpenE
 /// See [`OpenError`].
 pub fn recover_cluster(config: &EmbeddedConfig, url: Option<&str>) -> Result<(), OpenError> {
     require_existing_store(config)?;
-    // An interrupted recovery may have left no Raft log. The *mutant* is a deliberate bug that a
-    // test enables.
-    let missing_log = if mutant::is_enabled("recover-cannot-be-repeated") {
+    // An interrupted recovery may have left no Raft log.
+    let missing_log = if deliberate_bug::is_enabled("recover-cannot-be-repeated") {
         MissingLog::Fail
     } else {
         MissingLog::UseStoredData

@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use openraft::{LogIdOptionExt as _, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -129,11 +129,10 @@ impl FollowerTracker {
     pub(crate) async fn wait_until_discarded(&self, previous: Option<LogId>) {
         let mut retained_from = self.retained_from.subscribe();
         // The sender is a field of `self`, so the channel stays open.
-        // A *mutant* is a deliberate bug that a test enables to prove that the checks detect it.
         let _ = retained_from
             .wait_for(|retained_from| {
                 previous.next_index() < *retained_from
-                    && !mutant::is_enabled("waits-for-a-full-follower")
+                    && !deliberate_bug::is_enabled("waits-for-a-full-follower")
             })
             .await;
     }

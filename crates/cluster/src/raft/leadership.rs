@@ -8,7 +8,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, mutant};
+use kvstore_embedded::replication::{EngineWriter, Replica, StoreClock, deliberate_bug};
 use openraft::{ServerState, async_runtime::WatchReceiver as _, metrics::RaftServerMetrics};
 use tokio::sync::watch;
 
@@ -141,8 +141,7 @@ impl<E: Replica> LocalMember<E> {
             return false;
         }
 
-        // A *mutant* is a deliberate bug that a test enables.
-        if mutant::is_enabled("leads-before-it-caught-up") {
+        if deliberate_bug::is_enabled("leads-before-it-caught-up") {
             return true;
         }
         self.raft.write_blank().await.is_ok_and(|blank| blank.log_id.leader_id.term == term)

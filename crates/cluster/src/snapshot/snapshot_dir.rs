@@ -3,7 +3,7 @@
 
 use std::{fs, io, path::PathBuf, sync::Arc};
 
-use kvstore_embedded::replication::{Replica, SnapshotOrigin, mutant};
+use kvstore_embedded::replication::{Replica, SnapshotOrigin, deliberate_bug};
 use kvstore_types::DecodeError;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,7 @@ impl SnapshotDir {
         replica: &Arc<dyn Replica>,
         origin: SnapshotOrigin,
     ) -> io::Result<()> {
-        if mutant::is_enabled("sends-unverified-copies") {
+        if deliberate_bug::is_enabled("sends-unverified-copies") {
             return Ok(());
         }
 

@@ -3,7 +3,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use kvstore_types::DecodeError;
 use openraft::{
     BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
@@ -106,8 +106,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         let body = messages::encode_append(&request, log_ends.get(self.id));
 
         let is_heartbeat = request.entries.is_empty();
-        // A mutant is a deliberate bug that a test enables.
-        let reply = if is_heartbeat || mutant::is_enabled("appends-within-a-heartbeat") {
+        let reply = if is_heartbeat || deliberate_bug::is_enabled("appends-within-a-heartbeat") {
             self.call(APPEND, body).await?
         } else {
             // This call needs no timeout, because the connection closes if the peer goes silent.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::RejectionReason;
 use kvstore_types::encoding::Reader as _;
 use tokio::time::{sleep, timeout};
@@ -193,8 +193,7 @@ fn reply_from_call_error<T>(error: CallError) -> WriteReply<T> {
             WriteReply::Done(Err(RejectionReason::LeaderOutdated.caused_by(reason)))
         }
         CallError::NotSent(_) => WriteReply::NotLeader,
-        // A *mutant* is a deliberate bug that a test enables.
-        CallError::Lost if mutant::is_enabled("retries-blindly") => WriteReply::NotLeader,
+        CallError::Lost if deliberate_bug::is_enabled("retries-blindly") => WriteReply::NotLeader,
         CallError::Lost => WriteReply::Done(Err(unknown(error))),
     }
 }

@@ -1,7 +1,7 @@
 //! A request that a node submits to the leader, and the decoding of its result.
 
 use bytes::Bytes;
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::DecodeError;
 
@@ -47,10 +47,9 @@ impl Submission<'_> {
     /// Returns whether `leader` can log a *receipt* for the request, which is a copy of its reply
     /// in the Raft log.
     pub(super) fn supports_receipt(&self, leader: &PeerConnection) -> bool {
-        // A mutant is a deliberate bug that a test enables.
         self.kind != RESTORE
             && leader.peer.version >= RECEIPTS_VERSION
-            && !mutant::is_enabled("retries-blindly")
+            && !deliberate_bug::is_enabled("retries-blindly")
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) fn echo(_: &mut CommandContext<'_>, arguments: &[Bytes]) -> CommandRe
 pub(super) fn time(context: &mut CommandContext<'_>, _: &[Bytes]) -> CommandResult {
     let CommandContext { node, view, state, .. } = context;
     // This deliberate bug exists only in builds that check whether the fault tests detect it.
-    if kvstore_service::mutant::is_enabled("shares-time") {
+    if kvstore_service::deliberate_bug::is_enabled("shares-time") {
         state.time_micros = Some(view.now().as_micros());
     }
 

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use kvstore_service::{Caller, Session, TransactionSpec, TransactionView, ViewError, mutant};
+use kvstore_service::{
+    Caller, Session, TransactionSpec, TransactionView, ViewError, deliberate_bug,
+};
 
 use crate::{
     execution::{
@@ -29,8 +31,7 @@ impl RespNode {
     ) -> TransactionOutcome {
         let transaction = plan.spec(caller, client.database);
         let is_pipeline = transaction.is_pipeline;
-        // This is false unless a test has switched on the deliberate bug `read-before-sync`.
-        let replies_early = mutant::is_enabled("read-before-sync")
+        let replies_early = deliberate_bug::is_enabled("read-before-sync")
             && !plan.operations.iter().all(Operation::may_write);
 
         let node = Arc::clone(self);

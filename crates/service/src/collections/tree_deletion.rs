@@ -33,8 +33,8 @@ enum Deletion {
 impl Service {
     /// Deletes the parts of a tree and then its owner record, unless that record has changed.
     pub(super) async fn delete_tree(&self, owner: Entry) -> Result<(), ServiceError> {
-        // A mutant is a deliberate bug that a test enables.
-        let condition = if kvstore_storage::mutant::is_enabled("collector-ignores-renames") {
+        let condition = if kvstore_storage::deliberate_bug::is_enabled("collector-ignores-renames")
+        {
             None
         } else {
             Some(Condition::Revision(owner.header.revision))

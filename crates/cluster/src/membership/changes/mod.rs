@@ -10,7 +10,7 @@ mod commit;
 mod learners;
 mod majorities;
 
-use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::{MembershipChange, StoreError};
 use openraft::{BasicNode, ChangeMembers};
 use tokio::time::{Instant, sleep, timeout};
@@ -212,9 +212,8 @@ fn is_voter(members: &StoredMembership, id: u64) -> bool {
 
 /// Returns whether `members` lists the node `id` under an address other than `url`.
 fn has_moved(members: &StoredMembership, id: u64, url: &str) -> bool {
-    // A *mutant* is a deliberate bug that a test enables.
     members.get_node(&id).is_some_and(|known| known.addr != url)
-        && !mutant::is_enabled("ignores-new-addresses")
+        && !deliberate_bug::is_enabled("ignores-new-addresses")
 }
 
 /// Fails if a voter has the address `url`, unless that voter is being replaced.

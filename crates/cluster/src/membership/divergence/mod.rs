@@ -8,11 +8,11 @@
 //! request.
 //!
 //! In a `LogId`, `leader_id` holds the term, and `next_index()` is the length of a log that ends at
-//! that ID. `mutant::is_enabled` switches on a deliberate bug for tests, and is otherwise false.
+//! that ID.
 
 mod fork;
 
-use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_embedded::replication::{Replica, deliberate_bug};
 use openraft::{
     LogIdOptionExt as _,
     async_runtime::WatchReceiver as _,
@@ -34,7 +34,7 @@ impl<E: Replica> LocalMember<E> {
 
         let end = self.log.raft_log.last().max(entry_id(self.engine.applied()));
         let Some(known) = known else { return Ok(()) };
-        if end >= Some(known) || mutant::is_enabled("takes-back-a-reverted-log") {
+        if end >= Some(known) || deliberate_bug::is_enabled("takes-back-a-reverted-log") {
             return Ok(());
         }
 
@@ -61,7 +61,7 @@ impl<E: Replica> LocalMember<E> {
         let candidate = request.vote.leader_id.voted_for;
         let is_rolled_back = lacks_committed || end < self.log_ends.get(candidate);
 
-        if is_rolled_back && !mutant::is_enabled("takes-back-a-reverted-log") {
+        if is_rolled_back && !deliberate_bug::is_enabled("takes-back-a-reverted-log") {
             Err("the candidate lacks committed entries".into())
         } else {
             Ok(())
@@ -104,7 +104,7 @@ impl<E: Replica> LocalMember<E> {
 
     /// Returns the last entry that this node has and knows to be committed.
     fn committed(&self) -> Option<LogId> {
-        if mutant::is_enabled("takes-back-a-reverted-log") {
+        if deliberate_bug::is_enabled("takes-back-a-reverted-log") {
             return None;
         }
         entry_id(self.engine.applied()).max(self.log_ends.get(self.id))

@@ -3,7 +3,7 @@
 //!
 //! Raft appends every entry that it receives, so entries must be held back before they reach Raft.
 
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use openraft::LogIdOptionExt as _;
 use tokio::sync::watch;
 
@@ -55,7 +55,7 @@ impl RaftLog {
     /// term has ended or its log has failed.
     pub(crate) async fn wait_for_capacity(&self, term: u64) -> bool {
         // This injected fault turns the backpressure off, so that tests can detect its absence.
-        if mutant::is_enabled("gathers-unsynced-entries") {
+        if deliberate_bug::is_enabled("gathers-unsynced-entries") {
             return true;
         }
 

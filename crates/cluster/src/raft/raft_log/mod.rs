@@ -37,7 +37,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kvstore_embedded::replication::{HighWaterMark, LogStats, WriteAheadLog, mutant};
+use kvstore_embedded::replication::{HighWaterMark, LogStats, WriteAheadLog, deliberate_bug};
 use kvstore_storage::MemoryPlan;
 use openraft::{LogIdOptionExt as _, impls::leader_id_std::LeaderId};
 use parking_lot::{Mutex, MutexGuard};
@@ -97,8 +97,7 @@ impl RaftLog {
         let files = LogFiles::new(wal.reader());
         let recent_bytes_max = RECENT_BYTES_MAX.min(memory.in_flight / 2);
         let mut contents = LogContents::read(&files, applied, recent_bytes_max)?;
-        // A *mutant* is a deliberate bug that a test enables.
-        if mutant::is_enabled("resumes-without-its-vote") {
+        if deliberate_bug::is_enabled("resumes-without-its-vote") {
             contents.vote = None;
         }
         contents.closed = wal.closed_segments();

@@ -2,7 +2,7 @@
 
 use std::{io, ops::Range};
 
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 
 use super::{RaftLog, contents::LogContents};
 use crate::raft::raft_types::RaftLogEntry;
@@ -14,8 +14,7 @@ impl RaftLog {
     /// Fails if the range starts before the log ([`is_purged`]) or the files cannot be read.
     pub(crate) fn read_chunk(&self, range: Range<u64>) -> io::Result<Vec<RaftLogEntry>> {
         let contents = self.contents();
-        // A mutant is a deliberate bug that a test enables.
-        let start = if mutant::is_enabled("starts-with-a-hole") {
+        let start = if deliberate_bug::is_enabled("starts-with-a-hole") {
             range.start.max(contents.first())
         } else {
             range.start

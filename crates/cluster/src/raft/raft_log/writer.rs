@@ -15,7 +15,9 @@ use std::{
 
 use kvstore_embedded::{
     ChangeRetention,
-    replication::{AppendError, AppliedPosition, HighWaterMark, LogOffset, WriteAheadLog, mutant},
+    replication::{
+        AppendError, AppliedPosition, HighWaterMark, LogOffset, WriteAheadLog, deliberate_bug,
+    },
 };
 use kvstore_storage::RecordId;
 use kvstore_types::encoding::Writer as _;
@@ -93,7 +95,7 @@ impl RaftLogWriter {
     fn write(&mut self, mut updates: Vec<LogUpdate>) -> Result<RecordId, AppendError> {
         let start = self.wal.end();
         // This is a deliberate bug that only tests switch on.
-        if mutant::is_enabled("acknowledges-before-sync") {
+        if deliberate_bug::is_enabled("acknowledges-before-sync") {
             acknowledge_before_sync(&mut updates);
         }
 
@@ -225,7 +227,7 @@ fn notify_waiters(updates: Vec<LogUpdate>, appended: &Result<RecordId, AppendErr
     }
 }
 
-/// The deliberate bug of the mutant `acknowledges-before-sync`.
+/// The deliberate bug `acknowledges-before-sync`.
 fn acknowledge_before_sync(updates: &mut [LogUpdate]) {
     for update in updates {
         if let Some(flushed) = update.flushed.take() {

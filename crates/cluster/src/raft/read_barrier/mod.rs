@@ -11,7 +11,7 @@ mod read_index;
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
-use kvstore_embedded::replication::{Replica, mutant};
+use kvstore_embedded::replication::{Replica, deliberate_bug};
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::encoding::Reader as _;
 use tokio::time::{sleep, timeout};
@@ -30,8 +30,7 @@ impl<E: Replica> LocalMember<E> {
     pub(crate) async fn wait_for_read_barrier(&self) -> Result<(), StoreError> {
         self.check_available()?;
 
-        // A mutant is a deliberate bug that a test enables.
-        let has_passed_barrier = mutant::is_enabled("reads-without-a-barrier")
+        let has_passed_barrier = deliberate_bug::is_enabled("reads-without-a-barrier")
             || tokio::select! {
                 biased;
                 () = self.read_rounds.wait_for_next() => true,

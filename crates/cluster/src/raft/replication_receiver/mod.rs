@@ -13,7 +13,7 @@ mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::{
     sync::{RwLock, RwLockReadGuard, watch},
@@ -61,8 +61,7 @@ impl ReplicationReceiver {
         // entries from the sender's term were committed.
         request.leader_commit.take_if(|commit| commit.leader_id.term > request.vote.leader_id.term);
 
-        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
-        if mutant::is_enabled("waits-for-a-full-follower") {
+        if deliberate_bug::is_enabled("waits-for-a-full-follower") {
             return self.pass_to_raft(request).await;
         }
 

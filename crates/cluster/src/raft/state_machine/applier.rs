@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use kvstore_embedded::{
     ChangeFeed,
-    replication::{CommitRecord, LogOffset, Replica, mutant},
+    replication::{CommitRecord, LogOffset, Replica, deliberate_bug},
 };
 use kvstore_storage::{EngineError, Position, RecordId};
 use kvstore_types::Timestamp;
@@ -143,11 +143,10 @@ impl Applier {
             }
         }
 
-        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
-        let mutant_drops_keys = mutant::is_enabled("leader-misses-a-change")
+        let bug_drops_keys = deliberate_bug::is_enabled("leader-misses-a-change")
             && self.proposals.is_waiting()
             && id.number.is_multiple_of(100);
-        if mutant_drops_keys {
+        if bug_drops_keys {
             let without_keys = CommitRecord { keys: Vec::new(), ..(**record).clone() };
             self.replica.apply_next(id, &without_keys)?;
         } else {

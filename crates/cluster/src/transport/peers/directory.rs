@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use parking_lot::Mutex;
 
 use super::connector::ConnectionPurpose;
@@ -67,7 +67,7 @@ impl PeerDirectory {
         let usable = newest_first.find(|connection| {
             connection.offered_for() == Some(purpose as u8)
                 && !connection.is_closed()
-                && !mutant::is_enabled("ignores-new-addresses")
+                && !deliberate_bug::is_enabled("ignores-new-addresses")
         });
         usable.cloned()
     }

@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kvstore_embedded::replication::mutant;
+use kvstore_embedded::replication::deliberate_bug;
 use parking_lot::Mutex;
 
 pub(crate) use self::connector::ConnectionPurpose;
@@ -133,8 +133,7 @@ impl Peers {
         let dial_error = self.connector.dial_node(id, url, ConnectionPurpose::Control).await.err();
 
         let mut address = url;
-        // The mutant is a deliberate bug that only tests switch on.
-        if dial_error.is_some() && !mutant::is_enabled("ignores-new-addresses") {
+        if dial_error.is_some() && !deliberate_bug::is_enabled("ignores-new-addresses") {
             address = self.find_elsewhere(id, url, other_urls).await.unwrap_or(url);
         }
 

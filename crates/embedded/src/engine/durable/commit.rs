@@ -2,7 +2,7 @@
 //! share one sync. `commit_group` evaluates them into one record, and `commit` passes that record
 //! to the log, which syncs it and then has `apply.rs` make it visible.
 
-use kvstore_storage::{EngineError, mutant};
+use kvstore_storage::{EngineError, deliberate_bug};
 use kvstore_types::{Outcome, Timestamp};
 
 use super::database::DatabaseGeneration;
@@ -62,8 +62,9 @@ impl<T: StorageEngine> DatabaseGeneration<T> {
             if batch.receipts().is_empty() {
                 continue;
             }
-            // A mutant is a deliberate bug that tests enable to prove that they would detect it.
-            if mutant::is_enabled("omits-unchanged-receipts") && *outcome == Outcome::Unchanged {
+            if deliberate_bug::is_enabled("omits-unchanged-receipts")
+                && *outcome == Outcome::Unchanged
+            {
                 continue;
             }
 

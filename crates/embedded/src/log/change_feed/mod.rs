@@ -27,7 +27,7 @@ mod waiters;
 
 use std::{path::Path, sync::Arc};
 
-use kvstore_storage::{Budget, mutant};
+use kvstore_storage::{Budget, deliberate_bug};
 use kvstore_types::FeedCursor;
 use parking_lot::RwLock;
 
@@ -144,8 +144,7 @@ impl ChangeFeed {
     /// are unknown, so all earlier cursors become invalid, including those of waiting watchers.
     pub fn restart(&self, id: RecordId) {
         let mut tail = self.tail.write();
-        // A mutant is a deliberate bug that a test enables to prove that the checks detect it.
-        if !mutant::is_enabled("listeners-sleep-through-a-copy") {
+        if !deliberate_bug::is_enabled("listeners-sleep-through-a-copy") {
             let before = tail.end;
             tail.waiters.interrupt(before);
             tail.invalidated_until = id.number;

@@ -73,7 +73,7 @@ impl OfflineNode {
         let settings: ServerSettings = args.resolve()?;
         // Builds for mutation testing can switch on a deliberate bug.
         #[cfg(feature = "mutants")]
-        settings.mutant.clone().into_iter().for_each(kvstore_storage::mutant::mutate);
+        settings.mutant.clone().into_iter().for_each(kvstore_storage::deliberate_bug::enable);
 
         // The client is only created to validate and normalize the URL.
         let url = match &settings.node_url {

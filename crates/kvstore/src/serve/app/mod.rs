@@ -68,10 +68,9 @@ pub(crate) fn serve(
 }
 
 async fn run(mut settings: ServerSettings, metrics: PrometheusHandle) -> anyhow::Result<Exit> {
-    // A *mutant* is a deliberate bug that a test enables.
     #[cfg(feature = "mutants")]
     if let Some(mutant) = settings.mutant.clone() {
-        kvstore_storage::mutant::mutate(mutant);
+        kvstore_storage::deliberate_bug::enable(mutant);
     }
 
     let signals = ShutdownSignals::register().context("failed to register signal handlers")?;

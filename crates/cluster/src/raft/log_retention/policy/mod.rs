@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use kvstore_embedded::{
     ChangeRetention,
-    replication::{RetainedLog, mutant},
+    replication::{RetainedLog, deliberate_bug},
 };
 
 use crate::raft::{
@@ -60,9 +60,8 @@ pub(super) struct RetentionInputs {
 
 impl RetentionInputs {
     pub(super) fn retains(&self, file: &LogFile) -> bool {
-        // A mutant is a deliberate bug that a test enables.
         let for_restart =
-            file.end > self.persisted && !mutant::is_enabled("purges-what-is-in-no-table");
+            file.end > self.persisted && !deliberate_bug::is_enabled("purges-what-is-in-no-table");
         if for_restart {
             return true;
         }
@@ -84,7 +83,9 @@ impl RetentionInputs {
     }
 
     fn retains_for_node(&self, demand: &LogDemand, file: &LogFile) -> bool {
-        if demand.mode == CatchUpMode::Snapshot && mutant::is_enabled("purges-during-a-copy") {
+        if demand.mode == CatchUpMode::Snapshot
+            && deliberate_bug::is_enabled("purges-during-a-copy")
+        {
             return false;
         }
 

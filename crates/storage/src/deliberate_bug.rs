@@ -1,12 +1,12 @@
-//! Mutants are servers with one deliberate bug, used to verify that the fault tests detect bugs.
-//! They exist only in builds with the `mutants` feature.
+//! Bugs that a test can switch on, to verify that the fault-injection tests detect them. They exist
+//! only in builds with the `mutants` feature.
 
 #[cfg(feature = "mutants")]
 static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
 
-/// Enables the named mutant for this process.
+/// Enables the named bug for this process.
 #[cfg(feature = "mutants")]
-pub fn mutate(name: String) {
+pub fn enable(name: String) {
     // Only the first call has an effect.
     let _ = NAME.set(name);
 }
