@@ -164,7 +164,7 @@ fn decode_head(
     kind: CollectionKind,
     bytes: &Bytes,
 ) -> Result<CollectionHead, ViewError> {
-    if let Some(elements) = view.parts.split_heads.get(bytes)
+    if let Some(elements) = view.split_heads().get(bytes)
         && let Some(head) = CollectionHead::split(kind, bytes, Some(elements))
     {
         return Ok(head);
@@ -175,7 +175,7 @@ fn decode_head(
     })?;
 
     if view.is_transaction() {
-        view.parts.split_heads.insert(bytes, &head);
+        view.split_heads().insert(bytes, &head);
     }
     Ok(head)
 }

@@ -122,7 +122,7 @@ impl Collection {
 
         let tree = new_tree(view, &self.key)?;
         self.head.body = HeadBody::Paged(PagedHead { tree, length: 0, bytes: 0, last_part: 0 });
-        view.parts.new_trees.insert(tree);
+        view.add_new_tree(tree);
 
         for index in 0..elements.len() {
             let element = elements.get(self.kind, index).ok_or_else(|| self.corruption())?;

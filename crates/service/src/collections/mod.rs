@@ -27,7 +27,6 @@ mod collection_edits;
 mod collection_reads;
 mod collection_size;
 mod collector;
-mod committed_pages;
 mod copy;
 mod current_documents;
 mod dead_trees;
@@ -97,9 +96,7 @@ mod scan;
 mod scan_cursor;
 mod scan_index;
 mod settings;
-mod shared_pages;
 mod sorted_table;
-mod split_heads;
 mod staging;
 mod stream_ids;
 #[cfg(test)]
@@ -129,16 +126,18 @@ pub use self::{
 pub(crate) use self::{
     client_heads::check_inline_head,
     collection_size::CollectionSize,
-    committed_pages::{CheckedPages, CommittedPages},
     documents::is_hash_head,
     head::is_paged_head,
     idle_rounds::{IdleRounds, RoundSummary},
     listed_documents::FieldTtlListing,
+    page_cache::{
+        committed_pages::{CheckedPages, CommittedPages},
+        shared_pages::{HeadState, SharedPages, UnsharedPages},
+        split_heads::SplitHeads,
+    },
     part_keys::{
         AFTER_PARTS, BEFORE_PARTS, LIBRARIES_DIGEST_KEY, LIBRARIES_KEY, TreeId, is_part,
         is_staged_head, name_record_key, name_record_keys,
     },
-    shared_pages::{HeadState, SharedPages, UnsharedPages},
-    split_heads::SplitHeads,
     watched::{AssembledPage, WatchedDocuments},
 };

@@ -101,7 +101,7 @@ impl PagedElements<'_> {
     pub(super) fn sort_key_of(&mut self, member: &[u8]) -> Result<Option<u128>, ViewError> {
         let key = self.head.tree.index_key(hash(member));
         // The store has no entries of a tree that this view has created, so it need not be read.
-        let stored = if self.view.parts.new_trees.contains(&self.head.tree) {
+        let stored = if self.view.is_new_tree(self.head.tree) {
             self.view.written_part(&key)
         } else {
             self.view.read_part(&key)?

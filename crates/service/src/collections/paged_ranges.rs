@@ -92,7 +92,7 @@ impl PagedElements<'_> {
                     self.view.require_thread()?;
                 }
 
-                self.view.parts.has_read_large_element = true;
+                self.view.record_large_element_read();
                 let payload = self.view.read_part(&self.head.tree.part_key(part))?;
                 Ok(Element::new(sort_key, payload.ok_or_else(|| self.inconsistency())?))
             }

@@ -53,7 +53,7 @@ impl PagedElements<'_> {
 
         // Only pops benefit from reading ahead. Pops and trims both remove elements from one end,
         // but only a pop has read them first.
-        let has_read = std::mem::take(&mut self.view.parts.has_read_large_element);
+        let has_read = self.view.take_large_element_read();
         let is_pop = has_read && cell.is_none() && (at_front || at_back);
         if is_pop && removed.starts_read_ahead && self.view.reads_locally() {
             self.read_ahead(at_back)?;

@@ -43,7 +43,7 @@ impl Collection {
         let Some(upcoming @ [_, _, ..]) = items.get(index..) else { return Ok(()) };
 
         // The store has no parts of a tree that this view has created.
-        if view.benefits_from_prefetch() && !view.parts.new_trees.contains(&head.tree) {
+        if view.benefits_from_prefetch() && !view.is_new_tree(head.tree) {
             let members: Vec<_> =
                 upcoming.iter().take(PREFETCHED_MEMBERS_MAX).map(member).collect();
             self.paged(view, *head).fetch_members(&members)?;

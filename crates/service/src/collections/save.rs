@@ -31,7 +31,7 @@ impl Collection {
             SavedForm::Nothing => view.delete(&self.key),
             SavedForm::Head(bytes) => {
                 // Cache the positions of the inline elements for the transaction's next command.
-                view.parts.split_heads.insert(&bytes, &self.head);
+                view.split_heads().insert(&bytes, &self.head);
                 self.put(view, bytes, self.kind.media_type())
             }
             SavedForm::Document(bytes) => self.put(view, bytes, MediaType::json()),

@@ -12,7 +12,7 @@ use kvstore_types::{
 use super::{TransactionView, is_paged_entry};
 use crate::{
     CollectionSettings, ServiceError, ViewError,
-    collections::{HeadState, SharedPages},
+    collections::{HeadState, SharedPages, SplitHeads, TreeId},
     transactions::slot::KeySlot,
 };
 
@@ -91,6 +91,28 @@ impl TransactionView {
     /// Returns the entry that was read for a key.
     pub(crate) fn stored_entry(&self, key: &Key) -> Option<&Entry> {
         self.find_slot(key)?.entry()
+    }
+
+    pub(crate) const fn split_heads(&mut self) -> &mut SplitHeads {
+        &mut self.parts.split_heads
+    }
+
+    /// Records that a tree was created in this view, so that the store has none of its parts.
+    pub(crate) fn add_new_tree(&mut self, tree: TreeId) {
+        self.parts.new_trees.insert(tree);
+    }
+
+    pub(crate) fn is_new_tree(&self, tree: TreeId) -> bool {
+        self.parts.new_trees.contains(&tree)
+    }
+
+    pub(crate) const fn record_large_element_read(&mut self) {
+        self.parts.has_read_large_element = true;
+    }
+
+    /// Returns whether a large element has been read since the last call.
+    pub(crate) fn take_large_element_read(&mut self) -> bool {
+        std::mem::take(&mut self.parts.has_read_large_element)
     }
 
     pub(crate) fn shared_pages(&self) -> &SharedPages {

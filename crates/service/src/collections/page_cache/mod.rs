@@ -11,12 +11,14 @@
 //! A *head* is the value under a collection's key. Every change of a tree also rewrites its head,
 //! so an unchanged head shows that the cached pages are current.
 
+pub(crate) mod committed_pages;
+pub(crate) mod shared_pages;
+pub(crate) mod split_heads;
+
 use kvstore_types::{CollectionKind, Key};
 
-use super::{
-    committed_pages::CommittedPages, head::CollectionHead, page::TreePage, part_keys::TreeId,
-    shared_pages::PageVersion,
-};
+use self::{committed_pages::CommittedPages, shared_pages::PageVersion};
+use super::{head::CollectionHead, page::TreePage, part_keys::TreeId};
 use crate::{TransactionView, ViewError, limits::CHECKED_PAGES_MAX};
 
 impl TransactionView {

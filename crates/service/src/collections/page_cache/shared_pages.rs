@@ -8,7 +8,7 @@ use foldhash::fast::RandomState;
 use kvstore_types::{Header, Revision, Timestamp};
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 
-use super::{page::TreePage, part_keys::TreeId};
+use crate::collections::{page::TreePage, part_keys::TreeId};
 
 /// The memory for a page's slot in the cache and for the headers of its allocations.
 const PAGE_OVERHEAD_BYTES: usize = 400;
@@ -20,9 +20,9 @@ pub(crate) struct SharedPages(Cache<(TreeId, u64), PageOfHead, PageWeighter, Ran
 /// Identifies the contents of a page.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PageVersion {
-    pub(super) tree: TreeId,
-    pub(super) number: u64,
-    pub(super) head: HeadState,
+    pub(crate) tree: TreeId,
+    pub(crate) number: u64,
+    pub(crate) head: HeadState,
 }
 
 /// The time tells two writes apart even if a restored database has repeated a revision.
@@ -51,7 +51,7 @@ impl SharedPages {
         Self(Cache::with_options(options, PageWeighter, RandomState::default(), Default::default()))
     }
 
-    pub(super) fn get(&self, version: &PageVersion) -> Option<TreePage> {
+    pub(crate) fn get(&self, version: &PageVersion) -> Option<TreePage> {
         let shared = self.0.get(&(version.tree, version.number))?;
         (shared.head == version.head).then_some(shared.page)
     }

@@ -5,11 +5,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{
-    head::{CollectionHead, HeadBody},
-    inline::InlineElements,
+use crate::{
+    collections::{
+        head::{CollectionHead, HeadBody},
+        inline::InlineElements,
+    },
+    limits::{SPLIT_HEAD_ELEMENTS_MIN, SPLIT_HEADS_MAX},
 };
-use crate::limits::{SPLIT_HEAD_ELEMENTS_MIN, SPLIT_HEADS_MAX};
 
 /// Heads are identified by the address of their buffer, which this keeps alive. An entry therefore
 /// stays correct after a write or a rollback.
@@ -17,13 +19,13 @@ use crate::limits::{SPLIT_HEAD_ELEMENTS_MIN, SPLIT_HEADS_MAX};
 pub(crate) struct SplitHeads(VecDeque<(Bytes, InlineElements)>);
 
 impl SplitHeads {
-    pub(super) fn get(&self, bytes: &[u8]) -> Option<InlineElements> {
+    pub(crate) fn get(&self, bytes: &[u8]) -> Option<InlineElements> {
         let (_, elements) = self.0.iter().find(|(known, _)| std::ptr::eq(&**known, bytes))?;
         Some(elements.clone())
     }
 
     /// Adds a head that was decoded from `bytes` or encoded as `bytes`.
-    pub(super) fn insert(&mut self, bytes: &Bytes, head: &CollectionHead) {
+    pub(crate) fn insert(&mut self, bytes: &Bytes, head: &CollectionHead) {
         if let HeadBody::Inline(elements) = &head.body
             && elements.len() >= SPLIT_HEAD_ELEMENTS_MIN
         {

@@ -4,7 +4,7 @@
 use foldhash::HashMap;
 use kvstore_types::{Applied, Key, Revision, WriteBatch};
 
-use super::{
+use crate::collections::{
     page::TreePage,
     part_keys::{TreeId, is_part},
 };
@@ -14,9 +14,9 @@ pub(crate) type CheckedPages = HashMap<(TreeId, u64), (Key, TreePage)>;
 
 /// The pages of a view that has committed.
 pub(crate) struct CommittedPages {
-    pub(super) pages: CheckedPages,
+    pub(crate) pages: CheckedPages,
     /// The keys that the commit wrote, with their new revisions.
-    pub(super) heads: HashMap<Key, Revision>,
+    pub(crate) heads: HashMap<Key, Revision>,
 }
 
 impl CommittedPages {
