@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     connection::{
-        pipeline_tracker::PipelineTracker,
+        closing::pipeline_tracker::PipelineTracker,
         socket::RespSocket,
         state::{Release, RespConnection},
     },

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use kvstore_service::{Caller, CallerCache, Reservation};
 
 use crate::{
-    connection::{barriers::Barriers, pipeline_tracker::PipelineTracker, socket::RespSocket},
+    connection::{
+        closing::pipeline_tracker::PipelineTracker, socket::RespSocket,
+        subscriber::barriers::Barriers,
+    },
     error::CommandError,
     execution::operation::KeyRevisions,
     handler::{call::CommandCall, command::CommandSpec, properties::CommandFlag},

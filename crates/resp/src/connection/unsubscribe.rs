@@ -8,7 +8,7 @@
 use bytes::Bytes;
 
 use crate::{
-    connection::{state::RespConnection, subscriptions::confirmation},
+    connection::{state::RespConnection, subscriber::confirmation},
     handler::command::CommandResult,
     node::channels::SubscriptionKind,
 };

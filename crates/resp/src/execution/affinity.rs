@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use crate::{
-    execution::{operation::Operation, placement::Affinity},
+    execution::{forwarding::placement::Affinity, operation::Operation},
     handler::{
         call::CommandCall,
         properties::{CommandFlag, CommandKind},

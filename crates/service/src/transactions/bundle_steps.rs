@@ -8,11 +8,11 @@ use foldhash::HashSet;
 use kvstore_types::Key;
 
 use super::{
-    bundle::TransactionBundle,
-    job::{JobEnd, TransactionJob},
+    group::TransactionBundle,
     key_groups::split_by_keys,
     key_locks::LockRequest,
     next_step::{AttemptOutcome, BundleKind, NextStep, next_step},
+    transaction::{JobEnd, TransactionJob},
 };
 
 /// The jobs that continue outside their bundle.

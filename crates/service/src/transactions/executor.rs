@@ -8,11 +8,11 @@
 //! | `Thread` or `Alone`, or any mode on a snapshot | `blocking` pool | `blocking` pool |
 
 use super::{
-    declared_reads::declared_keys,
-    job::TransactionJob,
+    group::read_source::declared_keys,
     next_step::JobMode,
     spec::ReadRequirement,
     threads::{ThreadPool, ThreadPools},
+    transaction::TransactionJob,
     view::TransactionView,
 };
 

@@ -13,11 +13,13 @@ use std::{
 use kvstore_storage::RejectionReason;
 
 use super::{
-    bundle::{Handover, TransactionBundle},
-    bundling::{Combining, bundle_released},
-    job::TransactionJob,
+    group::{
+        Handover, TransactionBundle,
+        grouping::{Combining, bundle_released},
+    },
     key_locks::{QueueCheck, ReadyGroups},
     next_step::{AttemptOutcome, BundleKind},
+    transaction::TransactionJob,
 };
 use crate::{Service, limits::OVERDUE_CHECK_MS};
 

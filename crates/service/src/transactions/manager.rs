@@ -13,13 +13,12 @@ use kvstore_types::Key;
 use tokio::sync::oneshot;
 
 use super::{
-    bundle::TransactionBundle,
-    bundling::take_combined,
-    job::{Job, JobEnd, LockGuard, TransactionJob, TransactionWork},
+    group::{TransactionBundle, grouping::take_combined},
     key_locks::LockOutcome,
     lock_queue::watch_lock_queue,
     next_step::{BundleKind, JobMode, JobState},
     spec::TransactionSpec,
+    transaction::{Job, JobEnd, LockGuard, TransactionJob, TransactionWork},
     view::{KeyUsage, TransactionView},
 };
 use crate::{Caller, Service, ServiceError};

@@ -74,26 +74,20 @@
 //! After a slow commit, the bundle may also wait for its clients' next commands
 //! (`returning_clients.rs`).
 
-mod attempt;
-mod bundle;
 mod bundle_steps;
-mod bundling;
 #[cfg(test)]
 mod busy_key_tests;
 mod commit;
 mod commit_revisions;
 mod concurrent_reads;
-mod declared_reads;
 mod direct_writes;
 mod executor;
 #[cfg(test)]
 mod fence_tests;
-mod job;
+mod group;
 mod key_groups;
 mod key_locks;
 pub(crate) mod leader_locks;
-mod limited_reads;
-mod load_view;
 mod lock_queue;
 mod manager;
 mod next_step;
@@ -102,27 +96,22 @@ mod returning_clients;
 mod run_jobs;
 #[cfg(test)]
 mod shared_page_tests;
-mod slot;
 mod spec;
 pub(crate) mod state;
 #[cfg(test)]
 mod test_store;
 #[cfg(test)]
 mod tests;
-mod thread_reads;
 mod threads;
 mod transact;
-mod undo_log;
+mod transaction;
 mod view;
-mod view_error;
 
 pub use self::{
     commit_revisions::CommitRevisions,
     manager::TransactionManager,
     reads::{InlineRead, ReadObstacle},
-    slot::TransactionValue,
     spec::{DeclaredKeys, ReadRequirement, TransactionSpec},
     threads::ReadPool,
-    view::{KeyExpiry, TransactionView},
-    view_error::ViewError,
+    view::{KeyExpiry, TransactionView, error::ViewError, slot::TransactionValue},
 };

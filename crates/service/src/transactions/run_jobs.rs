@@ -11,8 +11,8 @@
 use std::time::Instant;
 
 use super::{
-    job::{Job, TransactionJob, TransactionWork},
     next_step::{AttemptOutcome, JobMode},
+    transaction::{Job, TransactionJob, TransactionWork},
     view::{PendingCommit, TransactionView},
 };
 use crate::limits::INLINE_TIME_STEPS;

@@ -16,10 +16,10 @@ use kvstore_types::{Key, Mutation, WriteBatch};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    job::{LockGuard, TransactionJob},
     key_locks::KeyLocks,
     returning_clients::ReturningClients,
     threads::ThreadPools,
+    transaction::{LockGuard, TransactionJob},
 };
 use crate::limits::PLAIN_WRITE_WAIT_MS_MAX;
 

@@ -6,8 +6,10 @@ use kvstore_storage::RejectionReason;
 use kvstore_types::{Key, limits::TRANSACTION_KEYS_MAX};
 
 use super::{
-    manager::TransactionManager, next_step::JobMode, spec::TransactionSpec, view::TransactionView,
-    view_error::ViewError,
+    manager::TransactionManager,
+    next_step::JobMode,
+    spec::TransactionSpec,
+    view::{TransactionView, error::ViewError},
 };
 use crate::{Caller, Permission, Service, ServiceError, Session};
 

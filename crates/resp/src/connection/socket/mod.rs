@@ -2,8 +2,8 @@
 //! receives bytes and writes replies, but does not interpret commands.
 
 mod backlog;
-mod output;
 mod receive;
+mod send;
 mod write;
 
 use std::{io, sync::Arc};

@@ -9,7 +9,7 @@ use kvstore_storage::RejectionReason::{DataDamaged, DatabaseReadOnly, DiskFull};
 use kvstore_types::{Item, Mutation, WriteBatch};
 
 use super::verdict::Verdict;
-use crate::{ServiceError, collections::CheckedPages, transactions::bundle::TransactionBundle};
+use crate::{ServiceError, collections::CheckedPages, transactions::group::TransactionBundle};
 
 impl TransactionBundle {
     /// Returns whether no job has written anything itself.

@@ -19,7 +19,7 @@ use kvstore_types::{Key, Mutation, WriteBatch};
 
 use self::verdict::Verdict;
 use super::{
-    bundle::{ReadSource, TransactionBundle},
+    group::{ReadSource, TransactionBundle},
     next_step::AttemptOutcome,
     view::PendingCommit,
 };

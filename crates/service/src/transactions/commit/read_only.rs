@@ -9,8 +9,7 @@ use crate::{
     Caller, ServiceError,
     collections::CheckedPages,
     transactions::{
-        bundle::{ReadSource, TransactionBundle},
-        declared_reads::declared_reads,
+        group::{ReadSource, TransactionBundle, read_source::declared_reads},
         view::{ReadBarrier, TransactionView},
     },
 };

@@ -5,11 +5,11 @@ use foldhash::HashSet;
 use kvstore_types::Key;
 
 use crate::transactions::{
-    bundle::TransactionBundle,
-    job::TransactionJob,
+    group::TransactionBundle,
     key_locks::LockRequest,
     next_step::{AttemptOutcome, JobMode},
     spec::ReadRequirement,
+    transaction::TransactionJob,
 };
 
 impl TransactionBundle {

@@ -17,9 +17,9 @@ use crate::{
     collections::{CheckedPages, CommittedPages},
     service::BatchWriteOutcome,
     transactions::{
-        bundle::TransactionBundle,
-        job::TransactionJob,
+        group::TransactionBundle,
         next_step::{AttemptOutcome, BundleKind},
+        transaction::TransactionJob,
     },
 };
 

@@ -1,7 +1,7 @@
 //! Decides when a bundle of transactions (*jobs*) on a follower borrows the leader's key locks.
 
 use super::LeaderLocks;
-use crate::transactions::{bundle::TransactionBundle, key_locks::LockRequest};
+use crate::transactions::{group::TransactionBundle, key_locks::LockRequest};
 
 impl TransactionBundle {
     /// Returns whether this node is a follower on which a job's write has conflicted. A bundle's

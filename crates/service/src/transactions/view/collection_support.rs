@@ -9,11 +9,10 @@ use kvstore_types::{
     limits::{ITEM_OVERHEAD_BYTES, TRANSACTION_ITEMS_MAX},
 };
 
-use super::{TransactionView, is_paged_entry};
+use super::{TransactionView, is_paged_entry, slot::KeySlot};
 use crate::{
     CollectionSettings, ServiceError, ViewError,
     collections::{HeadState, SharedPages, SplitHeads, TreeId},
-    transactions::slot::KeySlot,
 };
 
 impl TransactionView {

@@ -3,11 +3,8 @@
 use foldhash::HashSet;
 use kvstore_types::Key;
 
-use super::TransactionView;
-use crate::{
-    limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX},
-    transactions::slot::KeySlot,
-};
+use super::{TransactionView, slot::KeySlot};
+use crate::limits::{INLINE_COPIED_BYTES_MAX, INLINE_READ_BYTES_MAX, INLINE_WORK_BYTES_MAX};
 
 /// The number of bytes by which each step is assumed to enlarge the values.
 const GROWTH_BYTES_PER_STEP: usize = 64;

@@ -7,11 +7,11 @@
 
 use kvstore_types::{Item, Key, Mutation, WriteBatch};
 
-use super::{KeyUsage, PendingCommit, TransactionView};
-use crate::{
-    collections::CheckedPages,
-    transactions::slot::{KeySlot, ReadDependency},
+use super::{
+    KeyUsage, PendingCommit, TransactionView,
+    slot::{KeySlot, ReadDependency},
 };
+use crate::collections::CheckedPages;
 
 impl TransactionView {
     /// Builds the batch that commits the writes on the condition that all reads are still valid.

@@ -7,14 +7,13 @@
 use bytes::Bytes;
 use kvstore_types::{Key, MediaType, Projection, Revision, Ttl};
 
-use super::{KeyExpiry, TransactionView, revision_of};
-use crate::{
-    Permission,
-    transactions::{
-        slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue},
-        view_error::ViewError,
-    },
+use super::{
+    KeyExpiry, TransactionView,
+    error::ViewError,
+    revision_of,
+    slot::{KeySlot, PendingWrite, ReadDependency, TransactionValue},
 };
+use crate::Permission;
 
 impl TransactionView {
     /// Reads a key. With [`Projection::Header`], the value's bytes may be omitted.

@@ -8,11 +8,10 @@
 use bytes::Bytes;
 use kvstore_types::{Key, Projection};
 
-use super::TransactionView;
+use super::{TransactionView, slot::ReadDependency};
 use crate::{
     FunctionLibraries, LibrariesDigest, ViewError,
     collections::{LIBRARIES_DIGEST_KEY, LIBRARIES_KEY},
-    transactions::slot::ReadDependency,
 };
 
 impl TransactionView {

@@ -11,6 +11,7 @@ mod blocking;
 mod clock;
 mod collection_support;
 mod cost;
+pub(crate) mod error;
 mod into_commit;
 mod job_notes;
 mod key_expiry;
@@ -26,11 +27,13 @@ mod parts;
 mod pending_commit;
 mod publishing;
 mod read_state;
+pub(crate) mod slot;
 mod slot_table;
 mod slots;
 mod store_reads;
 mod time_check;
 mod undeclared_reads;
+mod undo_log;
 mod validation;
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -45,8 +48,8 @@ pub(super) use self::{
     pending_commit::PendingCommit,
     read_state::{AwaitedPart, ReadBarrier},
 };
-use self::{part_state::PartState, slot_table::SlotTable};
-use super::{next_step::AttemptOutcome, undo_log::UndoLog};
+use self::{part_state::PartState, slot_table::SlotTable, undo_log::UndoLog};
+use super::next_step::AttemptOutcome;
 use crate::{
     Caller, CollectionSettings, LongName,
     collections::{SharedPages, is_paged_head},

@@ -10,12 +10,11 @@ use bytes::Bytes;
 use kvstore_storage::{RejectionReason, StoreError};
 use kvstore_types::{Item, Key, Projection, Ttl};
 
-use super::TransactionView;
-use crate::{
-    ServiceError, TransactionValue, ViewError,
-    collections::is_part,
-    transactions::slot::{KeySlot, PendingWrite, ReadDependency},
+use super::{
+    TransactionView,
+    slot::{KeySlot, PendingWrite, ReadDependency},
 };
+use crate::{ServiceError, TransactionValue, ViewError, collections::is_part};
 
 impl TransactionView {
     /// Returns a part from the pending writes, the view's cache or the store, in that order.

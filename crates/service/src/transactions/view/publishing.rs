@@ -4,10 +4,9 @@ use bytes::Bytes;
 use kvstore_storage::StoreError;
 use kvstore_types::Key;
 
-use super::TransactionView;
+use super::{TransactionView, slot::PendingWrite};
 use crate::{
     Channel, Permission, TransactionValue, ViewError, change_feed::messages, limits::MESSAGES_MAX,
-    transactions::slot::PendingWrite,
 };
 
 impl TransactionView {

@@ -10,7 +10,7 @@ use foldhash::{HashMap, HashMapExt};
 use kvstore_types::Key;
 use smallvec::SmallVec;
 
-use crate::transactions::slot::KeySlot;
+use crate::transactions::view::slot::KeySlot;
 
 pub(super) struct SlotTable {
     slots: SmallVec<[KeySlot; 1]>,

@@ -11,13 +11,11 @@ use kvstore_types::{
     limits::{BATCH_ITEMS_MAX, TRANSACTION_ITEMS_MAX, TRANSACTION_KEYS_MAX},
 };
 
-use super::{TransactionView, is_paged_entry};
-use crate::{
-    TransactionValue, ViewError,
-    change_feed::messages,
-    collections::is_part,
-    transactions::slot::{KeySlot, PendingWrite},
+use super::{
+    TransactionView, is_paged_entry,
+    slot::{KeySlot, PendingWrite},
 };
+use crate::{TransactionValue, ViewError, change_feed::messages, collections::is_part};
 
 impl TransactionView {
     /// Returns the key with these bytes if it is in the slot that was used last or in the following

@@ -8,12 +8,14 @@ use futures_util::FutureExt as _;
 use kvstore_storage::{StartedRead, StoreError, StoreSnapshot, reserve_for_entry};
 use kvstore_types::{Consistency, Entry, Key, Projection};
 
-use super::{ReadBarrier, TransactionView, blocking::block_on, revision_of};
+use super::{
+    ReadBarrier, TransactionView,
+    blocking::block_on,
+    revision_of,
+    slot::{ReadDependency, StoredEntry},
+};
 use crate::{
-    ServiceError, TransactionValue, ViewError,
-    collections::is_part,
-    limits::INLINE_READ_BYTES_MAX,
-    transactions::slot::{ReadDependency, StoredEntry},
+    ServiceError, TransactionValue, ViewError, collections::is_part, limits::INLINE_READ_BYTES_MAX,
 };
 
 impl TransactionView {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use kvstore_storage::{ReservedRead, StoreError, reserve_for_entry};
 use kvstore_types::{Entry, Key, limits::READ_KEYS_MAX};
 
-use super::{TransactionView, revision_of};
-use crate::{Permission, ServiceError, ViewError, transactions::slot::StoredEntry};
+use super::{TransactionView, revision_of, slot::StoredEntry};
+use crate::{Permission, ServiceError, ViewError};
 
 impl TransactionView {
     /// Reads up to [`READ_KEYS_MAX`] keys in one round trip, for later calls of [`Self::get`]. A

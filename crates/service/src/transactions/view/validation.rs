@@ -6,15 +6,13 @@
 
 use kvstore_types::{Entry, Key, Projection, limits::READ_KEYS_MAX};
 
-use super::{TransactionView, is_paged_entry, revision_of};
+use super::{
+    TransactionView, is_paged_entry, revision_of,
+    slot::{KeySlot, ReadDependency},
+};
 use crate::{
-    ServiceError,
-    collections::is_part,
-    limits::TRANSACTION_READS_MAX,
-    transactions::{
-        concurrent_reads::read_concurrently,
-        slot::{KeySlot, ReadDependency},
-    },
+    ServiceError, collections::is_part, limits::TRANSACTION_READS_MAX,
+    transactions::concurrent_reads::read_concurrently,
 };
 
 impl TransactionView {

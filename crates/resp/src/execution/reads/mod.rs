@@ -5,6 +5,8 @@
 //! worker. A slow one, such as a listing, runs on a separate thread, so that it does not delay
 //! other connections.
 
+mod slice;
+
 use std::sync::Arc;
 
 use kvstore_service::{
@@ -21,7 +23,7 @@ use crate::{
         executor::Executor,
         known_failures::KnownFailures,
         operation::{CommandResults, Operations},
-        read_slice::{ReadSlice, SliceOutput, may_succeed_alone},
+        reads::slice::{ReadSlice, SliceOutput, may_succeed_alone},
     },
     handler::{
         call::CommandCall,

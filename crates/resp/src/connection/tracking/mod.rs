@@ -1,6 +1,9 @@
 //! The connection's side of client-side caching. It puts the settings of `CLIENT TRACKING` into
 //! effect, and tells the tracking table when each run of commands begins and ends.
 
+mod invalidations;
+mod run_limit;
+
 use std::{io, sync::Arc};
 
 use kvstore_service::Caller;

@@ -9,6 +9,8 @@
 //! replies wait until the earlier messages have been sent. The barriers keep the ending
 //! subscriptions.
 
+pub(crate) mod barriers;
+
 use std::{collections::HashMap, future::poll_fn, sync::Arc};
 
 use bytes::Bytes;
@@ -17,8 +19,8 @@ use kvstore_types::Revision;
 
 use crate::{
     connection::{
-        barriers::Barriers,
         state::{RespConnection, Subscriptions},
+        subscriber::barriers::Barriers,
     },
     data::glob::Glob,
     error::CommandError,

@@ -27,7 +27,7 @@ impl UndoLog {
     }
 
     /// Replaces the pending write of a slot.
-    pub(super) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
+    pub(crate) fn replace(&mut self, slots: &mut [KeySlot], index: usize, change: PendingWrite) {
         let Some(slot) = slots.get_mut(index) else { return };
         let previous = std::mem::replace(&mut slot.change, change);
         let saved_at_depth = std::mem::replace(&mut slot.saved_at_depth, self.depth);
@@ -40,7 +40,7 @@ impl UndoLog {
 
     /// Keeps the changes since the innermost savepoint. The enclosing savepoint inherits the
     /// records of the slots that it has not saved yet.
-    pub(super) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
+    pub(crate) fn release(&mut self, Savepoint(start): Savepoint, slots: &mut [KeySlot]) {
         self.depth -= 1;
 
         // Each slot has one record here, so `swap_remove` may change their order.

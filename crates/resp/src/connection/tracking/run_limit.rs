@@ -23,7 +23,7 @@ use crate::{
 
 /// The leading commands of a pipeline that may be executed without an invalidation between them.
 pub(super) struct RunLimit {
-    pub(super) len: usize,
+    pub(crate) len: usize,
     /// Whether one of them may write a key that the client has cached.
     pub(super) writes_cached_key: bool,
 }

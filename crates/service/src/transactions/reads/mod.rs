@@ -9,12 +9,15 @@
 //! are read on demand, so `validate_parts` checks afterward that their heads are unchanged. If a
 //! head has changed, the closure runs again, and only its last result counts.
 
+mod load_view;
+mod on_thread;
+
 use std::sync::Arc;
 
 use kvstore_types::{Consistency, limits::READ_KEYS_MAX};
 
+use self::on_thread::read_on_thread;
 use super::{
-    thread_reads::read_on_thread,
     threads::ReadPool,
     view::{AwaitedPart, ReadBarrier, TransactionView},
 };

@@ -4,15 +4,20 @@
 //! read and one commit. Each job then ends, stays for the next attempt or leaves the bundle
 //! (`bundle_steps.rs`). The loop ends because each job has a deadline and a limit on its conflicts.
 
+mod attempt;
+pub(crate) mod grouping;
+mod limited_reads;
+pub(crate) mod read_source;
+
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use kvstore_types::{CommitHold, Key};
 use tokio::runtime::Handle;
 
 use super::{
-    job::TransactionJob,
     key_locks::LockRequest,
     next_step::{AttemptOutcome, BundleKind},
+    transaction::TransactionJob,
     view::TransactionView,
 };
 use crate::{Service, collections::CommittedPages, limits::RETRY_DELAY_MS_MAX};

@@ -4,6 +4,15 @@
 //! It continues with the next step only if the last one has applied nothing. Any other node runs
 //! the transaction itself.
 
+mod error_codec;
+mod leader;
+pub(crate) mod placement;
+mod receipt_limits;
+mod reply_codec;
+pub(crate) mod request_codec;
+mod response_codec;
+mod script_lookup;
+
 use std::{sync::Arc, time::Instant};
 
 use kvstore_service::{ForwardTopic, RejectionReason};
@@ -16,9 +25,11 @@ use crate::{
             Obstacle,
             TransactionOutcome::{self, Committed, Failed, NotApplied},
         },
-        forwarding_codec::encode_plan,
+        forwarding::{
+            placement::{PlacementStep, next_placement},
+            request_codec::encode_plan,
+        },
         operation::{Operation, Operations},
-        placement::{PlacementStep, next_placement},
         transaction_plan::TransactionPlan,
     },
     handler::run_state::CommandOrigin,

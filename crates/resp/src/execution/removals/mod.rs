@@ -1,6 +1,9 @@
 //! Removes keys or elements in several transactions, if there are too many for one. Such a removal
 //! is not atomic. `writes.rs` decides when it is needed.
 
+pub(crate) mod bulk_delete;
+mod flush_task;
+
 use std::sync::Arc;
 
 use kvstore_service::RejectionReason;
@@ -8,12 +11,11 @@ use kvstore_service::RejectionReason;
 use crate::{
     error::CommandError,
     execution::{
-        bulk_delete::delete_all,
         disconnect::DisconnectCheck,
         executor::Executor,
         fallback::TransactionOutcome,
-        flush_task::flush,
         operation::{CommandResults, Operations},
+        removals::{bulk_delete::delete_all, flush_task::flush},
         transaction_plan::TransactionPlan,
     },
     handler::{call::CommandCall, command::CommandResult, properties::CommandFlag},

@@ -13,7 +13,7 @@ use kvstore_types::{
     limits::{PAGE_BYTES_MAX, READ_KEYS_MAX},
 };
 
-use super::concurrent_reads::read_concurrently;
+use crate::transactions::concurrent_reads::read_concurrently;
 
 /// Passes each key's entry to `on_entry`, in any order. Keys whose values are needed must come
 /// first. Returns the reservations of the values that do not carry their own.

@@ -15,10 +15,12 @@ use kvstore_types::{DecodeError, Receipt, encoding::Reader as _};
 
 use crate::{
     execution::{
-        error_codec::{put_error, take_error, with_details},
         fallback::{Obstacle, TransactionOutcome},
+        forwarding::{
+            error_codec::{put_error, take_error, with_details},
+            reply_codec::{INVALID, put_list, put_reply, take_list, take_reply},
+        },
         operation::CommandResults,
-        reply_codec::{INVALID, put_list, put_reply, take_list, take_reply},
     },
     handler::command::CommandResult,
     protocol::reply::Reply,
@@ -92,7 +94,7 @@ impl TransactionOutcome {
 
     /// Returns the response that a transaction with this outcome will have if it commits. The
     /// caller attaches this *receipt* to the transaction's writes.
-    pub(super) fn receipt(&self) -> Receipt {
+    pub(crate) fn receipt(&self) -> Receipt {
         // The wire size of the successful replies rules out a large receipt without encoding it.
         if let Self::Committed(done) = self
             && done.results.iter().flatten().map(Reply::wire_bytes).sum::<usize>()

@@ -25,7 +25,7 @@ pub(super) enum PlacementStep {
 /// The node that suits a transaction, as far as is known before it runs. If its commands differ,
 /// the variant that is declared last takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Affinity {
+pub(crate) enum Affinity {
     Leader,
     /// This node, unless that causes a conflict.
     LocalFirst,

@@ -10,12 +10,14 @@ use kvstore_types::{
 };
 use smallvec::SmallVec;
 
-use super::{
-    concurrent_reads::read_concurrently,
-    spec::{DeclaredKeys, ReadRequirement},
-    view::{ReadBarrier, TransactionView, ViewResources},
+use crate::{
+    Caller, Permission, Service, ServiceError, Session,
+    transactions::{
+        concurrent_reads::read_concurrently,
+        spec::{DeclaredKeys, ReadRequirement},
+        view::{ReadBarrier, TransactionView, ViewResources},
+    },
 };
-use crate::{Caller, Permission, Service, ServiceError, Session};
 
 /// The distinct keys of a read.
 struct KeysToLoad {

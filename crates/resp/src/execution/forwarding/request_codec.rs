@@ -20,8 +20,8 @@ use crate::{
     commands::COMMAND_TABLE,
     data::databases::DatabaseNumber,
     execution::{
+        forwarding::reply_codec::{INVALID, put_list, take_list},
         operation::{Operation, Operations},
-        reply_codec::{INVALID, put_list, take_list},
         transaction_plan::TransactionPlan,
     },
     handler::{call::CommandCall, run_state::CommandOrigin},

@@ -11,15 +11,16 @@ use kvstore_storage::RejectionReason;
 use kvstore_types::{Entry, Key, limits::READ_KEYS_MAX};
 use tokio::{runtime::Handle, time::Instant};
 
-use super::{
-    manager::TransactionManager,
-    next_step::{AttemptOutcome, JobMode},
-    spec::TransactionSpec,
-    threads::{ReadPool, ThreadPermit},
-    view::{ReadBarrier, TransactionView},
-    view_error::ViewError,
+use crate::{
+    Caller, Service, ServiceError,
+    transactions::{
+        manager::TransactionManager,
+        next_step::{AttemptOutcome, JobMode},
+        spec::TransactionSpec,
+        threads::{ReadPool, ThreadPermit},
+        view::{ReadBarrier, TransactionView, error::ViewError},
+    },
 };
-use crate::{Caller, Service, ServiceError};
 
 impl Service {
     /// Reads the parts of a collection. Returns `None` if its head has changed in the meantime.
@@ -72,7 +73,7 @@ impl Service {
 
     /// Creates a view that reads from a snapshot, if the store provides one. Acquire a thread
     /// first, because a database ends a snapshot that is idle while it waits for a thread.
-    pub(super) async fn snapshot_view(
+    pub(crate) async fn snapshot_view(
         &self,
         caller: &Arc<Caller>,
         keys: &[Key],
@@ -105,9 +106,9 @@ impl Service {
 
 /// The result of a read on a thread, with the view and the closure that were moved there.
 pub(super) struct FinishedRead<T, F> {
-    pub(super) result: T,
-    pub(super) view: Box<TransactionView>,
-    pub(super) read: F,
+    pub(crate) result: T,
+    pub(crate) view: Box<TransactionView>,
+    pub(crate) read: F,
 }
 
 pub(super) async fn read_on_thread<

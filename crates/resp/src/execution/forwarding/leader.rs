@@ -14,7 +14,7 @@ use crate::{
             Obstacle,
             TransactionOutcome::{self, Committed, Failed, NotApplied},
         },
-        forwarding_codec::ForwardedPlan,
+        forwarding::request_codec::ForwardedPlan,
     },
     node::{client::ClientSettings, state::RespNode},
 };

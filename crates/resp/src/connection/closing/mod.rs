@@ -6,6 +6,8 @@
 //! therefore gets its replies first, for up to `RELEASE_TIMEOUT`. A stopping node still runs the
 //! rest of that pipeline, and a node that cannot serve rejects the rest.
 
+pub(crate) mod pipeline_tracker;
+
 use std::{
     io,
     sync::atomic::Ordering,

@@ -9,17 +9,18 @@ use std::time::Instant;
 
 use tokio::runtime::Handle;
 
-use super::{
-    bundle::{ReadSource, TransactionBundle},
-    bundling::delays_smaller_job,
-    executor::{Executor, choose_executor},
-    key_locks::LockRequest,
-    next_step::{AttemptOutcome, BundleKind, JobMode},
-    run_jobs::run_jobs,
-    threads::ThreadPermit,
-    view::{PendingCommit, TransactionView},
+use super::{ReadSource, TransactionBundle, grouping::delays_smaller_job};
+use crate::{
+    ServiceError,
+    transactions::{
+        executor::{Executor, choose_executor},
+        key_locks::LockRequest,
+        next_step::{AttemptOutcome, BundleKind, JobMode},
+        run_jobs::run_jobs,
+        threads::ThreadPermit,
+        view::{PendingCommit, TransactionView},
+    },
 };
-use crate::ServiceError;
 
 impl TransactionBundle {
     /// Returns the outcome for the jobs that have no separate outcome.

@@ -11,21 +11,24 @@ use foldhash::HashMap;
 use kvstore_storage::WriteSize;
 use kvstore_types::WriteBatch;
 
-use super::{
-    job::TransactionJob, key_groups::split_by_keys, key_locks::LockRequest, next_step::BundleKind,
+use crate::{
+    limits::COMBINED_STEPS_MAX,
+    transactions::{
+        key_groups::split_by_keys, key_locks::LockRequest, next_step::BundleKind,
+        transaction::TransactionJob,
+    },
 };
-use crate::limits::COMBINED_STEPS_MAX;
 
 /// Whether jobs that share no keys may form one bundle.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Combining {
+pub(crate) enum Combining {
     Allowed,
     Forbidden,
 }
 
 /// Forms the bundles of jobs that have left the lock queue together. Only jobs that are expected to
 /// be short share a bundle with jobs for other keys.
-pub(super) fn bundle_released(
+pub(crate) fn bundle_released(
     jobs: Vec<TransactionJob>,
     combining: Combining,
 ) -> Vec<(BundleKind, Vec<TransactionJob>)> {
@@ -70,7 +73,7 @@ impl ShortBundles {
 
 /// Removes the jobs for one combined bundle from the end of `jobs`, which have arrived together and
 /// share no keys.
-pub(super) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
+pub(crate) fn take_combined(jobs: &mut Vec<TransactionJob>) -> Vec<TransactionJob> {
     let mut steps = 0;
     let mut count = 0;
     for job in jobs.iter().rev() {

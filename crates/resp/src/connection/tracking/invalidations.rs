@@ -21,7 +21,7 @@ const WHOLE_CACHE: Reply = Reply::Null;
 
 impl RespConnection<'_> {
     /// Appends the messages to the output. This must be called between two replies.
-    pub(super) async fn send_invalidations(&mut self) -> io::Result<()> {
+    pub(crate) async fn send_invalidations(&mut self) -> io::Result<()> {
         if !self.client.activity.outbox.has_messages() {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl RespConnection<'_> {
     }
 
     /// A blocked client may be first in a queue of clients, so it gets little time to read.
-    pub(super) async fn send_invalidations_while_blocked(&mut self) -> io::Result<()> {
+    pub(crate) async fn send_invalidations_while_blocked(&mut self) -> io::Result<()> {
         let sending = async {
             self.send_invalidations().await?;
             self.socket.flush().await

@@ -7,19 +7,21 @@
 use foldhash::{HashSet, HashSetExt};
 use kvstore_types::{Consistency, Key, Projection};
 
-use super::{
-    bundle::{ReadSource, TransactionBundle},
-    concurrent_reads::read_concurrently,
-    job::TransactionJob,
-    limited_reads::read_limited,
-    spec::ReadRequirement,
-    view::{ReadBarrier, TransactionView},
+use super::{ReadSource, TransactionBundle, limited_reads::read_limited};
+use crate::{
+    Caller, ServiceError,
+    collections::LIBRARIES_DIGEST_KEY,
+    transactions::{
+        concurrent_reads::read_concurrently,
+        spec::ReadRequirement,
+        transaction::TransactionJob,
+        view::{ReadBarrier, TransactionView},
+    },
 };
-use crate::{Caller, ServiceError, collections::LIBRARIES_DIGEST_KEY};
 
 impl TransactionBundle {
     /// Returns a view that contains the declared keys.
-    pub(super) async fn read(&mut self) -> Result<Box<TransactionView>, ServiceError> {
+    pub(crate) async fn read(&mut self) -> Result<Box<TransactionView>, ServiceError> {
         match std::mem::take(&mut self.source) {
             ReadSource::Store => {}
             // The previous attempt only read, and its validation has already loaded the keys.
@@ -83,7 +85,7 @@ impl TransactionBundle {
 
 /// Returns the distinct declared keys that must be read, each with a projection that satisfies all
 /// jobs. The keys whose values are needed come first, and the digest of the libraries comes last.
-pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
+pub(crate) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)> {
     let count = jobs.iter().map(|job| job.spec.keys.len()).sum();
     let mut reads = Vec::with_capacity(count);
     let mut seen = HashSet::with_capacity(count);
@@ -103,7 +105,7 @@ pub(super) fn declared_reads(jobs: &[TransactionJob]) -> Vec<(&Key, Projection)>
     reads
 }
 
-pub(super) fn declared_keys(
+pub(crate) fn declared_keys(
     jobs: &[TransactionJob],
 ) -> impl Iterator<Item = &(Key, ReadRequirement)> {
     jobs.iter().flat_map(|job| &job.spec.keys)

@@ -22,7 +22,7 @@ impl RespNode {
     }
 
     /// Returns the cached script of an `EVAL` or `EVALSHA`.
-    pub(super) fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
+    pub(crate) fn script_of(&self, call: &CommandCall) -> Option<Arc<CompiledScript>> {
         let script = call.arguments.first()?;
         // Only commands such as `EVALSHA` have a counterpart that takes the source.
         let is_digest = call.spec.options.with_source.is_some();

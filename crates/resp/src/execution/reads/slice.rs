@@ -37,22 +37,22 @@ use crate::{
 
 /// One slice with everything that it needs to run, either inline or on a thread.
 pub(super) struct ReadSlice<'a> {
-    pub(super) node: &'a RespNode,
-    pub(super) client: &'a Arc<ClientSettings>,
-    pub(super) operations: &'a [Operation],
+    pub(crate) node: &'a RespNode,
+    pub(crate) client: &'a Arc<ClientSettings>,
+    pub(crate) operations: &'a [Operation],
     /// Earlier failures of the store, which the affected operations return instead of running.
-    pub(super) failures: &'a KnownFailures,
+    pub(crate) failures: &'a KnownFailures,
 }
 
 pub(super) struct SliceOutput {
-    pub(super) results: CommandResults,
+    pub(crate) results: CommandResults,
     /// The client's settings afterwards, which a command such as `SELECT` changes.
-    pub(super) client: Arc<ClientSettings>,
+    pub(crate) client: Arc<ClientSettings>,
 }
 
 impl ReadSlice<'_> {
     /// Runs at least one operation. `abandoned` lets the connection stop a slice on another thread.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         view: &mut TransactionView,
         abandoned: Option<&CancellationToken>,

@@ -76,7 +76,7 @@ impl PendingWrite {
     }
 
     /// Returns the value that will be stored, if any.
-    pub(super) const fn value(&self) -> Option<&TransactionValue> {
+    pub(crate) const fn value(&self) -> Option<&TransactionValue> {
         match self {
             Self::Put(value) => Some(value),
             Self::Unchanged | Self::Delete => None,
@@ -90,7 +90,7 @@ impl PendingWrite {
 
 #[derive(Clone)]
 pub(super) struct KeySlot {
-    pub(super) key: Key,
+    pub(crate) key: Key,
     pub(super) stored: StoredEntry,
     pub(super) dependency: ReadDependency,
     pub(super) change: PendingWrite,
@@ -103,7 +103,7 @@ pub(super) struct KeySlot {
 }
 
 impl KeySlot {
-    pub(super) const fn new(key: Key) -> Self {
+    pub(crate) const fn new(key: Key) -> Self {
         Self {
             key,
             stored: StoredEntry::Unread,
@@ -116,7 +116,7 @@ impl KeySlot {
     }
 
     /// Returns the stored entry, if it has been read and exists.
-    pub(super) const fn entry(&self) -> Option<&Entry> {
+    pub(crate) const fn entry(&self) -> Option<&Entry> {
         match &self.stored {
             StoredEntry::Present(entry) => Some(entry),
             StoredEntry::Unread | StoredEntry::Absent => None,

@@ -16,7 +16,7 @@ use crate::{
 
 impl TransactionPlan {
     /// Returns whether a forwarded pipeline must end so that its replies fit into a receipt.
-    pub(super) fn has_filled_receipt(&self, state: &RunState) -> bool {
+    pub(crate) fn has_filled_receipt(&self, state: &RunState) -> bool {
         self.may_end_early
             && self.origin == CommandOrigin::FollowerAfterConflict
             && state.read_reply_bytes > CONTENDED_READ_BYTES_MAX
@@ -25,7 +25,7 @@ impl TransactionPlan {
     /// On the leader, declines a first forwarded attempt whose reads are too large to be logged. On
     /// a follower, records whether they are, as a hint for the client's next transaction.
     #[inline]
-    pub(super) fn check_size_of_reads(
+    pub(crate) fn check_size_of_reads(
         &self,
         context: &mut CommandContext<'_>,
     ) -> Result<(), Obstacle> {
